@@ -45,8 +45,11 @@ pub struct SharedMap<K, V> {
 enum Node<K, V> {
     Leaf(Vec<(K, V)>),
     /// The keys, and the children.
-    Inner(Arc<[K]>, Vec<Arc<Node<K, V>>>),
+    Inner(Arc<[K]>, Vec<Arc<Self>>),
 }
+
+/// A node that several maps may have.
+type SharedNode<K, V> = Arc<Node<K, V>>;
 
 /// A child with its key.
 type Child<K, V> = (K, Arc<Node<K, V>>);

@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn what_is_packed_comes_in_pieces_of_64_kb_and_what_is_not_made_of_them_in_one() {
         for (len, expected) in [(0, 1), (1, 1), (PIECE, 1), (PIECE + 1, 2), (3 * PIECE, 3), (4 * PIECE - 1, 4)] {
-            let plain: Vec<u8> = (0..len).map(|at| (at * at >> 7) as u8).collect();
+            let plain: Vec<u8> = (0..len).map(|at| ((at * at) >> 7) as u8).collect();
             let packed = snap::raw::Encoder::new().compress_vec(&plain).unwrap();
             assert_eq!(agree(&packed), Some(expected), "{len} bytes");
         }

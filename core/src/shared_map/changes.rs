@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::Node;
 use super::cursor::DEPTH;
+use super::{Node, SharedNode};
 
 /// One key of two maps, with its value in each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,9 +94,9 @@ type Same<K, V> = fn(&(K, V), &(K, V)) -> bool;
 /// with every heartbeat, these are the leaves that it is in: a few glances at pointers instead of a walk with all its
 /// steps.
 fn where_they_differ<'a, K, V>(
-    mut before: &'a Arc<Node<K, V>>,
-    mut after: &'a Arc<Node<K, V>>,
-) -> (&'a Arc<Node<K, V>>, &'a Arc<Node<K, V>>) {
+    mut before: &'a SharedNode<K, V>,
+    mut after: &'a SharedNode<K, V>,
+) -> (&'a SharedNode<K, V>, &'a SharedNode<K, V>) {
     while let (Node::Inner(_, old), Node::Inner(_, new)) = (&**before, &**after)
         && old.len() == new.len()
     {

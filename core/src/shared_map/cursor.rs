@@ -1,11 +1,10 @@
 //! Ways through a map.
 
 use std::borrow::Borrow;
-use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::{Node, child_of};
+use super::{Node, SharedNode, child_of};
 
 /// Levels of a map that are passed without an allocation: enough for a hundred thousand entries at the least.
 pub(super) const DEPTH: usize = 8;
@@ -14,7 +13,7 @@ pub(super) const DEPTH: usize = 8;
 #[derive(Clone)]
 pub struct Cursor<'a, K, V> {
     /// Of each node on the way down, the children behind it; the lowest last.
-    above: SmallVec<[&'a [Arc<Node<K, V>>]; DEPTH]>,
+    above: SmallVec<[&'a [SharedNode<K, V>]; DEPTH]>,
     leaf: &'a [(K, V)],
 }
 
