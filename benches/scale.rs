@@ -1,12 +1,12 @@
-//! How large a cluster may be: whole nodes, actors and stores and rings, on one thread and in virtual time.
+//! How large a cluster may be, on one thread and in virtual time.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench scale                      # a minute
-//! cargo bench -p annulus-testkit --bench scale -- --nodes 1000      # ten or more, and 10 GB of memory
+//! cargo bench -p annulus-testkit --bench scale                                         # whole nodes, 100 and 300
+//! cargo bench -p annulus-testkit --bench scale -- --nodes 1000 --tokens 0              # a storm of joins, no ring
+//! cargo bench -p annulus-testkit --bench scale -- --cores --nodes 1000 --tokens 128    # without actors and lookups
 //! ```
 //!
-//! All nodes start at once and join through the first one. Then every node keeps an instance in the ring, with a
-//! heartbeat every five seconds.
+//! Whole nodes start at once and join through the first one. Then every node keeps an instance in the ring.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use annulus::Node;
 use annulus::config::{Config, RingConfig};
 use annulus::env::Env;
 use annulus::transport::MemoryNetwork;
+use annulus_testkit::large_cluster::{Heartbeats, LargeCluster};
 use clap::Parser;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
@@ -31,12 +32,18 @@ struct Options {
     /// Sizes of the cluster.
     #[arg(long, value_delimiter = ',', default_value = "100,300")]
     nodes: Vec<u16>,
-    /// Tokens of each instance.
+    /// Tokens of each instance. With 0 whole nodes have no ring.
     #[arg(long, default_value_t = 16)]
     tokens: u32,
     /// Virtual seconds that are measured.
     #[arg(long, default_value_t = 30)]
     seconds: u32,
+    /// Seconds between two heartbeats of an instance.
+    #[arg(long, default_value_t = 15)]
+    period: u64,
+    /// Only the cores of membership and gossip store, in a cluster that has formed: for thousands.
+    #[arg(long)]
+    cores: bool,
     /// Cargo says that this is a benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -44,6 +51,9 @@ struct Options {
 
 fn main() {
     let options = Options::parse();
+    if options.cores {
+        return measure_cores(&options);
+    }
     println!("| nodes | all know all after, s | sent by a node, KB/s | processor, s for a second |");
     println!("|--:|--:|--:|--:|");
     for nodes in &options.nodes {
@@ -53,11 +63,28 @@ fn main() {
     }
 }
 
+fn measure_cores(options: &Options) {
+    /// Longer than a heartbeat is under way.
+    const SPREAD: Duration = Duration::from_secs(4);
+    println!("| nodes | sent by a node, KB/s | processor, s for a second | heartbeats missing after 4 s, % |");
+    println!("|--:|--:|--:|--:|");
+    for count in options.nodes.iter().copied().map(usize::from) {
+        let (mut cluster, period) = (LargeCluster::new(count, 1), Duration::from_secs(options.period));
+        let mut heartbeats = Heartbeats::new(&mut cluster, count, options.tokens as usize, period);
+        heartbeats.run(&mut cluster, SPREAD);
+        let (before, real, seconds) = (cluster.sent, RealInstant::now(), f64::from(options.seconds));
+        heartbeats.run(&mut cluster, Duration::from_secs_f64(seconds));
+        let took = real.elapsed().as_secs_f64() / seconds;
+        let sent = (cluster.sent - before) as f64 / count as f64 / seconds / 1000.0;
+        println!("| {count} | {sent:.1} | {took:.2} | {:.4} |", 100.0 * heartbeats.missing(&cluster, SPREAD));
+    }
+}
+
 async fn measure(count: u16, options: &Options) {
     let begun = Instant::now();
     let env = Env::simulated(1, move |mono| Duration::from_secs(1_800_000_000) + (mono - begun.into_std()));
     let network = MemoryNetwork::new();
-    let start = |host| start(&env, &network, host, options.tokens);
+    let start = |host| start(&env, &network, host, options);
     let nodes: Vec<Node> = (1..=count).filter_map(start).collect();
     while nodes.iter().any(|node| node.members().list.len() < nodes.len()) {
         tokio::time::sleep(LOOK).await;
@@ -84,14 +111,16 @@ async fn measure(count: u16, options: &Options) {
     );
 }
 
-fn start(env: &Env, network: &MemoryNetwork, host: u16, tokens: u32) -> Option<Node> {
+fn start(env: &Env, network: &MemoryNetwork, host: u16, options: &Options) -> Option<Node> {
     let ip = |host: u16| [10, 0, (host >> 8) as u8, host as u8];
     let address = |host: u16, port: u16| SocketAddr::from((ip(host), port));
     let mut config = Config::default();
     config.node.id = format!("n{host}");
     config.node.address = address(host, 80).to_string();
     config.memberlist.join_members = vec![address(1, 7946).to_string()];
-    config.rings = vec![RingConfig::named(RING).with(|ring| ring.num_tokens = tokens)];
+    let mut ring = RingConfig::named(RING);
+    (ring.num_tokens, ring.heartbeat_period) = (options.tokens, Duration::from_secs(options.period));
+    config.rings.extend((options.tokens > 0).then_some(ring));
     let transport = Arc::new(network.endpoint(address(host, 7946)));
     let started = Node::builder(config).env(env.clone()).transport(transport).start_local();
     started.inspect_err(|error| eprintln!("node {host}: {error}")).ok()

@@ -2,6 +2,9 @@
 //!
 //! In virtual time, with the gossip of the LAN profile. `cargo bench -p annulus-testkit --bench propagation` has the table.
 
+use std::time::Duration;
+
+use annulus_testkit::large_cluster::{Heartbeats, LargeCluster};
 use annulus_testkit::propagation::measure;
 
 #[test]
@@ -14,4 +17,14 @@ fn an_update_reaches_fifty_nodes_in_a_moment() {
 fn no_node_is_left_behind_where_a_tenth_of_all_packets_is_lost() {
     let lossy = measure(20, 150, 0.1, 2);
     assert!(lossy.all_max <= 2000.0, "{lossy:?}");
+}
+
+#[test]
+fn heartbeats_arrive_also_where_they_are_many_more_than_a_packet_holds() {
+    let secs = Duration::from_secs;
+    let mut cluster = LargeCluster::new(60, 1);
+    let mut heartbeats = Heartbeats::new(&mut cluster, 3000, 1, secs(5));
+    heartbeats.run(&mut cluster, secs(6));
+    let missing = heartbeats.missing(&cluster, secs(3));
+    assert!(missing < 0.0005, "{missing}");
 }

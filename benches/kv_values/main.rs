@@ -23,6 +23,8 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 use serde_json::Value;
 
+use crate::received::Form;
+
 /// Operations on the value of a ring.
 #[derive(Debug, Parser)]
 struct Options {
@@ -52,9 +54,10 @@ fn main() -> Result<()> {
     let dskit = dskit(options.instances)?;
     println!("{} instances with {} tokens each\n", options.instances, values::TOKENS);
     comparison::print(ROWS, &values::measure(options.instances)?, &dskit);
-    println!("\n| instances | a received heartbeat, from packet to stored value |\n|---|---|");
+    println!("\n| instances | a received heartbeat, from packet to snapshot | a compact one |\n|---|---|---|");
     for instances in options.receivers {
-        println!("| {instances} | {} |", time(received::nanos(instances)?));
+        let [whole, compact] = [Form::Whole, Form::Compact].map(|form| received::nanos(instances, form));
+        println!("| {instances} | {} | {} |", time(whole?), time(compact?));
     }
     Ok(())
 }

@@ -1,14 +1,15 @@
-//! What a heartbeat of another node costs the gossip store: from the payload of its packet to the stored value and
-//! everything that the store says about it.
+//! What a heartbeat of another node costs the cores: from the payload of its packet to the stored value, everything
+//! that the store says about it, and the snapshot that lookups read.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
-use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input};
+use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::kv::{Codec as _, Codecs, Value};
-use annulus_core::ring::{Desc, RingCodec};
+use annulus_core::ring::{Desc, RingCodec, RingOptions, Snapshot};
+use annulus_core::wire::compact::{Compact, Said};
 use annulus_testkit::{large_ring, timing};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -20,33 +21,74 @@ const KEY: &str = "ring";
 /// How far the store's clock is ahead of the first heartbeats: room for newer ones that are not dated ahead of it.
 const ROOM: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Nanoseconds of one heartbeat that goes into a ring of so many instances.
-pub(crate) fn nanos(instances: usize) -> Result<f64> {
-    let codecs = Arc::new(Codecs::default());
-    codecs.register_key(KEY, Arc::new(RingCodec));
-    let mut store = GossipStore::new(GossipConfig::default(), codecs);
-    let now = Now::read() + ROOM;
-    let ring = large_ring::desc(instances, TOKENS);
-    store.join(now, KEY, &Value::new(ring.clone()))?;
-    while store.poll_output().is_some() {}
+/// Compact heartbeats in one message: what 300 instances write in two rounds of gossip.
+const TOGETHER: usize = 24;
 
-    let (mut sent, mut newest) = (0, now.unix_secs() - ROOM.as_secs() as i64);
-    let next = || {
-        // One instance after the other, and each round newer than the one before.
-        let index = sent % instances;
-        newest += i64::from(index == 0);
+/// How heartbeats travel.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// As dskit sends them: one entry with its tokens.
+    Whole,
+    /// Between nodes of ours.
+    Compact,
+}
+
+/// Nanoseconds of one heartbeat that goes into a ring of so many instances.
+pub(crate) fn nanos(instances: usize, form: Form) -> Result<f64> {
+    let (begin, ring) = (Now::read(), large_ring::desc(instances, TOKENS));
+    let now = begin + ROOM;
+    let (mut sender, mut store) = (store(&ring, form, now)?, store(&ring, form, now)?);
+    let options = RingOptions { heartbeat_timeout: 2 * ROOM, ..RingOptions::default() };
+    let mut snapshot = Snapshot::build(&stored(&store)?, &options, now.unix);
+
+    let (mut sent, mut newest) = (0, begin.unix_secs() + 1);
+    let mut heartbeat = || {
+        // All instances in turn, neighbours far apart, and each round newer than the one before.
+        newest += i64::from(sent % instances == 0);
         sent += 1;
-        packet(large_ring::heartbeat(&ring, index, newest))
+        large_ring::heartbeat(&ring, sent * 7919 % instances, newest)
+    };
+    let next = || match form {
+        Form::Whole => packet(heartbeat()),
+        Form::Compact => compact(&mut sender, (0..TOGETHER).map(|_| heartbeat()), now),
     };
     let took = timing::nanos(next, |payload| {
         store.handle(now, Input::UserMessage(payload.clone()));
-        while store.poll_output().is_some() {}
+        while let Some(output) = store.poll_output() {
+            if let Output::Changed { entry: Some(entry), .. } = output
+                && let Some(ring) = entry.value.downcast_ref()
+            {
+                snapshot = snapshot.with_health(ring, now.unix);
+            }
+        }
     });
+    let latest = snapshot.heartbeats().map(|(_, beat)| beat.timestamp).max();
+    ensure!(latest == Some(newest), "the heartbeats did not reach the snapshot");
+    Ok(if form == Form::Compact { took / TOGETHER as f64 } else { took })
+}
 
-    let stored = store.get(KEY).context("the ring is gone")?;
-    let latest = large_ring::dates(stored.value.downcast_ref().context("not a ring")?).into_iter().max();
-    ensure!(latest == Some(newest), "the store did not take the heartbeats");
-    Ok(took)
+fn store(ring: &Desc, form: Form, now: Now) -> Result<GossipStore> {
+    let codecs = Arc::new(Codecs::default());
+    codecs.register_key(KEY, Arc::new(RingCodec));
+    let mut store = GossipStore::new(GossipConfig::default(), codecs);
+    store.want_whole(form == Form::Whole);
+    store.join(now, KEY, &Value::new(ring.clone()))?;
+    while store.poll_output().is_some() {}
+    Ok(store)
+}
+
+fn stored(store: &GossipStore) -> Result<Desc> {
+    store.get(KEY).and_then(|entry| entry.value.downcast_ref().cloned()).context("the ring is gone")
+}
+
+/// The message by which a node of ours tells these heartbeats.
+fn compact(sender: &mut GossipStore, heartbeats: impl Iterator<Item = Desc>, now: Now) -> Bytes {
+    heartbeats.for_each(|heartbeat| drop(sender.join(now, KEY, &Value::new(heartbeat))));
+    let beats = std::iter::from_fn(|| sender.poll_output()).flat_map(|output| match output {
+        Output::Broadcast(broadcast) => broadcast.beats,
+        _ => Vec::new(),
+    });
+    Compact { from: "sender".into(), said: Said::Beats(beats.collect()) }.encode()
 }
 
 /// The payload of a packet with this change.

@@ -46,6 +46,7 @@ pub mod guided;
 pub mod interop;
 pub mod keeping_notes;
 pub mod label_step;
+pub mod large_cluster;
 pub mod large_ring;
 pub mod lossy;
 pub mod manifests;

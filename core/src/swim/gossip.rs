@@ -7,17 +7,22 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::broadcasts::LEAST_TRANSMITS;
 use super::effects::Effects;
 use super::member::Member;
 use super::shared::Shared;
 use super::timers::Timer;
 use super::zones::Errand;
-use crate::wire::compact::{BEAT_LEN, Compact, Said};
+use crate::wire::compact::{BEAT_LEN, Beat, Compact, Said};
 use crate::wire::message::{MemberState, Message, NodeName};
 use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message};
 
 /// What a message of heartbeats has besides these and the sender's name, at most.
 const BEATS_HEAD: usize = 16;
+
+/// How many packets full of heartbeats a member gets in one round, beside the usual one. Over UDP that carries some
+/// 700 heartbeats a second; of more, each is repeated less often.
+const BEAT_PACKETS: usize = 8;
 
 /// How many broadcasts that fit no packet are streamed to one member in one round: each costs a connection.
 const STREAMED_PER_TARGET: usize = 2;
@@ -132,7 +137,8 @@ fn tell(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
     let room = shared.message_budget().saturating_sub(COMPOUND_HEADER);
     let limits = shared.retransmit_limits();
     let readers = targets.iter().filter(|target| target.reads_compact()).count();
-    let beats = if what == What::Everything { beats(readers, room / 2, shared) } else { None };
+    let beats = if what == What::Everything { beats(readers, room, shared) } else { Vec::new() };
+    let overflow: Vec<Bytes> = beats.chunks(1).skip(1).flat_map(|message| shared.packets(message, true)).collect();
     // Nearly always all get the same, and then it is compressed and encrypted once.
     let mut last: Option<(Vec<Bytes>, bool, Vec<Bytes>)> = None;
     for target in targets {
@@ -144,7 +150,8 @@ fn tell(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
             shared.stream_user(to, message.slice(1..));
         }
         let (mut parts, mut left) = (Vec::new(), room);
-        if let Some(beats) = beats.as_ref().filter(|_| target.reads_compact()) {
+        if let Some(beats) = beats.first().filter(|_| target.reads_compact()) {
+            shared.send_packets(to, &overflow);
             left = left.saturating_sub(beats.len() + COMPOUND_PART);
             parts.push(beats.clone());
         }
@@ -170,15 +177,20 @@ fn tell(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
     }
 }
 
-/// The heartbeats that wait, in one message for so many members.
-fn beats(readers: usize, room: usize, shared: &mut Shared) -> Option<Bytes> {
-    let times = u32::try_from(readers).ok().filter(|times| *times > 0)?;
-    let from = shared.local.name.clone();
-    let head = from.as_str().len() + BEATS_HEAD;
-    let [_, limit] = shared.retransmit_limits();
-    let beats = shared.broadcasts.beats.fetch(room.saturating_sub(head) / BEAT_LEN, times, limit);
-    let message = || encode_message(&Message::User(Compact { from, said: Said::Beats(beats.clone()) }.encode()));
-    (!beats.is_empty()).then(message)
+/// The heartbeats that wait, for so many members. The first message leaves half of a packet's room to others; each
+/// further one is a packet by itself.
+fn beats(readers: usize, room: usize, shared: &mut Shared) -> Vec<Bytes> {
+    let Ok(times @ 1..) = u32::try_from(readers) else { return Vec::new() };
+    let from = &shared.local.name;
+    let fit = |room: usize| (room.saturating_sub(from.as_str().len() + BEATS_HEAD) / BEAT_LEN).max(1);
+    let (half, whole) = (fit(room / 2), fit(room));
+    // No more often in a large cluster: the chance of each member to miss one stays the same, and it hears the next.
+    let beats = shared.broadcasts.beats.fetch(half + BEAT_PACKETS * whole, times, LEAST_TRANSMITS);
+    let (first, rest) = beats.split_at(half.min(beats.len()));
+    let message = |beats: &[Beat]| {
+        encode_message(&Message::User(Compact { from: from.clone(), said: Said::Beats(beats.to_vec()) }.encode()))
+    };
+    first.chunks(half).chain(rest.chunks(whole)).map(message).collect()
 }
 
 /// Sends a message to a random live member that understands it.
