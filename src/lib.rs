@@ -102,7 +102,7 @@ pub mod kv {
 pub mod migration {
     pub use annulus_core::guide::{Ack, Break, Epoch, EpochId, Fleet, Patience, Stage, Step, UnknownStage};
     pub use annulus_core::migration::{
-        BackfillStatus, Gate, LargeValue, MigrationStatus, ParityReport, ParitySummary, PendingFlip, Phase,
+        BackfillStatus, Gate, LargeValue, MigrationStatus, Objection, ParityReport, ParitySummary, PendingFlip, Phase,
         RestoreStatus, Rollback, ValueParity,
     };
     pub use annulus_core::ring::parity::{Fields, Heartbeats, Ids, RingParity, Sides};

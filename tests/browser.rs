@@ -64,7 +64,7 @@ async fn people_look_at_a_fleet_and_change_what_they_may() {
     join(&large.nodes[0], large_ring::desc(999, 128)).await;
     let guided = Fleet::start(1, |_, config| {
         two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
-        config.migration.enabled = true;
+        (config.migration.enabled, config.migration.steady_for) = (true, std::time::Duration::ZERO);
     })
     .await;
     let mut nodes = Vec::new();

@@ -14,8 +14,11 @@ use std::process::{Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use annulus_testkit::fleet::MIRROR;
+use annulus_testkit::dskit_peer::DskitPeer;
+use annulus_testkit::fleet::{MIRROR, RING_KEY};
+use annulus_testkit::prometheus::{Prometheus, Target};
 use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -583,7 +586,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
 #[test]
 fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     let config = format!(
-        "{GOOD}kv: {{ store: multi, multi: {{ primary: inmemory, secondary: memberlist }} }}\nmigration: {{ enabled: true }}\n"
+        "{GOOD}kv: {{ store: multi, multi: {{ primary: inmemory, secondary: memberlist }} }}\nmigration: {{ enabled: true, steady_for: 1s }}\n"
     );
     let agent = Agent::start(&config);
     let planned = agent.text(&["migrate", "flip", "--dry-run"]);
@@ -632,6 +635,60 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
         assert!(log.contains(part), "{part:?} is not in\n{log}");
     }
     assert!(agent.json(&["migrate", "log"])["epochs"][0]["previous"].is_string());
+}
+
+/// What dashboards of rings and gossip ask, each as a condition that holds for a member of five that is well.
+const DASHBOARD_QUERIES: [&str; 12] = [
+    r#"ring_members{state="ACTIVE"} == 5"#,
+    r#"ring_members{state="Unhealthy"} == 0"#,
+    "ring_tokens_total == 20",
+    "ring_member_tokens_owned / ring_member_tokens_to_own == 1",
+    r#"time() - ring_oldest_member_timestamp{state="ACTIVE"} < 60"#,
+    "rate(ring_member_heartbeats_total[1m]) > 0",
+    r#"histogram_quantile(0.99, rate(kv_request_duration_seconds_bucket{operation="CAS"}[1m])) > 0"#,
+    "memberlist_client_cluster_members_count == 5",
+    "memberlist_client_cluster_node_health_score >= 0",
+    "rate(memberlist_client_cas_success_total[1m]) > 0",
+    "rate(memberlist_client_received_broadcasts_bytes_total[1m]) > 0",
+    "rate(memberlist_tcp_transport_packets_sent_total[1m]) > 0",
+];
+
+/// Takes ten seconds or more: Prometheus takes up new targets every five, and a rate needs two scrapes.
+#[tokio::test]
+async fn a_real_prometheus_answers_the_same_queries_for_four_agents_and_a_member_of_dskit() {
+    let Some(prometheus) = Prometheus::start("ingester", "groups: []").await else { return };
+    let key = format!("-key={RING_KEY}");
+    let Some(peer) = DskitPeer::start(&["-id=theirs", "-tokens=4", "-all-metrics", &key]).await else { return };
+    let joins = format!("bind_port: 0, transport: tcp, join_members: ['{}']", peer.gossip());
+    let config =
+        GOOD.replace("bind_port: 0", &joins).replace("num_tokens", "key: ring, heartbeat_period: 1s, num_tokens");
+    let agents = ["n1", "n2", "n3", "n4"].map(|id| Agent::start(&config.replace("n1", id)));
+    let ours = agents.iter().map(|agent| agent.url.trim_start_matches("http://").to_owned());
+    let target = |address: String| Target { instance: address.clone(), namespace: "shop".to_owned(), address };
+    prometheus.scrape(&ours.chain([peer.http().to_string()]).map(target).collect::<Vec<_>>());
+    for query in DASHBOARD_QUERIES {
+        let by_member = format!("count by (instance) ({query})");
+        let all_have_it = wait_until(DEADLINE, async || prometheus.query(&by_member).await.len() == 5).await;
+        assert!(all_have_it, "{query}, with dskit at {}: {:?}", peer.http(), prometheus.query(query).await);
+    }
+}
+
+/// Takes half a minute: a check has to fail three times, five seconds apart.
+#[tokio::test]
+async fn a_query_of_a_real_prometheus_watches_over_a_flip() {
+    let Some(prometheus) = Prometheus::start("annulus", "groups: []").await else { return };
+    let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
+    let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 0s }}\n"));
+    let address = agent.url.trim_start_matches("http://").to_owned();
+    prometheus.scrape(&[Target { instance: "n1".to_owned(), namespace: "shop".to_owned(), address }]);
+    let flip = |query: &str| agent.ask(&["migrate", "flip", "--prometheus", prometheus.url(), "--check-query", query]);
+    assert_ends(&flip("rate("), 1, &["nothing was changed", "Prometheus refuses the query"]);
+    assert_ends(&flip("1 + 1"), 1, &["nothing was changed", "no instant vector"]);
+    assert_ends(&flip("vector(7) > 5"), 1, &["nothing was changed", "1 series, such as 7"]);
+    // It is content until the node has flipped.
+    let flipped = flip(r#"multikv_primary_store{store="memberlist"} == 1"#);
+    assert_ends(&flipped, 1, &["the check failed, so the fleet goes back", "multikv_primary_store"]);
+    assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
 }
 
 #[test]

@@ -8,11 +8,11 @@ use std::time::Duration;
 use annulus::clock::Now;
 use annulus::config::StoreKind;
 use annulus::http::types::GuideOrder;
-use annulus::migration::{Rollback, Stage, Step};
+use annulus::migration::{Rollback, Stage};
 use annulus::testing::Cluster;
 use annulus::{JSON_PREFIX, Node, Severity};
 use annulus_testkit::fleet::RuntimeFile;
-use annulus_testkit::guided;
+use annulus_testkit::guided::{self, wait_for};
 
 const NODES: usize = 4;
 const SECOND: Duration = Duration::from_secs(1);
@@ -23,31 +23,6 @@ fn order(goal: Stage) -> GuideOrder {
 
 fn primary(node: &Node) -> StoreKind {
     node.migration().unwrap().primary
-}
-
-/// The stage of the last decision that a node knows, if the fleet rests there.
-fn rests(cluster: &Cluster, node: &Node) -> Option<Stage> {
-    let status = cluster.run(node.guide_status()).unwrap();
-    let epoch = status.epoch.filter(|epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal && !status.leads)?;
-    status
-        .fleet
-        .nodes
-        .values()
-        .all(|ack| ack.as_ref().is_some_and(|ack| ack.stage == epoch.stage))
-        .then_some(epoch.stage)
-}
-
-fn wait_for(cluster: &Cluster, asked: usize, stage: Stage) {
-    let mut seen = None;
-    for _ in 0..6000 {
-        seen = rests(cluster, cluster.node(asked));
-        if seen == Some(stage) {
-            return;
-        }
-        cluster.advance(SECOND / 10);
-    }
-    let status = cluster.run(cluster.node(asked).guide_status());
-    panic!("{stage} is not reached, but {seen:?}: {status:#?}");
 }
 
 #[test]

@@ -36,7 +36,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
             ("kv", &["wire", "clock"]),
             ("ring", &["kv", "wire", "clock"]),
             ("migration", &["swim", "kv", "ring", "wire", "clock"]),
-            ("guide", &["migration", "kv", "clock"]),
+            ("guide", &["migration", "swim", "ring", "wire", "kv", "clock"]),
         ],
     ),
     (

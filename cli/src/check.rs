@@ -1,4 +1,4 @@
-//! A check of the operator's own, which watches over a flip: a command that ends with 0 while all is well.
+//! A check of the operator's own, which watches over a flip: a command, or a query in PromQL.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::output::escape;
+use crate::promql::{Query, QueryArgs};
 
 /// How often it is run, and how long it may take.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -20,16 +21,24 @@ pub(crate) struct CheckArgs {
     /// A command for the shell here that ends with 0 while all is well, such as a query for your error rate. It is run
     /// before the flip, which does not begin when it fails, and every five seconds during it and after it. When it fails
     /// three times in a row, the fleet goes back.
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", group = "checks")]
     check: Option<String>,
+    #[command(flatten)]
+    query: QueryArgs,
     /// How long the check goes on after all nodes have flipped.
-    #[arg(long, default_value = "5m", value_parser = parse_duration, requires = "check")]
+    #[arg(long, default_value = "5m", value_parser = parse_duration, requires = "checks")]
     check_for: Duration,
+}
+
+/// What is asked.
+enum Hook {
+    Command(String),
+    Query(Box<Query>),
 }
 
 /// How it went so far.
 pub(crate) struct Check {
-    command: String,
+    hook: Hook,
     lasts: Duration,
     /// Since when the fleet is where it is to be.
     arrived: Option<Instant>,
@@ -38,21 +47,33 @@ pub(crate) struct Check {
 }
 
 impl CheckArgs {
-    pub(crate) fn begin(self) -> Option<Check> {
-        let command = self.check?;
-        Some(Check { command, lasts: self.check_for, arrived: None, last: None, failures: 0 })
+    pub(crate) fn begin(self) -> anyhow::Result<Option<Check>> {
+        let hook = self.query.query()?.map(Box::new).map(Hook::Query).or(self.check.map(Hook::Command));
+        Ok(hook.map(|hook| Check { hook, lasts: self.check_for, arrived: None, last: None, failures: 0 }))
+    }
+}
+
+impl Hook {
+    async fn ask(&self) -> Result<(), String> {
+        let answer = match self {
+            Self::Command(command) => timeout(PERIOD, run(command)).await,
+            Self::Query(query) => timeout(PERIOD, query.run()).await,
+        };
+        let answer = answer.map_err(|_| format!("it gave no answer within {}", humantime::format_duration(PERIOD)))?;
+        // It goes into a decision, which all nodes keep.
+        answer.map_err(|reason| reason.chars().take(240).collect())
     }
 }
 
 impl Check {
-    /// Runs the command before anything has begun. One that fails then, for a mistake in it or for want of a shell, as in
+    /// Runs it before anything has begun. One that fails then, for a mistake in it or for want of a shell, as in
     /// the container image, would have the fleet go there and back.
     pub(crate) async fn try_out(&self) -> anyhow::Result<()> {
-        let tried = run(&self.command).await;
+        let tried = self.hook.ask().await;
         tried.map_err(|reason| anyhow::anyhow!("nothing was changed: the check fails already: {}", escape(&reason)))
     }
 
-    /// Runs the command when it is time.
+    /// Runs it when it is time.
     ///
     /// # Errors
     /// What it said when it had failed too often.
@@ -60,7 +81,7 @@ impl Check {
         if self.last.is_some_and(|last| last.elapsed() < PERIOD) {
             return Ok(());
         }
-        let outcome = run(&self.command).await;
+        let outcome = self.hook.ask().await;
         self.last = Some(Instant::now());
         let Err(reason) = outcome else {
             self.failures = 0;
@@ -79,15 +100,12 @@ impl Check {
 async fn run(command: &str) -> Result<(), String> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).stdin(Stdio::null()).kill_on_drop(true);
-    let output = match timeout(PERIOD, shell.output()).await {
-        Err(_) => return Err(format!("it gave no answer within {}", humantime::format_duration(PERIOD))),
-        Ok(Err(error)) => return Err(format!("there is no shell to run it: {error}")),
-        Ok(Ok(output)) if output.status.success() => return Ok(()),
-        Ok(Ok(output)) => output,
-    };
+    let output = shell.output().await.map_err(|error| format!("there is no shell to run it: {error}"))?;
+    if output.status.success() {
+        return Ok(());
+    }
     let said = [output.stderr, output.stdout].map(|text| String::from_utf8_lossy(&text).trim().to_owned());
     let last = said.iter().find_map(|text| text.lines().last()).unwrap_or_default();
-    let last: String = last.chars().take(200).collect();
     Err(if last.is_empty() { output.status.to_string() } else { format!("{}: {last}", output.status) })
 }
 

@@ -140,7 +140,7 @@ impl NodeArgs {
         let url = node.trim_end_matches('/');
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
         // The node stands beside us or in our network: a proxy of the environment is for other things.
-        let endpoint = Endpoint::new(&url, self.ca_cert.as_deref())?;
+        let endpoint = Endpoint::new("--node", &url, self.ca_cert.as_deref())?;
         let token = match &self.token_file {
             None => None,
             Some(file) => {

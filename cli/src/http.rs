@@ -44,8 +44,9 @@ pub(crate) enum Failed {
 
 impl Endpoint {
     /// `ca_cert` names the authorities for `https://`; without it they are those of the system.
-    pub(crate) fn new(url: &str, ca_cert: Option<&Path>) -> anyhow::Result<Self> {
-        let shown = || format!("--node {} is not a URL", escape(url));
+    /// `option` is what errors call the URL.
+    pub(crate) fn new(option: &str, url: &str, ca_cert: Option<&Path>) -> anyhow::Result<Self> {
+        let shown = || format!("{option} {} is not a URL", escape(url));
         let base: Uri = url.parse().with_context(shown)?;
         let host = base.host().with_context(shown)?.trim_matches(['[', ']']).to_owned();
         let (port, tls) = match base.scheme_str() {
@@ -55,7 +56,7 @@ impl Endpoint {
                 let name = name.with_context(|| format!("no certificate can be for {}", escape(&host)))?;
                 (443, Some((TlsConnector::from(Arc::new(client_config(ca_cert)?)), name)))
             }
-            _ => bail!("--node {}: neither http:// nor https://", escape(url)),
+            _ => bail!("{option} {}: neither http:// nor https://", escape(url)),
         };
         Ok(Self { port: base.port_u16().unwrap_or(port), base, host, tls })
     }

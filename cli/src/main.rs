@@ -47,6 +47,7 @@ mod partitions;
 mod plan;
 mod preflight;
 mod problems;
+mod promql;
 mod ring;
 mod status;
 mod systemd;

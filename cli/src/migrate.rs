@@ -92,7 +92,7 @@ impl MigrateCommand {
             Self::Preflight { scope } => preflight::run(target, &scope, output).await,
             Self::Mirror(lead) => lead.run(target, (Stage::Dual, false), output).await,
             Self::Backfill(lead) => lead.run(target, (Stage::Shadow, false), output).await,
-            Self::Flip { canary, check, lead } => lead.flip(target, canary, check.begin(), output).await,
+            Self::Flip { canary, check, lead } => lead.flip(target, canary, check.begin()?, output).await,
             Self::Rollback(lead) => lead.run(target, (Stage::Shadow, true), output).await,
             Self::Seal(lead) => lead.run(target, (Stage::Sealed, false), output).await,
             Self::Finish(lead) => lead.run(target, (Stage::Clean, false), output).await,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{GuideStatus, Migration, Progress, Rings};
-use annulus::migration::Stage;
+use annulus::migration::{Objection, Stage};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Answer, Client};
@@ -29,7 +29,7 @@ pub(crate) struct Outlook {
     /// Who has to be changed by hand.
     others: BTreeSet<String>,
     /// What nodes would object now: of each node the gates that are closed, with the reasons.
-    objections: BTreeMap<String, BTreeMap<String, String>>,
+    objections: BTreeMap<String, BTreeMap<String, Objection>>,
     /// Keys that are copied when both stores are written.
     keys: usize,
     /// Bytes of all rings, about.

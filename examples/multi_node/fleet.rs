@@ -261,7 +261,7 @@ impl Fleet {
              \x20   num_tokens: 128\n    heartbeat_period: {beat}\n    heartbeat_timeout: {beat_timeout}\n\
              \x20   min_ready_duration: 0s\n    unregister_on_shutdown: false\n    auto_forget_unhealthy_periods: 1\n\
              runtime_config: {{ file: [\"{runtime}\"], period: {reload} }}\n\
-             migration: {{ enabled: {guided}, teardown: {teardown} }}\n\
+             migration: {{ enabled: {guided}, steady_for: 2s, teardown: {teardown} }}\n\
              http: {{ listen: \"127.0.0.1:{http}\", drills_enabled: true }}\n",
             id = slot.id,
             zone = slot.zone,

@@ -7,7 +7,10 @@
 mod company;
 mod lead;
 pub(crate) mod shared;
+pub(crate) mod sight;
+mod tell;
 
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,12 +24,10 @@ use annulus_core::migration::RuntimeMulti;
 
 pub use self::shared::GuideOrder;
 use self::shared::GuideShared;
+use self::sight::PERIOD;
 use super::ask::{Later, later};
 use super::problems::Severity;
 use super::protocol::{Aim, Runtime, drillable};
-
-/// How often a node looks whether it is where it is to be, and whoever leads at the answers.
-const PERIOD: Duration = Duration::from_millis(500);
 
 /// How often it is looked for answers of nodes that are gone for good.
 const TIDY: Duration = Duration::from_secs(60);
@@ -85,6 +86,11 @@ impl Guide {
         self.shared.mirror.guided.store(decided.is_some(), Ordering::Relaxed);
         let is_given_up = decided.is_some_and(|(stage, _)| stage >= Stage::Sealed);
         self.shared.mirror.given_up.store(is_given_up, Ordering::Relaxed);
+        if let Some(propagation) = self.shared.mirror.propagation.get() {
+            let wanted = (decided.is_some() && !is_given_up).then_some(self.shared.beacon_interval);
+            let members = self.shared.members.load();
+            propagation.hurry(wanted, members.list.iter().any(|one| one.is_live() && !one.reads_own_types()));
+        }
         let runtime = match (decided, state.plain) {
             (Some((_, decided)), plain) => {
                 self.report_overruled(plain, decided);
@@ -142,15 +148,19 @@ impl Guide {
         if !state.looked || state.leaves || status.waiting_for_runtime {
             return false;
         }
+        let GuideShared { own, rings, members, mirror, .. } = &*self.shared;
+        let rings = rings.get().map(Vec::as_slice).unwrap_or_default();
+        let besides = sight::closed(own, rings, &members.load(), mirror, state.follower.goes_first(own));
         let ack = Ack {
             leads: state.leads,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             unix_ms: self.shared.env.now().unix_millis(),
-            ..Ack::of(&state.follower, &self.shared.own, &status, self.shared.unwell(), self.shared.stores)
+            ..Ack::of(&state.follower, own, &status, &besides, self.shared.stores)
         };
         let says_the_same = |said: &Ack| {
             let newer = Ack { closed: said.closed.clone(), unix_ms: said.unix_ms, ..ack.clone() };
-            *said == newer && said.closed.keys().eq(ack.closed.keys())
+            let mut codes = said.closed.values().map(discriminant).zip(ack.closed.values().map(discriminant));
+            *said == newer && said.closed.keys().eq(ack.closed.keys()) && codes.all(|(before, now)| before == now)
         };
         let is_news = !state.said.as_ref().is_some_and(says_the_same);
         if is_news {

@@ -20,6 +20,10 @@ use crate::histogram::{Histogram, REQUESTS};
 /// What a node knows of the way of gossip.
 pub(crate) struct Propagation {
     env: Env,
+    own: String,
+    config: PropagationTrackerConfig,
+    /// Time between two beacons; `None` while there are none.
+    interval: watch::Sender<Option<Duration>>,
     tracker: Mutex<BeaconTracker>,
     /// How long beacons of others took to arrive.
     pub(crate) delays: Histogram,
@@ -31,29 +35,41 @@ impl Propagation {
     pub(crate) fn new(env: Env, own: &str, config: &PropagationTrackerConfig) -> Arc<Self> {
         let tracker = BeaconTracker::new(own, config.beacon_interval, config.beacon_lifetime, env.now());
         let (tracker, delays) = (Mutex::new(tracker), Histogram::new(REQUESTS));
-        Arc::new(Self { env, tracker, delays, published: AtomicU64::new(0) })
+        let interval = watch::Sender::new(config.enabled.then_some(config.beacon_interval));
+        let (own, config) = (own.to_owned(), config.clone());
+        Arc::new(Self { env, own, config, interval, tracker, delays, published: AtomicU64::new(0) })
     }
 
-    /// How gossip arrives here.
-    pub(crate) fn arrival(&self, now: Now) -> Arrival {
-        self.tracker.lock().arrival(now)
+    /// How gossip arrives here, while that is measured.
+    pub(crate) fn arrival(&self, now: Now) -> Option<Arrival> {
+        let is_measured = self.interval.borrow().is_some();
+        is_measured.then(|| self.tracker.lock().arrival(now))
+    }
+
+    /// A guided move wants a beacon so often, or none any more. Other programs may not know beacons: beside them there
+    /// are none unless the configuration asks for them.
+    pub(crate) fn hurry(&self, wanted: Option<Duration>, beside_others: bool) {
+        let configured = self.config.enabled.then_some(self.config.beacon_interval);
+        let interval = wanted.filter(|_| self.config.enabled || !beside_others).into_iter().chain(configured).min();
+        if *self.interval.borrow() == interval {
+            return;
+        }
+        if let Some(interval) = interval {
+            *self.tracker.lock() = BeaconTracker::new(&self.own, interval, self.config.beacon_lifetime, self.env.now());
+        }
+        self.interval.send_replace(interval);
     }
 
     /// Writes beacons and looks at those of others until the node ends.
-    pub(crate) async fn track(
-        self: Arc<Self>,
-        store: SharedStore,
-        interval: Duration,
-        mut exit: watch::Receiver<Option<Exit>>,
-    ) {
+    pub(crate) async fn track(self: Arc<Self>, store: SharedStore, mut exit: watch::Receiver<Option<Exit>>) {
         let write = async {
-            // Nodes that begin together would all find none.
-            let first = interval.mul_f64(self.env.rng().random());
-            tokio::time::sleep(first).await;
+            let mut intervals = self.interval.subscribe();
             loop {
-                // Whoever wrote the last one leaves the next to another: one's own shows nothing.
-                let turn = if self.write(&store).await { 0.5 * self.env.rng().random::<f64>() } else { 0.0 };
-                tokio::time::sleep(interval.mul_f64(1.0 + turn)).await;
+                let interval = *intervals.borrow_and_update();
+                tokio::select! {
+                    _ = intervals.changed() => {}
+                    () = self.write_every(interval, &store) => {}
+                }
             }
         };
         let read = async {
@@ -69,6 +85,19 @@ impl Propagation {
         tokio::select! {
             _ = async { tokio::join!(write, read) } => {}
             _ = exit.wait_for(Option::is_some) => {}
+        }
+    }
+
+    async fn write_every(self: &Arc<Self>, interval: Option<Duration>, store: &SharedStore) {
+        let Some(interval) = interval else { return std::future::pending().await };
+        // Nodes that begin together would all find none.
+        let first = interval.mul_f64(self.env.rng().random());
+        tokio::time::sleep(first).await;
+        loop {
+            // Whoever wrote the last one leaves the next to another: one's own shows nothing. Within two intervals
+            // each of the others has looked once since it grew old.
+            let pause = if self.write(store).await { 2.0 + 0.5 * self.env.rng().random::<f64>() } else { 1.0 };
+            tokio::time::sleep(interval.mul_f64(pause)).await;
         }
     }
 

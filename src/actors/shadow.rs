@@ -92,11 +92,16 @@ impl ShadowRing {
         });
     }
 
+    /// How many lookups the two stores have answered differently.
+    pub(crate) fn mismatched(&self) -> u64 {
+        self.mismatched.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn status(&self, ring: &str) -> ShadowStatus {
         ShadowStatus {
             ring: ring.to_owned(),
             compared: self.compared.load(Ordering::Relaxed),
-            mismatched: self.mismatched.load(Ordering::Relaxed),
+            mismatched: self.mismatched(),
             last: self.last.lock().clone(),
         }
     }

@@ -215,6 +215,10 @@ section! {
         /// A node flips only while every gate is open; until then it stays on the old primary, says why, and keeps
         /// trying.
         pub require_parity: bool,
+        /// A guided flip waits until no instance has joined, left or changed for this long, so that it meets no
+        /// rollout. 0 turns that off.
+        #[serde(with = "units::duration")]
+        pub steady_for: Duration = Duration::from_secs(120),
         /// Share of lookups, 0 to 1, that are answered from both stores and compared. 0 turns it off.
         pub shadow_lookups: f64,
         /// Says to people and tools that the old store is going: the way back of a node with two stores is shown as

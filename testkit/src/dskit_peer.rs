@@ -157,6 +157,11 @@ impl DskitPeer {
         Some(Self { child: child.into(), http, gossip: SocketAddr::from(([127, 0, 0, 1], port)), log })
     }
 
+    /// Where it answers requests, `/metrics` among them.
+    pub fn http(&self) -> SocketAddr {
+        self.http
+    }
+
     /// Where it gossips.
     pub fn gossip(&self) -> SocketAddr {
         self.gossip

@@ -1,6 +1,10 @@
 //! A fleet in virtual time that can be led from store to store.
 
+use std::time::Duration;
+
+use annulus::Node;
 use annulus::config::{Config, StoreKind};
+use annulus::migration::{Stage, Step};
 use annulus::stores::memory::Memory;
 use annulus::testing::Cluster;
 
@@ -17,9 +21,44 @@ pub fn fleet(nodes: usize, seed: u64) -> Cluster {
 pub fn fleet_with(nodes: usize, seed: u64, customise: impl Fn(&mut Config) + 'static) -> Cluster {
     let memory = Memory::default();
     let builder = Cluster::builder(nodes).seed(seed).configure(move |_, config| {
-        two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
-        config.migration.enabled = true;
+        configure(config);
         customise(config);
     });
     builder.build_with(move |_, builder| builder.memory_store(memory.clone())).start()
+}
+
+/// The settings of such a node.
+pub fn configure(config: &mut Config) {
+    two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+    config.migration.enabled = true;
+    config.migration.steady_for = Duration::from_secs(10);
+}
+
+/// The stage of the last decision that a node knows, if the fleet rests there.
+fn rests(cluster: &Cluster, node: &Node) -> Option<Stage> {
+    let status = cluster.run(node.guide_status()).unwrap();
+    let epoch = status.epoch.filter(|epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal && !status.leads)?;
+    status
+        .fleet
+        .nodes
+        .values()
+        .all(|ack| ack.as_ref().is_some_and(|ack| ack.stage == epoch.stage))
+        .then_some(epoch.stage)
+}
+
+/// Lets time pass until a node says that the fleet rests at a stage.
+///
+/// # Panics
+/// After ten minutes.
+pub fn wait_for(cluster: &Cluster, asked: usize, stage: Stage) {
+    let mut seen = None;
+    for _ in 0..6000 {
+        seen = rests(cluster, cluster.node(asked));
+        if seen == Some(stage) {
+            return;
+        }
+        cluster.advance(Duration::from_millis(100));
+    }
+    let status = cluster.run(cluster.node(asked).guide_status());
+    panic!("{stage} is not reached, but {seen:?}: {status:#?}");
 }

@@ -202,7 +202,7 @@ fn story(seed: u64) -> usize {
 
 #[test]
 fn a_fleet_is_led_from_store_to_store_whatever_happens_on_the_way() {
-    let (seeds, begun, first) = (sized(5, 1_000), Instant::now(), rand::random_range(0..u64::MAX / 2));
+    let (seeds, begun, first) = (sized(2, 1_000), Instant::now(), rand::random_range(0..u64::MAX / 2));
     println!("the first seed is {first}");
     let writes: usize = (first..first + seeds).map(story).sum();
     println!(

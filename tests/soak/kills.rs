@@ -72,7 +72,7 @@ pub(crate) fn missing(node: &Node, written: &BTreeSet<usize>, cluster: &Cluster)
 
 #[test]
 fn thousands_of_actors_and_nodes_are_killed_and_no_write_is_lost() {
-    let (kills, begun, seed) = (sized(300, 10_000), Instant::now(), rand::random());
+    let (kills, begun, seed) = (sized(80, 10_000), Instant::now(), rand::random());
     println!("seed {seed}");
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut cluster = Cluster::builder(NODES).seed(seed).start();

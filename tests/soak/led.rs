@@ -77,7 +77,8 @@ async fn led(name: &str, settings: String) {
     let (count, turns) = sized((3, 1), (12, 10));
     let mut agents = Agents::new(Duration::from_secs(2));
     agents.more = format!(
-        "kv: {{ store: multi, multi: {{ primary: {name}, secondary: memberlist }}, {settings} }}\nmigration: {{ enabled: true }}\n"
+        "kv: {{ store: multi, multi: {{ primary: {name}, secondary: memberlist }}, {settings} }}\n\
+         migration: {{ enabled: true, steady_for: 2s }}\n"
     );
     agents.fill(count).await;
     let writer = Writer::start(&agents, count - 1);

@@ -6,10 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
-use super::gates::{MAJORITY, READY, closed, reached};
+use super::gates::{MAJORITY, Passage, SKEW, VERSIONS, closed, reached};
 use super::lead::few;
 use crate::kv::StoreKind;
-use crate::migration::MigrationStatus;
+use crate::migration::{MigrationStatus, Objection};
+
+/// By how many milliseconds a clock may differ from the leader's: merges go by dates in whole seconds.
+const MAX_SKEW_MS: u64 = 1000;
 
 /// What a node says about itself after a decision, and again when that changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -22,7 +25,7 @@ pub struct Ack {
     /// [`Follower`](super::Follower).
     pub fresh: bool,
     /// What keeps it from going to the next stage: gates that are closed, with the reasons.
-    pub closed: BTreeMap<String, String>,
+    pub closed: BTreeMap<String, Objection>,
     /// Whether it leads.
     pub leads: bool,
     /// The store that it reads.
@@ -79,15 +82,34 @@ impl Fleet {
     }
 }
 
+/// Adds to the answers the gates that no node can judge alone: whether its version and its clock are like those of the
+/// node that looks. `clocks`: by how many milliseconds each is ahead at least, as far as that was measured.
+pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, clocks: &BTreeMap<String, i64>) {
+    // Patch versions break nothing.
+    let is_alike = |other: &str| other.split('.').take(2).eq(version.split('.').take(2));
+    let goal = latest.map_or(Stage::Flipped, |epoch| epoch.goal);
+    for (node, ack) in fleet.nodes.iter_mut().filter_map(|(node, ack)| Some((node, ack.as_mut()?))) {
+        let Some(passage) = ack.stage.toward(goal).and_then(|next| Passage::between(ack.stage, next)) else { continue };
+        if passage.waits_for(VERSIONS) && !is_alike(&ack.version) {
+            let objection = Objection::OtherVersion { version: ack.version.clone(), expected: version.to_owned() };
+            ack.closed.insert(VERSIONS.to_owned(), objection);
+        }
+        let ahead_ms = clocks.get(node).copied().unwrap_or_default();
+        if passage.waits_for(SKEW) && ahead_ms.unsigned_abs() >= MAX_SKEW_MS {
+            ack.closed.insert(SKEW.to_owned(), Objection::ClockOff { ahead_ms, limit_ms: MAX_SKEW_MS });
+        }
+    }
+}
+
 impl Ack {
-    /// What a node has to say that follows decisions so, between these stores. `own`: what it is called; `unwell`: why it
-    /// is not ready to serve, if so. Whether it leads, its version and its time are for the caller to add.
+    /// What a node has to say that follows decisions so, between these stores. `own`: what it is called; `besides`:
+    /// its closed gates that are not in `status`. Whether it leads, its version and its time are for the caller to add.
     #[must_use]
     pub fn of(
         follower: &Follower,
         own: &str,
         status: &MigrationStatus,
-        unwell: Option<String>,
+        besides: &[(&str, Objection)],
         stores: (StoreKind, StoreKind),
     ) -> Self {
         let mut ack = Self {
@@ -102,10 +124,11 @@ impl Ack {
             version: String::new(),
             unix_ms: 0,
         };
+        let held = |passage: Option<Passage>| passage.map(|way| closed(status, besides, way)).unwrap_or_default();
         let Some(memory) = follower.memory() else {
             // Who plans a move is told beforehand what is in its way.
             let next = ack.stage.toward(Stage::Flipped);
-            ack.closed = next.map(|next| closed(status, ack.stage, next)).unwrap_or_default();
+            ack.closed = held(next.and_then(|next| Passage::between(ack.stage, next)));
             return ack;
         };
         let epoch = &memory.epoch;
@@ -119,14 +142,10 @@ impl Ack {
             Step::Prepare { next } | Step::Commit { next, .. } => Some(*next),
             Step::Rest | Step::Return => ack.stage.toward(epoch.goal),
         };
-        // Who went first is watched: what had to be so before has to stay so, or it would answer otherwise than the rest.
-        let goes_first = matches!(&epoch.step, Step::Commit { only: Some(only), .. } if only.contains(own));
-        let from = if goes_first { epoch.stage } else { ack.stage };
-        ack.closed = next.map(|next| closed(status, from, next)).unwrap_or_default();
-        // The way back is open to everybody.
-        if let Some(reason) = unwell.filter(|_| next > Some(from)) {
-            ack.closed.insert(READY.to_owned(), reason);
-        }
+        ack.closed = held(match follower.goes_first(own) {
+            true => Some(Passage::Soak),
+            false => next.and_then(|next| Passage::between(ack.stage, next)),
+        });
         (ack.epoch, ack.fresh) = (memory.id.clone(), memory.fresh);
         ack
     }

@@ -4,11 +4,9 @@ use std::collections::BTreeSet;
 
 use super::ack::{Ack, Fleet};
 use super::epoch::{Epoch, EpochId, Stage, Step};
+use super::gates::OTHERS;
 use super::lead::few;
 use crate::migration::RuntimeMulti;
-
-/// The gate of members that follow no decisions.
-pub(super) const OTHERS: &str = "others";
 
 /// What comes after the last decision.
 #[derive(Clone, Debug, PartialEq, Eq)]

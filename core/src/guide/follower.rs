@@ -67,4 +67,11 @@ impl Follower {
             _ => epoch.stage,
         })
     }
+
+    /// Whether the node of this name is one of those who flip first, and are watched.
+    #[must_use]
+    pub fn goes_first(&self, own: &str) -> bool {
+        let step = self.memory().map(|memory| &memory.epoch.step);
+        matches!(step, Some(Step::Commit { only: Some(only), .. }) if only.contains(own))
+    }
 }

@@ -2,46 +2,93 @@
 
 use std::collections::BTreeMap;
 
-use super::advance::OTHERS;
 use super::epoch::Stage;
 use crate::kv::StoreKind;
-use crate::migration::{Gate, MigrationStatus, Rollback, RuntimeMulti};
-
-/// What has to be so before anything is written to the other store.
-const BEFORE_MIRROR: [&str; 4] = ["keys", "size", "members", "propagation"];
-
-/// What has to be so before the old store is given up: afterwards there is only gossip.
-const BEFORE_SEAL: [&str; 2] = ["members", "propagation"];
-
-/// All gates that somebody may take upon himself.
-pub const GATES: [&str; 14] = [
-    READY,
-    "mirror",
-    "keys",
-    "size",
-    "backfill",
-    "outbox",
-    "lag",
-    "parity",
-    "primary",
-    "members",
-    "propagation",
-    ROLLBACK,
-    OTHERS,
-    MAJORITY,
-];
+use crate::migration::{MigrationStatus, Objection, Rollback, RuntimeMulti};
 
 /// The gate of a node that is not ready to serve.
-pub(super) const READY: &str = "ready";
-
-/// The gate of a leader that sees no more than half of the fleet.
+pub const READY: &str = "ready";
+pub(super) const ISLANDS: &str = "islands";
+pub(super) const STEADY: &str = "steady";
+pub(super) const LOOKUPS: &str = "lookups";
+pub(super) const WINDOW: &str = "window";
+pub(super) const HEALTH: &str = "health";
+pub(super) const WATCH: &str = "watch";
+pub(super) const SKEW: &str = "skew";
+pub(super) const VERSIONS: &str = "versions";
+pub(super) const OTHERS: &str = "others";
 pub(super) const MAJORITY: &str = "majority";
-
-/// The gate of the way back.
 const ROLLBACK: &str = "rollback";
 
-/// Says only that the way back would be closed, which is to be known and holds nobody.
-const PRIMARY: &str = "primary";
+/// What a gate may hold up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Passage {
+    Mirror,
+    Shadow,
+    Flip,
+    /// The time after the flip of those who go first: what closes there sends all back.
+    Soak,
+    Seal,
+    Finish,
+    /// From the new store to the old one. All other ways back are open.
+    Back,
+}
+
+/// Every gate, with what it holds up.
+const TABLE: &[(&str, &[Passage])] = {
+    use Passage::{Back, Finish, Flip, Mirror, Seal, Shadow, Soak};
+    &[
+        (READY, &[Mirror, Shadow, Flip, Soak, Seal, Finish]),
+        ("mirror", &[Shadow, Flip, Soak, Back]),
+        ("keys", &[Mirror, Shadow, Flip, Soak, Back]),
+        ("size", &[Mirror, Shadow, Flip, Soak, Back]),
+        ("backfill", &[Shadow, Flip, Soak, Back]),
+        ("outbox", &[Shadow, Flip, Soak, Back]),
+        ("lag", &[Shadow, Flip, Soak, Back]),
+        ("parity", &[Shadow, Flip, Soak, Back]),
+        // An old store that takes no writes is a reason to leave it; a new one, to come back.
+        ("primary", &[Soak]),
+        ("members", &[Mirror, Shadow, Flip, Soak, Seal]),
+        ("propagation", &[Mirror, Shadow, Flip, Soak, Seal]),
+        (ISLANDS, &[Mirror, Shadow, Flip, Seal]),
+        (STEADY, &[Flip]),
+        (LOOKUPS, &[Flip]),
+        (WINDOW, &[Flip]),
+        (HEALTH, &[Soak]),
+        (WATCH, &[Soak]),
+        (SKEW, &[Flip, Seal]),
+        (VERSIONS, &[Mirror, Shadow, Flip, Seal]),
+        // Stands for all that hold up the way back.
+        (ROLLBACK, &[]),
+        // No node's: see `advance` and `Fleet::minority`.
+        (OTHERS, &[]),
+        (MAJORITY, &[]),
+    ]
+};
+
+/// All gates. Each can be overridden.
+pub fn gates() -> impl Iterator<Item = &'static str> {
+    TABLE.iter().map(|(name, _)| *name)
+}
+
+impl Passage {
+    /// `None` where no gate stands between the two.
+    pub(super) const fn between(stage: Stage, next: Stage) -> Option<Self> {
+        Some(match (stage, next) {
+            (Stage::Wired, Stage::Dual) => Self::Mirror,
+            (Stage::Dual, Stage::Shadow) => Self::Shadow,
+            (Stage::Shadow, Stage::Flipped) => Self::Flip,
+            (Stage::Flipped, Stage::Sealed) => Self::Seal,
+            (Stage::Sealed, Stage::Clean) => Self::Finish,
+            (Stage::Flipped, Stage::Shadow) => Self::Back,
+            _ => return None,
+        })
+    }
+
+    pub(super) fn waits_for(self, gate: &str) -> bool {
+        TABLE.iter().any(|(name, passages)| *name == gate && passages.contains(&self))
+    }
+}
 
 /// Where a node is that was told to be at `target`, in a move between these stores. Stages that do the same with the
 /// stores cannot be told apart, so it is where it was told to be as soon as it could be there.
@@ -55,22 +102,24 @@ pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreKind, 
     if is_there { target } else { Stage::ALL.into_iter().find(|stage| is(*stage)).unwrap_or(Stage::Wired) }
 }
 
-/// What keeps a node from going from a stage to the next one: gates that are closed, with the reasons.
-#[must_use]
-pub fn closed(status: &MigrationStatus, stage: Stage, next: Stage) -> BTreeMap<String, String> {
-    let counts = |gate: &&Gate| match (stage, next) {
-        (Stage::Wired, Stage::Dual) => BEFORE_MIRROR.contains(&&*gate.name),
-        (Stage::Dual, Stage::Shadow) | (Stage::Shadow, Stage::Flipped) => gate.name != PRIMARY,
-        (Stage::Flipped, Stage::Sealed) => BEFORE_SEAL.contains(&&*gate.name),
-        _ => false,
-    };
-    let gates = status.gates.iter().filter(|gate| !gate.open).filter(counts);
-    let mut closed: BTreeMap<_, _> = gates.map(|gate| (gate.name.to_string(), gate.reason.clone())).collect();
-    // Where the configuration names the new store first, the multi store takes it for the old one, and knows of no way back.
-    let only_for_gossip = |gate: &Gate| gate.name == PRIMARY || BEFORE_SEAL.contains(&&*gate.name);
-    let lacks = status.gates.iter().any(|gate| !gate.open && !only_for_gossip(gate));
-    if (stage, next) == (Stage::Flipped, Stage::Shadow) && (status.rollback != Rollback::Safe || lacks) {
-        closed.insert(ROLLBACK.to_owned(), format!("the old store lacks something: {}", status.rollback));
+/// What holds a node up: of the multi store's closed gates and of those `besides`, the ones that count here.
+pub(super) fn closed(
+    status: &MigrationStatus,
+    besides: &[(&str, Objection)],
+    passage: Passage,
+) -> BTreeMap<String, Objection> {
+    let of_stores = status.gates.iter().filter_map(|gate| Some((&*gate.name, gate.objection.as_ref()?)));
+    let all = of_stores.chain(besides.iter().map(|(gate, objection)| (*gate, objection)));
+    let mut closed = all.filter(|(gate, _)| passage.waits_for(gate));
+    if passage != Passage::Back {
+        return closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect();
     }
-    closed
+    let age_ms = match status.rollback {
+        // Where the configuration names the new store first, the multi store takes it for the old one and says that
+        // the way back is safe. So the gates are asked as well.
+        Rollback::Safe if closed.next().is_none() => return BTreeMap::new(),
+        Rollback::Stale { age_ms } => Some(age_ms),
+        Rollback::Safe | Rollback::Impossible => None,
+    };
+    [(ROLLBACK.to_owned(), Objection::NoWayBack { age_ms })].into()
 }

@@ -29,13 +29,15 @@ mod epoch;
 mod follower;
 mod gates;
 mod lead;
+mod ring_gates;
 #[cfg(test)]
 mod tests;
 
-pub use self::ack::{Ack, Fleet};
+pub use self::ack::{Ack, Fleet, compare_nodes};
 pub use self::advance::{Next, advance, aim};
 pub use self::chain::{Break, Chain};
 pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage};
 pub use self::follower::{Follower, Memory};
-pub use self::gates::{GATES, closed, reached};
+pub use self::gates::{READY, gates, reached};
 pub use self::lead::{Leader, Patience, few};
+pub use self::ring_gates::{RingGates, RingSight};

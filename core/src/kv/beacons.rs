@@ -181,7 +181,9 @@ impl BeaconTracker {
                 beacon.deleted_at = millis;
             }
         }
-        if !next.beacons.values().any(|beacon| beacon.deleted_at == 0 && age(beacon) < self.interval) {
+        // One from a clock that is hours ahead must not pass for young all that time.
+        let is_young = |beacon: &Beacon| Duration::from_millis(millis.abs_diff(beacon.published_at)) < self.interval;
+        if !next.beacons.values().any(|beacon| beacon.deleted_at == 0 && is_young(beacon)) {
             self.seen.insert(id);
             let beacon = Beacon { published_at: millis, deleted_at: 0, published_by: self.own.clone() };
             next.beacons.insert(id, beacon);
@@ -263,6 +265,14 @@ mod tests {
         let arrival = nodes[1].arrival(begin + 103 * SECOND);
         assert!(arrival.worst == Some(3 * SECOND) && arrival.silent < 15 * SECOND, "{arrival:?}");
         assert!(!arrival.overdue && nodes[1].arrival(begin + 300 * SECOND).overdue, "nothing came since");
+    }
+
+    #[test]
+    fn a_beacon_from_a_clock_that_is_ahead_does_not_keep_others_from_writing() {
+        let now = Now::read();
+        let [mut fast, mut right] = ["a", "b"].map(|name| BeaconTracker::new(name, 10 * SECOND, 60 * SECOND, now));
+        let ahead = fast.renew(now + 7200 * SECOND, &Beacons::default(), 1).unwrap();
+        assert!(right.renew(now, &ahead, 2).unwrap().beacons.contains_key(&2));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use super::event::MigrationEvent;
 use super::job::{Asker, BackfillJob};
 use super::message::{TaskId, TaskResult};
 use super::missing::Missing;
+use super::objection::Objection;
 use super::outbox::{Reason, is_outage};
 use super::requests::Requests;
 use super::shared::{Shared, Signal};
@@ -287,16 +288,11 @@ impl Backfill {
         let state = match (status.verified, status.running) {
             (true, _) => Ok(format!("{} keys verified in {store}", status.keys)),
             (false, true) => {
-                let so_far = format!("the backfill of {store} runs: {} of {} keys", status.done, status.keys);
-                Err(match self.run.as_ref().and_then(Run::troubles) {
-                    Some(troubles) => format!("{so_far}; it waits for {troubles}"),
-                    None => so_far,
-                })
+                let waits_for = self.run.as_ref().and_then(Run::troubles);
+                Err(Objection::BackfillRuns { store, done: status.done, keys: status.keys, waits_for })
             }
-            (false, false) if status.too_large > 0 => {
-                Err(format!("the backfill is not verified: {} keys are too large for {store}", status.too_large))
-            }
-            (false, false) => Err("the backfill is not verified".to_owned()),
+            (false, false) if status.too_large > 0 => Err(Objection::BackfillLeftOut { store, keys: status.too_large }),
+            (false, false) => Err(Objection::BackfillNotVerified),
         };
         Gate::new("backfill", state)
     }

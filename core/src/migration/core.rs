@@ -175,7 +175,7 @@ impl MultiCore {
             Input::Prefixes(prefixes) => self.prefixes(now, prefixes),
             Input::RestoreAsked => self.restore.ask(shared, now),
             Input::Members(alive) => self.members = Some(alive),
-            Input::Arrival(arrival) => self.arrival = Some(arrival),
+            Input::Arrival(arrival) => self.arrival = arrival,
             Input::Shutdown { drain } => self.shutdown(now, drain),
         }
         self.pass_on(now);

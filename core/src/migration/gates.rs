@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::core::MultiCore;
+use super::objection::Objection;
 use super::shared::Shared;
 use super::side::Side;
 use super::status::{Gate, Rollback, millis};
@@ -19,6 +20,9 @@ const MEMBERS: &str = "members";
 /// The gate of gossip that does not arrive.
 const PROPAGATION: &str = "propagation";
 
+/// Gossip that takes this long is in trouble, however long heartbeats may take.
+const SLOWEST_BEACON: Duration = Duration::from_secs(5);
+
 /// How exactly it is known since when the way back is not open.
 const NOTED_EVERY: Duration = Duration::from_millis(500);
 
@@ -28,10 +32,10 @@ impl MultiCore {
     pub fn gates(&self, now: Now) -> Vec<Gate> {
         let shared = &self.shared;
         let mut parity = self.parity.gate(shared, now);
-        if let Some(reason) = self.restore.keeps_apart(shared) {
-            (parity.open, parity.reason) = (false, reason);
+        if let Some(objection) = self.restore.keeps_apart(shared) {
+            parity = Gate { warning: parity.warning, ..Gate::new("parity", Err(objection)) };
         }
-        let mirror = if shared.durable.mirror { Ok("on".to_owned()) } else { Err("mirroring is off".to_owned()) };
+        let mirror = if shared.durable.mirror { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) };
         let mut gates = vec![Gate::new("mirror", mirror)];
         gates.extend(shared.keys_gate());
         gates.extend(self.sizes.gate(shared));
@@ -54,25 +58,23 @@ impl MultiCore {
         self.gates(now).into_iter().filter(|gate| !gate.open && gate.name != PRIMARY).collect()
     }
 
-    fn members_gate(&self) -> Result<String, String> {
-        let Some(members) = self.members else { return Err("the members are not known yet".to_owned()) };
+    fn members_gate(&self) -> Result<String, Objection> {
+        let Some(members) = self.members else { return Err(Objection::MembersUnknown) };
         // A ring of a prefix that many nodes share has no more instances than there are nodes.
         let instances = self.shared.durable.known_instances();
         let text = format!("{members} members for {instances} instances");
-        if members * 100 >= instances * 95 { Ok(text) } else { Err(format!("only {text}")) }
+        if members * 100 >= instances * 95 { Ok(text) } else { Err(Objection::FewMembers { members, instances }) }
     }
 
     /// Whether gossip is seen to arrive. Nothing is said where it is not measured, or there is nobody to hear of.
-    fn propagation_gate(&self) -> Option<Result<String, String>> {
+    fn propagation_gate(&self) -> Option<Result<String, Objection>> {
         let Arrival { worst, silent, overdue } = self.arrival.filter(|_| self.members > Some(1))?;
-        let limit = self.shared.config.heartbeat_timeout / 4;
-        let text =
-            |took: Duration| format!("beacons take up to {} ms, of at most {} ms", took.as_millis(), limit.as_millis());
-        Some(match worst {
-            None => Err("no beacon of another node has come yet".to_owned()),
-            Some(_) if overdue => Err(format!("no beacon of another node has come for {} s", silent.as_secs())),
-            Some(took) if took < limit => Ok(text(took)),
-            Some(took) => Err(text(took)),
+        let limit_ms = millis(SLOWEST_BEACON.min(self.shared.config.heartbeat_timeout / 4));
+        Some(match worst.map(millis) {
+            None => Err(Objection::NoBeacon),
+            Some(_) if overdue => Err(Objection::BeaconsOverdue { since_ms: millis(silent) }),
+            Some(worst_ms) if worst_ms >= limit_ms => Err(Objection::SlowBeacons { worst_ms, limit_ms }),
+            Some(worst_ms) => Ok(format!("beacons take up to {worst_ms} ms, of at most {limit_ms} ms")),
         })
     }
 
@@ -117,7 +119,7 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
     let age = outbox.oldest().map_or(Duration::ZERO, |oldest| now.mono.saturating_duration_since(oldest));
     let store = shared.other_kind();
     let state = if age > shared.config.patience() {
-        Err(format!("{} keys wait for {store}, the oldest for {} s", outbox.len(), age.as_secs()))
+        Err(Objection::OutboxWaits { store, keys: outbox.len(), oldest_ms: millis(age) })
     } else if outbox.len() == 0 {
         Ok("empty".to_owned())
     } else {
@@ -127,7 +129,7 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
 }
 
 fn lag_gate(shared: &Shared, now: Now) -> Gate {
-    let (lag, limit) = (shared.mirror_lag(now), shared.config.heartbeat_timeout / 4);
-    let text = format!("{} ms, at most {} ms", lag.as_millis(), limit.as_millis());
-    Gate::new("lag", if lag < limit { Ok(text) } else { Err(format!("the mirror lags by {text}")) })
+    let (lag_ms, limit_ms) = (millis(shared.mirror_lag(now)), millis(shared.config.heartbeat_timeout / 4));
+    let text = format!("{lag_ms} ms, at most {limit_ms} ms");
+    Gate::new("lag", if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })
 }

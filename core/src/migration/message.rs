@@ -137,8 +137,8 @@ pub enum Input {
     RestoreAsked,
     /// How many members of the gossip cluster are alive, this node included.
     Members(usize),
-    /// How gossip arrives at this node, where that is measured.
-    Arrival(Arrival),
+    /// How gossip arrives at this node, while that is measured.
+    Arrival(Option<Arrival>),
     /// Send what waits in the outbox, for at most this long.
     Shutdown {
         /// The limit.

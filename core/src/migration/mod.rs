@@ -67,6 +67,7 @@ mod known;
 mod limits;
 mod message;
 mod missing;
+mod objection;
 mod ops;
 mod outbox;
 mod parity;
@@ -94,8 +95,10 @@ pub use self::durable::Durable;
 pub use self::event::MigrationEvent;
 pub use self::limits::{KeyCheck, Sizer};
 pub use self::message::{Input, OpEffect, OpId, OpKind, Output, Task, TaskId, TaskResult, Verdict};
+pub use self::objection::Objection;
 pub use self::read::{Read, ReadJoin, WatchJoin};
 pub use self::side::Side;
+pub(crate) use self::status::millis;
 pub use self::status::{
     BackfillStatus, Gate, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
 };

@@ -5,9 +5,11 @@
 //! own. It does not hold up a flip: leaving such a store is what a flip is for. But there is no way back into it.
 
 use super::durable::RefusedWrite;
+use super::objection::Objection;
 use super::ops::leaves_delta;
 use super::shared::Shared;
 use super::side::Side;
+use super::status::millis;
 use crate::clock::Now;
 use crate::kv::StoreError;
 use crate::ring::Desc;
@@ -43,16 +45,14 @@ impl Shared {
     }
 
     /// The gate `primary`.
-    pub(super) fn primary_gate(&self, now: Now) -> Result<String, String> {
+    pub(super) fn primary_gate(&self, now: Now) -> Result<String, Objection> {
         let store = self.config.kind(self.durable.primary);
         match self.refused(now) {
             None => Ok(format!("{store} takes writes")),
-            Some(refused) => Err(format!(
-                "{store} has not taken what this node writes into its rings for {} s: {}. A flip does not wait for this gate, \
-                 but there would be no way back into {store}",
-                now.mono.saturating_duration_since(refused.since).as_secs(),
-                refused.answer
-            )),
+            Some(refused) => {
+                let since_ms = millis(now.mono.saturating_duration_since(refused.since));
+                Err(Objection::WritesRefused { store, since_ms, error: refused.answer.clone() })
+            }
         }
     }
 }

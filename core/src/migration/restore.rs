@@ -26,6 +26,7 @@ use super::event::MigrationEvent;
 use super::job::{Asker, Job, RestoreJob};
 use super::message::{Task, TaskResult};
 use super::missing::lives;
+use super::objection::Objection;
 use super::outbox::is_outage;
 use super::shared::{Shared, Signal};
 use super::status::{NAMED, RestoreStatus, millis};
@@ -242,11 +243,10 @@ impl Restore {
     }
 
     /// Why the stores cannot be reported as equal while this goes on.
-    pub(super) fn keeps_apart(&self, shared: &Shared) -> Option<String> {
+    pub(super) fn keeps_apart(&self, shared: &Shared) -> Option<Objection> {
         let run = self.0.as_ref()?;
-        let error = run.last_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
         let (store, primary, joined, keys) = (shared.other_kind(), shared.primary_kind(), run.joined, run.found.len());
-        Some(format!("what only {store} has is not in {primary} yet, {joined} of {keys} keys{error}"))
+        Some(Objection::RestoreRuns { store, primary, joined, keys, error: run.last_error.clone() })
     }
 
     /// How long a restore has been going on without holding anything up, and what it waits for.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use super::event::MigrationEvent;
 use super::job::{Asker, Job, SizesJob};
 use super::message::{Task, TaskResult};
+use super::objection::Objection;
 use super::outbox::is_outage;
 use super::shared::{Shared, Signal};
 use super::side::Side;
@@ -214,19 +215,11 @@ impl Sizes {
         large
     }
 
-    /// Those that are too large for the other store, in words.
-    pub(super) fn too_large_for(&self, shared: &Shared) -> Option<String> {
+    /// Those that are too large for the other store.
+    pub(super) fn too_large_for(&self, shared: &Shared) -> Option<Objection> {
         let over: Vec<_> = self.large_values().into_iter().filter(|value| value.size > value.limit).collect();
-        let (values, them) = match over.len() {
-            0 => return None,
-            1 => ("a value is".to_owned(), "it"),
-            n => (format!("{n} values are"), "them"),
-        };
-        Some(format!(
-            "{values} too large for {}: {}; make {them} smaller (fewer tokens or instances), or delete what nobody needs",
-            shared.other_kind(),
-            named(&over),
-        ))
+        let (store, values) = (shared.other_kind(), over.len());
+        (values > 0).then(|| Objection::TooLarge { store, values, such_as: named(&over) })
     }
 
     /// The gate `size`, which is there only where there is a limit.
@@ -241,8 +234,7 @@ impl Sizes {
         let warning = (!near.is_empty()).then(|| format!("near the limit of {store}: {}", named(&near)));
         let state = match (over, &self.error, self.looked) {
             (Some(over), ..) => Err(over),
-            (None, Some(error), false) => Err(format!("it is not known whether all values fit {store}: {error}")),
-            (None, None, false) => Err(format!("it is not known yet whether all values fit {store}")),
+            (None, error, false) => Err(Objection::SizesUnknown { store, error: error.clone() }),
             (None, _, true) => Ok(format!("every value fits {store}")),
         };
         Some(Gate { warning, ..Gate::new("size", state) })

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::objection::Objection;
 use super::view::Phase;
 use crate::kv::StoreKind;
 
@@ -106,7 +107,7 @@ pub struct PendingFlip {
 }
 
 /// For a status: whole milliseconds.
-pub(super) fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -142,12 +143,15 @@ pub struct LargeValue {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
     /// Its name: `mirror`, `keys` (while there are some that do not fit), `size`, `backfill`, `outbox`, `lag`,
-    /// `parity`, `primary`, `members`.
+    /// `parity`, `primary`, `members`, `propagation`.
     pub name: Cow<'static, str>,
     /// Whether it is fulfilled.
     pub open: bool,
     /// What is so, in words.
     pub reason: String,
+    /// Why it is closed, for programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub objection: Option<Objection>,
     /// What will close it when it goes on like this, or what an operator should know although it is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
@@ -181,10 +185,12 @@ impl std::fmt::Display for Rollback {
 
 impl Gate {
     /// A gate that is open for this reason, or closed for that one.
-    pub(super) fn new(name: &'static str, state: Result<String, String>) -> Self {
-        let open = state.is_ok();
-        let (Ok(reason) | Err(reason)) = state;
-        Self { name: name.into(), open, reason, warning: None }
+    pub(crate) fn new(name: &'static str, state: Result<String, Objection>) -> Self {
+        let (reason, objection) = match state {
+            Ok(reason) => (reason, None),
+            Err(objection) => (objection.to_string(), Some(objection)),
+        };
+        Self { name: name.into(), open: objection.is_none(), reason, objection, warning: None }
     }
 }
 

@@ -77,7 +77,8 @@ impl MultiCore {
             format!("{} keys wait for {other}, the oldest for {} s: {answer}", outbox.len(), waits.as_secs())
         });
         let unfit = shared.keys_gate().map(|gate| gate.reason);
-        let lacks: Vec<_> = [waiting, self.sizes.too_large_for(shared), unfit].into_iter().flatten().collect();
+        let too_large = self.sizes.too_large_for(shared).map(|objection| objection.to_string());
+        let lacks: Vec<_> = [waiting, too_large, unfit].into_iter().flatten().collect();
         if lacks.is_empty() {
             return None;
         }

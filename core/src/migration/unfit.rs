@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::event::MigrationEvent;
+use super::objection::Objection;
 use super::shared::Shared;
 use super::side::Side;
 use super::status::{Gate, NAMED};
@@ -66,7 +67,7 @@ impl Shared {
     /// What this node has handed out and the store of a side cannot hold, in words.
     pub(super) fn keeps_from(&self, side: Side) -> Option<String> {
         let found = self.unfit[side.index()].iter().filter(|(key, _)| self.durable.known.contains_key(*key));
-        self.named(side, found.collect())
+        self.named(side, found.collect()).map(|objection| objection.to_string())
     }
 
     /// The gate `keys`, which is there only while it is closed.
@@ -75,7 +76,7 @@ impl Shared {
         self.named(other, self.unfit[other.index()].iter().collect()).map(|reason| Gate::new("keys", Err(reason)))
     }
 
-    fn named(&self, side: Side, found: Vec<(&Arc<str>, &String)>) -> Option<String> {
+    fn named(&self, side: Side, found: Vec<(&Arc<str>, &String)>) -> Option<Objection> {
         if found.is_empty() {
             return None;
         }
@@ -85,9 +86,6 @@ impl Shared {
             more => format!(", and {more} more"),
         };
         let store = self.config.kind(side);
-        let (first, count) = (first.join(", "), found.len());
-        Some(format!(
-            "{store} can never hold {count} keys: {first}{more}; delete them, or write them under other names"
-        ))
+        Some(Objection::UnfitKeys { store, keys: found.len(), such_as: first.join(", ") + &more })
     }
 }

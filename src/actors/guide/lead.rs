@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::guide::{Ack, Chain, Epoch, EpochId, GATES, Leader, Next, Patience, Stage, Step, aim, few, reached};
+use annulus_core::guide::{Ack, Chain, Epoch, EpochId, Leader, Next, Patience, Stage, Step, aim, few, gates, reached};
 use annulus_core::kv::{CasAction, Mergeable as _, StoreError, Value};
 
 use super::shared::{GuideOrder, GuideShared, LOOK};
+use super::tell;
 
 /// For how many milliseconds those who went first are watched, unless it is said.
 const SOAK_MS: u64 = 30_000;
@@ -25,8 +26,8 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
     if let Some(unknown) = canary.iter().find(|id| !fleet.nodes.contains_key(*id)) {
         return Err(format!("no live node is called {unknown}"));
     }
-    if let Some(unknown) = overrides.keys().find(|gate| !GATES.contains(&gate.as_str())) {
-        return Err(format!("there is no gate {unknown}; gates are {}", GATES.join(", ")));
+    if let Some(unknown) = overrides.keys().find(|gate| gates().all(|known| known != *gate)) {
+        return Err(format!("there is no gate {unknown}; gates are {}", gates().collect::<Vec<_>>().join(", ")));
     }
     let (id, epoch) = follow_up(&shared, goal)?;
     let stage = epoch.stage;
@@ -136,6 +137,7 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
         }
         (id, latest)
     };
+    tell::all(&shared, &id, &latest).await;
     let fleet = shared.fleet().await;
     if !fleet.nodes.contains_key(&shared.own) {
         shared.state.lock().waits = vec!["this node does not see itself among the members".to_owned()];

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use actix::Recipient;
 use annulus_core::clock::Now;
-use annulus_core::guide::{Ack, Chain, Epoch, Fleet, Follower, Leader, Memory, Stage, reached};
+use annulus_core::guide::{Ack, Chain, Epoch, EpochId, Fleet, Follower, Leader, Memory, Stage, compare_nodes, reached};
 use annulus_core::kv::{CasAction, LwwRegister, Mergeable as _, SharedStore, StoreKind, Value};
 use annulus_core::migration::RuntimeMulti;
 use arc_swap::ArcSwap;
@@ -15,7 +15,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::company::Company;
+use super::sight::JudgedRing;
 use crate::actors::events::EventHub;
+use crate::actors::gossip::shared::GossipShared;
 use crate::actors::members::Members;
 use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::problems::Severity;
@@ -72,6 +74,11 @@ pub(crate) struct GuideShared {
     pub(crate) stores: (StoreKind, StoreKind),
     /// The store that keeps two from deciding differently, and gossip.
     pub(crate) sides: [SharedStore; 2],
+    pub(crate) gossip: Arc<GossipShared>,
+    /// The node's rings, which start after the guide.
+    pub(crate) rings: OnceLock<Vec<JudgedRing>>,
+    /// Time between two beacons while a move is guided.
+    pub(crate) beacon_interval: Duration,
     /// Where decisions are, in both.
     pub(crate) key: String,
     /// What the keys of answers begin with, in gossip.
@@ -106,6 +113,10 @@ pub(crate) struct GuideState {
     pub(crate) leader: Leader,
     /// Whom the fleet waits for, where this node leads.
     pub(crate) waits: Vec<String>,
+    /// The last decision that this node, leading, gave to all others, and when.
+    pub(crate) told: Option<(EpochId, Instant)>,
+    /// By how many milliseconds their clocks were ahead then, at least.
+    pub(crate) clocks: BTreeMap<String, i64>,
     /// Who takes part, and who did until a while ago.
     pub(crate) company: Company,
     /// Whether this node says goodbye, and has no more to say.
@@ -190,12 +201,6 @@ impl GuideShared {
     pub(super) fn is_ours(&self, epoch: &Epoch) -> bool {
         let (one, other) = self.stores;
         [(one, other), (other, one)].contains(&(epoch.from, epoch.to))
-    }
-
-    /// Why this node is not ready to serve, if it is known to be so.
-    pub(super) fn unwell(&self) -> Option<String> {
-        let problems = self.events.current_problems();
-        problems.into_iter().find(|problem| problem.severity == Severity::NotReady).map(|problem| problem.to_string())
     }
 
     /// Tells gossip of decisions that it does not know.
@@ -294,6 +299,13 @@ impl GuideShared {
             let ack = self.answer_of(&name).await;
             fleet.nodes.insert(name, ack);
         }
+        let mut state = self.state.lock();
+        if !state.leads {
+            // Only the leader measures them.
+            state.clocks.clear();
+        }
+        let latest = state.chain.latest().map(|(_, epoch)| epoch);
+        compare_nodes(&mut fleet, latest, env!("CARGO_PKG_VERSION"), &state.clocks);
         fleet
     }
 }

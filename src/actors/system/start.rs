@@ -23,7 +23,7 @@ use super::partition_rings::{register_partition_rings, start_partition_ring};
 use super::rings::{joined_rings, register_rings, start_ring};
 use super::spawner::Spawner;
 use super::stores::other_store;
-use super::two_stores::{start_guide, start_mirror};
+use super::two_stores::{judged, start_guide, start_mirror};
 use super::{Extras, System};
 use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, RuntimeView};
 use crate::actors::events::EventHub;
@@ -107,10 +107,10 @@ impl System {
         let tracker = &config.memberlist.propagation_delay_tracker;
         // Also where it is off: what others write passes through, and counts as nothing wrong.
         codecs.register_apart(BEACONS_KEY, Arc::new(BeaconsCodec));
-        let propagation = gossip.as_ref().filter(|_| tracker.enabled).map(|gossip| {
+        let propagation = gossip.as_ref().filter(|_| tracker.enabled || config.migration.enabled).map(|gossip| {
             let propagation = Propagation::new(env.clone(), &config.node.id, tracker);
             let (store, exit) = (gossip.client.clone(), spawner.tree.exit());
-            tokio::task::spawn_local(propagation.clone().track(store, tracker.beacon_interval, exit));
+            tokio::task::spawn_local(propagation.clone().track(store, exit));
             propagation
         });
         let known = gossip.is_some().then(|| members.clone());
@@ -131,7 +131,7 @@ impl System {
         }
         let guide = match (&two_stores, &gossip) {
             (Some(two_stores), Some(gossip)) if config.migration.enabled => {
-                Some(start_guide(&spawner, &config, &codecs, two_stores, gossip.client.clone(), &members))
+                Some(start_guide(&spawner, &config, &codecs, two_stores, gossip, &members))
             }
             _ => None,
         };
@@ -143,6 +143,9 @@ impl System {
             start_ring(&spawner, &config, ring, &store, mirror, shadow, known, &events, &clock, &lives)
         };
         let rings: Vec<_> = config.rings.iter().map(start).collect();
+        if let Some((guide, _)) = &guide {
+            let _ = guide.rings.set(rings.iter().map(|ring| judged(&config, ring)).collect());
+        }
         let start = |ring| start_partition_ring(&spawner, &config, ring, &store, &events);
         let partition_rings = config.partition_rings.iter().map(start).collect();
         if let Some(gossip) = &gossip {

@@ -1,10 +1,11 @@
 //! The actor of a node with two stores.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use actix::Addr;
-use annulus_core::guide::{Ack, Chain};
+use annulus_core::guide::{Ack, Chain, RingGates};
 use annulus_core::kv::{CborCodec, Codecs, LwwRegister, SharedStore, StoreKind};
 use annulus_core::migration::{KeyCheck, MultiConfig, Sizer};
 use arc_swap::ArcSwap;
@@ -12,16 +13,21 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 
 use super::error::StartError;
-use super::rings::options;
+use super::gossip_side::GossipSide;
+use super::rings::{RingEntry, options};
 use super::spawner::Spawner;
 use crate::actors::events::EventHub;
 use crate::actors::guide::Guide;
 use crate::actors::guide::shared::{GuideShared, GuideState};
+use crate::actors::guide::sight::JudgedRing;
 use crate::actors::members::Members;
 use crate::actors::mirror::Mirror;
 use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::multi::MultiStore;
 use crate::config::Config;
+
+/// Time between two beacons while a move is guided; less where heartbeats time out sooner than after a minute.
+const BEACONS: Duration = Duration::from_secs(5);
 
 /// Both stores of a node as one.
 pub(super) struct MirroredStores {
@@ -75,7 +81,7 @@ pub(super) fn start_guide(
     config: &Config,
     codecs: &Arc<Codecs>,
     two_stores: &MirroredStores,
-    gossip: SharedStore,
+    gossip: &GossipSide,
     members: &Arc<ArcSwap<Members>>,
 ) -> (Arc<GuideShared>, Addr<Guide>) {
     let (key, answers) =
@@ -94,7 +100,10 @@ pub(super) fn start_guide(
         env: mirror.env.clone(),
         own: config.node.id.clone(),
         stores: (multi.primary, multi.secondary),
-        sides: [server.clone(), gossip],
+        sides: [server.clone(), gossip.client.clone()],
+        gossip: gossip.store.clone(),
+        rings: OnceLock::new(),
+        beacon_interval: config.rings.iter().map(|ring| ring.heartbeat_timeout / 12).fold(BEACONS, Duration::min),
         key,
         answers,
         members: members.clone(),
@@ -108,6 +117,12 @@ pub(super) fn start_guide(
     });
     let guide = spawner.spawn("guide", Guide::new(shared.clone()));
     (shared, guide)
+}
+
+/// A ring, as the guide looks at it.
+pub(super) fn judged(config: &Config, ring: &RingEntry) -> JudgedRing {
+    let gates = RingGates::new(&ring.config.name, ring.config.heartbeat_period, config.migration.steady_for);
+    JudgedRing { snapshot: ring.shared.snapshot.clone(), shadow: ring.shadow.clone(), gates: Mutex::new(gates) }
 }
 
 /// Which keys each of two stores can hold.

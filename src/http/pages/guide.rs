@@ -92,7 +92,7 @@ fn nodes(status: &GuideStatus) -> Markup {
                                     td {
                                         @if ack.closed.is_empty() { span.fine { "✓ nothing" } }
                                         @for (gate, reason) in &ack.closed {
-                                            strong.bad { "▲ " (visible(gate)) } ": " (visible(reason)) " "
+                                            strong.bad { "▲ " (visible(gate)) } ": " (visible(&reason.to_string())) " "
                                         }
                                     }
                                 }

@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::super::*;
-use super::{ack, rest};
+use super::{ack, because, rest};
 use crate::clock::Now;
 use crate::kv::{Mergeable, laws};
-use crate::migration::Phase;
-use crate::migration::tests::world::Fault;
+use crate::migration::{Objection, Phase};
 
 /// A fleet in which everybody does what it is told at once.
 struct Obedient {
     followers: BTreeMap<String, Follower>,
     chain: Chain,
-    closed: BTreeMap<String, String>,
+    closed: BTreeMap<String, Objection>,
 }
 
 impl Obedient {
@@ -74,7 +73,7 @@ fn a_fleet_goes_to_its_goal_and_back_and_not_back_from_where_the_old_store_is_gi
 #[test]
 fn a_closed_gate_holds_everybody_until_somebody_takes_it_upon_himself() {
     let mut fleet = Obedient::new(rest(Stage::Wired, Stage::Dual));
-    fleet.closed.insert("size".to_owned(), "too large".to_owned());
+    fleet.closed.insert("size".to_owned(), because("too large"));
     fleet.step(false, true);
     let (next, _) = fleet.step(false, true);
     assert!(matches!(&next, Next::Wait(waits) if waits.len() == 3 && waits[0] == "a: size: too large"), "{next:?}");
@@ -225,7 +224,7 @@ fn a_canary_that_dies_sends_the_others_back_and_an_abort_that_is_given_up_releas
     assert!(matches!(fleet.step(true, true).0, Next::Issue(epoch) if epoch.step == Step::Return));
 
     let mut fleet = Obedient::new(Epoch { releases: true, ..rest(Stage::Flipped, Stage::Wired) });
-    fleet.closed.insert("rollback".to_owned(), "stale".to_owned());
+    fleet.closed.insert("rollback".to_owned(), because("stale"));
     fleet.step(false, true);
     fleet.step(true, true);
     let (_, latest) = fleet.chain.latest().unwrap();
@@ -268,7 +267,7 @@ impl Watched {
     /// A node says that one of its gates is closed, or that all are open. Its clock shows what it likes.
     fn says(&mut self, node: &str, closed: Option<&str>) {
         let ack = self.answers.nodes.get_mut(node).unwrap().as_mut().unwrap();
-        ack.closed = closed.map(|gate| (gate.to_owned(), "it is so".to_owned())).into_iter().collect();
+        ack.closed = closed.map(|gate| (gate.to_owned(), because("it is so"))).into_iter().collect();
         ack.unix_ms = 7_200_000 - ack.unix_ms - 1;
     }
 
@@ -351,38 +350,4 @@ fn the_others_follow_only_while_their_gates_are_open() {
     watched.says("a", Some("members"));
     assert!(matches!(watched.at(61), Next::Wait(_)));
     watched.goes_back(662, "a: members");
-}
-
-#[test]
-fn every_gate_holds_back_the_steps_that_it_is_for() {
-    use Stage::{Dual, Flipped, Sealed, Shadow, Wired};
-    let node = &crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0];
-    let status = node.core.status(crate::clock::Now::read());
-    let steps =
-        [(Wired, Dual), (Dual, Shadow), (Shadow, Flipped), (Flipped, Sealed), (Flipped, Shadow), (Shadow, Dual)];
-    let held = |gate: &'static str| {
-        let gate = crate::migration::Gate { name: gate.into(), open: false, reason: String::new(), warning: None };
-        let status = crate::migration::MigrationStatus {
-            gates: vec![gate],
-            rollback: crate::migration::Rollback::Safe,
-            ..status.clone()
-        };
-        steps.map(|(at, next)| !closed(&status, at, next).is_empty())
-    };
-    let (yes, no) = (true, false);
-    for (gate, expected) in [
-        ("keys", [yes, yes, yes, no, yes, no]),
-        ("size", [yes, yes, yes, no, yes, no]),
-        ("mirror", [no, yes, yes, no, yes, no]),
-        ("backfill", [no, yes, yes, no, yes, no]),
-        ("outbox", [no, yes, yes, no, yes, no]),
-        ("lag", [no, yes, yes, no, yes, no]),
-        ("parity", [no, yes, yes, no, yes, no]),
-        ("members", [yes, yes, yes, yes, no, no]),
-        ("propagation", [yes, yes, yes, yes, no, no]),
-        // It says that there would be no way back, which is to be known.
-        ("primary", [no; 6]),
-    ] {
-        assert_eq!(held(gate), expected, "{gate}");
-    }
 }

@@ -58,8 +58,6 @@ pub(super) struct Member {
     leads: bool,
     leader: Leader,
     waits: Vec<String>,
-    /// Why it is not ready to serve.
-    pub(super) unwell: Option<String>,
     /// Until when it hears of no decision.
     pub(super) deaf_until: Duration,
 }
@@ -197,8 +195,7 @@ impl Guides {
             return;
         }
         let said = member.answers.get(&n);
-        let ack =
-            Ack { leads: member.leads, ..Ack::of(&member.follower, &name(n), &status, member.unwell.clone(), STORES) };
+        let ack = Ack { leads: member.leads, ..Ack::of(&member.follower, &name(n), &status, &[], STORES) };
         let is_said = |said: &&(u64, Ack)| Ack { unix_ms: 0, ..said.1.clone() } == ack;
         if said.filter(is_said).is_none() {
             let number = said.map_or(0, |(number, _)| *number).max(world.at.as_millis() as u64) + 1;

@@ -2,6 +2,7 @@
 
 mod decisions;
 mod fleets;
+mod gates;
 mod majority;
 mod model;
 mod scenarios;
@@ -10,6 +11,12 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::kv::StoreKind;
+use crate::migration::Objection;
+
+/// An objection in these words.
+fn because(words: &str) -> Objection {
+    Objection::NotReady { problem: words.to_owned() }
+}
 
 /// A fleet that rests here, and is to go there.
 fn rest(stage: Stage, goal: Stage) -> Epoch {

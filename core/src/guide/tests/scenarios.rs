@@ -6,7 +6,7 @@
 //! reader may see less than before. In the end the fleet must be where it was to go, whoever died on the way.
 //!
 //! What is not here: the runtime file, which a guided node does not follow (`tests/guided_migration.rs`), and two
-//! clusters that meet at one address, which labels keep apart (`swim::tests::foreign_cluster`).
+//! clusters that meet at one address, which labels keep apart (`tests/soak/neighbours.rs`).
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::super::comparison::ParityReport;
+use super::super::objection::{Objection, ppm, would_move};
 use super::super::parity::Parity;
 use super::super::shared::Shared;
-use super::super::status::{Gate, NAMED};
+use super::super::status::{Gate, NAMED, millis};
 use crate::clock::Now;
 
 /// A comparison older than this many periods says nothing any more.
@@ -17,75 +18,53 @@ impl Parity {
         Gate { warning: self.may_move(shared, now), ..Gate::new("parity", self.state(shared, now)) }
     }
 
-    fn state(&self, shared: &Shared, now: Now) -> Result<String, String> {
-        let store = shared.other_kind();
-        let failed = |what: &str| match &self.error {
-            Some(error) => Err(format!("{what}: {error}")),
-            None => Err(what.to_owned()),
-        };
-        let Some((at, report)) = &self.last else { return failed("the stores were not compared yet") };
-        if now.mono.saturating_duration_since(*at) > shared.parity_period() * STALE_PERIODS {
-            return failed("the stores were not compared lately");
+    fn state(&self, shared: &Shared, now: Now) -> Result<String, Objection> {
+        let not_compared = |age_ms| Err(Objection::NotCompared { age_ms, error: self.error.clone() });
+        let Some((at, report)) = &self.last else { return not_compared(None) };
+        let age = now.mono.saturating_duration_since(*at);
+        if age > shared.parity_period() * STALE_PERIODS {
+            return not_compared(Some(millis(age)));
         }
         if report.secondary_has_all {
             return self.would_move(shared, report, now);
         }
-        let ahead: Vec<&str> =
-            report.rings.values().flat_map(|ring| ring.dated_ahead.ids.iter().map(String::as_str)).collect();
-        let ahead = match ahead.as_slice() {
-            [] => String::new(),
-            ids => format!(
-                "; instances dated ahead of the clock are not brought over: {}. Set their clocks, or forget them",
-                ids.join(", ")
-            ),
-        };
         if report.unreadable.count > 0 {
-            return Err(format!(
-                "{} keys cannot be read in one of the stores, such as {:?}: mend or delete them, or see to the rights",
-                report.unreadable.count,
-                report.unreadable.ids.first().map_or("", String::as_str)
-            ));
+            let such_as = report.unreadable.ids.first().cloned().unwrap_or_default();
+            return Err(Objection::Unreadable { keys: report.unreadable.count, such_as });
         }
-        let rings: usize = report.rings.values().map(|ring| ring.only_primary.count + ring.differing.count).sum();
-        let (keys, values) = (report.only_primary.count, report.values.len());
-        let moved = 100.0 * report.ownership_delta;
-        Err(format!(
-            "{store} lacks {keys} keys, {rings} instances, something of {values} other values: {moved:.2} % of the ring \
-             would move{ahead}"
-        ))
+        Err(Objection::Missing {
+            store: shared.other_kind(),
+            keys: report.only_primary.count,
+            instances: report.rings.values().map(|ring| ring.only_primary.count + ring.differing.count).sum(),
+            values: report.values.len(),
+            moved_ppm: ppm(report.ownership_delta),
+            dated_ahead: report.rings.values().flat_map(|ring| ring.dated_ahead.ids.iter().cloned()).collect(),
+        })
     }
 
     /// The other store has all that the primary has. What it has besides is no reason to wait for a moment: an instance
     /// that has just joined by way of the other store is on its way here. But when it stays so, a flip makes owners of
     /// those instances and brings those keys, and nobody here has ever seen them: they are another cluster's, or what a
     /// crash took from the primary.
-    fn would_move(&self, shared: &Shared, report: &ParityReport, now: Now) -> Result<String, String> {
+    fn would_move(&self, shared: &Shared, report: &ParityReport, now: Now) -> Result<String, Objection> {
         let (store, primary) = (report.secondary, report.primary);
-        let share = format!("{:.2} % of the ring would move", 100.0 * report.ownership_delta);
+        let moved_ppm = ppm(report.ownership_delta);
         let keys = self.settled_only_there(now, shared.grace());
         if !keys.is_empty() {
-            let named = keys.iter().take(NAMED).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
-            return Err(format!(
-                "{store} has {} keys that {primary} has not ({named}): {share}. If they are ours, take them over with \
-                 `annulus migrate restore`; if nobody needs them, delete them",
-                keys.len()
-            ));
+            let such_as = keys.iter().take(NAMED).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
+            return Err(Objection::ExtraKeys { store, primary, keys: keys.len(), such_as, moved_ppm });
         }
         let instances = || report.rings.values().flat_map(|ring| &ring.only_secondary.ids);
         let more: usize = report.rings.values().map(|ring| ring.only_secondary.count).sum();
         if more > 0 {
-            let named = instances().take(NAMED).map(|id| format!("{id:?}")).collect::<Vec<_>>().join(", ");
-            return Err(format!(
-                "{store} has {more} instances that {primary} has not ({named}): a flip would give them a part of the ring, \
-                 {share}. Are they of another cluster? `annulus ring forget` removes them there; if they are ours, \
-                 `annulus migrate restore` takes them over"
-            ));
+            let such_as = instances().take(NAMED).map(|id| format!("{id:?}")).collect::<Vec<_>>().join(", ");
+            return Err(Objection::ExtraInstances { store, primary, instances: more, such_as, moved_ppm });
         }
         match self.moving(now) {
             Some(since) if since >= shared.grace() => {
-                Err(format!("{store} says something else than {primary}, for {} s now: {share}", since.as_secs()))
+                Err(Objection::OwnersDiffer { store, primary, since_ms: millis(since), moved_ppm })
             }
-            _ => Ok(format!("{store} has everything, {share}")),
+            _ => Ok(format!("{store} has everything, {}", would_move(moved_ppm))),
         }
     }
 

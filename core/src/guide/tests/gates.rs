@@ -1,0 +1,174 @@
+//! What closes each gate of a guided move, and what it holds up. The multi store's own gates are closed in
+//! `migration::tests`; `tests/guided_gates.rs` closes gates on whole nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::super::gates::{Passage, closed};
+use super::*;
+use crate::clock::Now;
+use crate::migration::tests::world::{Fault, secs};
+use crate::migration::{Gate, MigrationStatus, Rollback};
+use crate::ring::{Desc, Instance, RingOptions, Snapshot};
+use crate::swim::{Member, Trailer};
+use crate::wire::message::{MemberState, VSN, WireIp};
+
+/// Node `a` of a ring of four, which has been steady for long.
+struct Scene {
+    gates: RingGates,
+    now: Now,
+    /// Instances, with the age of their heartbeats in seconds.
+    ages: BTreeMap<&'static str, i64>,
+    members: Vec<&'static str>,
+    mismatches: u64,
+    window: Duration,
+    goes_first: bool,
+}
+
+const OPEN: [&str; 0] = [];
+
+impl Scene {
+    fn new() -> Self {
+        let members = vec!["a", "b", "c", "d"];
+        let (gates, ages) = (RingGates::new("ring", secs(15), secs(120)), members.iter().map(|id| (*id, 0)).collect());
+        let mut scene =
+            Self { gates, now: Now::read(), ages, members, mismatches: 0, window: secs(1), goes_first: false };
+        assert_eq!(scene.after(0), ["steady"], "the node has just started");
+        assert_eq!(scene.after(120), OPEN);
+        scene
+    }
+
+    /// The gates that are closed so many seconds later.
+    fn after(&mut self, seconds: u64) -> Vec<&'static str> {
+        self.now = self.now + secs(seconds);
+        let mut desc = Desc::default();
+        for (token, (id, age)) in (1..).zip(&self.ages) {
+            let instance =
+                Instance { timestamp: self.now.unix_secs() - age, tokens: [token].into(), ..Instance::default() };
+            desc.instances.insert((*id).into(), instance);
+        }
+        let options = RingOptions { heartbeat_timeout: secs(60), ..RingOptions::default() };
+        let ring = &Snapshot::build(&desc, &options, self.now.unix);
+        let members: Vec<_> = self.members.iter().map(|name| self.member(name)).collect();
+        let Self { mismatches, window, goes_first, .. } = *self;
+        let sight = RingSight { own: "a", ring, members: &members, mismatches, window, goes_first };
+        self.gates.look(&sight, self.now).into_iter().map(|(gate, _)| gate).collect()
+    }
+
+    fn member(&self, name: &str) -> Arc<Member> {
+        let trailer = Trailer { own_types: !name.starts_with("mimir"), ..Trailer::default() };
+        Arc::new(Member {
+            name: name.into(),
+            addr: WireIp::NONE,
+            port: 1,
+            meta: Bytes::new(),
+            announced: trailer.around(&Bytes::new()),
+            incarnation: 1,
+            state: MemberState::Alive,
+            vsn: VSN,
+            since: self.now.mono,
+        })
+    }
+}
+
+#[test]
+fn an_instance_that_beats_and_is_no_member_is_an_island_however_many_members_there_are() {
+    let mut scene = Scene::new();
+    scene.members = vec!["a", "b", "c", "querier"];
+    assert_eq!(scene.after(1), ["islands"]);
+    scene.members = vec!["a", "b", "c", "mimir-5f3a"];
+    assert_eq!(scene.after(1), OPEN, "it may be that member under another name");
+    scene.members.pop();
+    scene.ages.insert("d", 32);
+    assert_eq!(scene.after(1), OPEN, "it is dead");
+}
+
+#[test]
+fn a_ring_is_steady_some_time_after_its_last_change() {
+    let mut scene = Scene::new();
+    scene.ages.remove("d");
+    assert_eq!([scene.after(1), scene.after(119)], [["steady"]; 2]);
+    assert_eq!(scene.after(1), OPEN);
+}
+
+#[test]
+fn a_lookup_that_differs_counts_for_two_heartbeats() {
+    let mut scene = Scene::new();
+    scene.mismatches = 1;
+    assert_eq!([scene.after(1), scene.after(31)], [["lookups"]; 2]);
+    assert_eq!(scene.after(1), OPEN);
+}
+
+#[test]
+fn a_flip_must_fit_four_times_into_the_heartbeat_timeout() {
+    let mut scene = Scene::new();
+    scene.window = secs(15);
+    assert_eq!(scene.after(1), OPEN);
+    scene.window = secs(16);
+    assert_eq!(scene.after(1), ["window"]);
+}
+
+#[test]
+fn who_goes_first_is_compared_with_how_it_was_before() {
+    let mut scene = Scene::new();
+    scene.ages.insert("d", 100);
+    assert_eq!(scene.after(1), OPEN);
+    scene.goes_first = true;
+    scene.ages.insert("c", 100);
+    assert_eq!(scene.after(1), OPEN, "one more may be chance");
+    scene.ages.insert("b", 40);
+    assert_eq!(scene.after(1), ["watch"]);
+    scene.ages.insert("b", 100);
+    assert_eq!(scene.after(1), ["health", "watch"]);
+}
+
+#[test]
+fn another_minor_version_or_a_clock_that_is_off_holds_the_flip_and_not_the_way_back() {
+    let waits = |goal, version: &str, ahead| {
+        let next = Stage::Shadow.toward(goal).unwrap();
+        let chain = Chain::from(vec![Epoch { step: Step::Prepare { next }, ..rest(Stage::Shadow, goal) }]);
+        let ((id, epoch), mut follower) = (chain.latest().unwrap(), Follower::default());
+        follower.see(id, epoch);
+        let answer = Ack { version: version.to_owned(), ..ack(&follower, Stage::Shadow) };
+        let mut fleet = Fleet { nodes: [("a".to_owned(), Some(answer))].into(), ..Fleet::default() };
+        compare_nodes(&mut fleet, Some(epoch), "0.2.0", &[("a".to_owned(), ahead)].into());
+        match advance((id, epoch), &fleet, false, false) {
+            Next::Wait(waits) => waits.concat(),
+            _ => String::new(),
+        }
+    };
+    assert_eq!(waits(Stage::Flipped, "0.2.7", 999), "");
+    assert!(waits(Stage::Flipped, "0.20.0", 0).starts_with("a: versions: it runs 0.20.0"));
+    assert!(waits(Stage::Flipped, "0.2.0", -1000).starts_with("a: skew: "));
+    assert_eq!(waits(Stage::Wired, "0.1.0", 5000), "");
+}
+
+#[test]
+fn every_gate_holds_back_the_steps_that_it_is_for() {
+    use Stage::{Dual, Flipped, Sealed, Shadow, Wired};
+    let status = crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0].core.status(Now::read());
+    let steps =
+        [(Wired, Dual), (Dual, Shadow), (Shadow, Flipped), (Flipped, Sealed), (Flipped, Shadow), (Shadow, Dual)];
+    let passages = steps.map(|(at, next)| Passage::between(at, next));
+    for (gates, expected) in [
+        // The steps above, and the soak.
+        ("keys size", "xxx.x.x"),
+        ("mirror backfill outbox lag parity", ".xx.x.x"),
+        ("ready members propagation", "xxxx..x"),
+        ("islands versions", "xxxx..."),
+        ("steady lookups window", "..x...."),
+        ("skew", "..xx..."),
+        ("primary health watch", "......x"),
+    ] {
+        for gate in gates.split(' ') {
+            let gates = vec![Gate::new(gate, Err(because("")))];
+            let status = MigrationStatus { gates, rollback: Rollback::Safe, ..status.clone() };
+            let holds = |passage: Option<Passage>| passage.is_some_and(|way| !closed(&status, &[], way).is_empty());
+            let all = passages.into_iter().chain([Some(Passage::Soak)]);
+            let held: String = all.map(|passage| if holds(passage) { 'x' } else { '.' }).collect();
+            assert_eq!(held, expected, "{gate}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Gates hold a guided move back on whole nodes, for as long as their cause lasts. In virtual time.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use annulus::config::StoreKind;
+use annulus::http::types::GuideOrder;
+use annulus::migration::{Objection, Stage};
+use annulus::testing::Cluster;
+use annulus_testkit::guided::{self, wait_for};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn order(cluster: &Cluster, order: GuideOrder) {
+    cluster.run(cluster.node(0).guide(order)).unwrap();
+}
+
+/// The fleet, one step before its flip.
+fn before_the_flip(cluster: Cluster) -> Cluster {
+    order(&cluster, GuideOrder::to(Stage::Shadow));
+    wait_for(&cluster, 0, Stage::Shadow);
+    cluster
+}
+
+/// A flip for which only this gate counts, of those that the same trouble closes.
+fn flip_despite(gates: &[&str]) -> GuideOrder {
+    let overrides = gates.iter().map(|gate| ((*gate).to_owned(), "a test".to_owned())).collect();
+    GuideOrder { overrides, ..GuideOrder::to(Stage::Flipped) }
+}
+
+/// Lets a minute pass in which nobody flips, and returns what a node objects then at this gate.
+fn held(cluster: &Cluster, node: &str, gate: &str) -> Objection {
+    cluster.advance(60 * SECOND);
+    let status = cluster.run(cluster.node(0).guide_status()).unwrap();
+    assert!(cluster.nodes().all(|node| node.migration().unwrap().primary == StoreKind::InMemory), "{status:#?}");
+    assert!(status.waits.iter().any(|wait| wait.starts_with(&format!("{node}: {gate}: "))), "{status:#?}");
+    status.fleet.nodes[node].as_ref().unwrap().closed[gate].clone()
+}
+
+#[test]
+fn a_clock_that_is_off_holds_the_flip_until_it_is_set() {
+    let cluster = before_the_flip(guided::fleet(4, 1));
+    cluster.skew(2, -1500);
+    order(&cluster, flip_despite(&[]));
+    assert_eq!(held(&cluster, "node-2", "skew"), Objection::ClockOff { ahead_ms: -1500, limit_ms: 1000 });
+    cluster.skew(2, 400);
+    wait_for(&cluster, 0, Stage::Flipped);
+}
+
+#[test]
+fn a_change_of_size_holds_the_flip_until_the_ring_is_steady() {
+    let mut cluster = before_the_flip(guided::fleet_with(4, 2, |config| config.migration.steady_for = 120 * SECOND));
+    cluster.advance(120 * SECOND);
+    cluster.leave(3);
+    order(&cluster, flip_despite(&[]));
+    assert!(matches!(held(&cluster, "node-1", "steady"), Objection::RingChanges { limit_ms: 120_000, .. }));
+    wait_for(&cluster, 0, Stage::Flipped);
+}
+
+#[test]
+fn a_node_that_only_the_old_store_hears_of_holds_the_flip_until_it_is_back() {
+    let cluster = before_the_flip(guided::fleet(4, 3));
+    cluster.cut(&[3], &[0, 1, 2]);
+    // As in a fleet of twenty, where one is too few for the gate `members`.
+    order(&cluster, flip_despite(&["members", "parity"]));
+    let objection = held(&cluster, "node-1", "islands");
+    assert!(matches!(&objection, Objection::Islands { instances: 1, such_as, .. } if such_as == "node-3"));
+    cluster.heal();
+    wait_for(&cluster, 0, Stage::Flipped);
+}
+
+#[test]
+fn beacons_are_measured_during_a_move_without_being_configured_and_late_ones_hold_it() {
+    let cluster = before_the_flip(guided::fleet(4, 4));
+    // To this node all beacons seem to have taken that long.
+    cluster.skew(1, 6000);
+    cluster.advance(30 * SECOND);
+    order(&cluster, flip_despite(&["skew"]));
+    assert!(matches!(
+        held(&cluster, "node-1", "propagation"),
+        Objection::SlowBeacons { worst_ms: 6000.., limit_ms: 5000 }
+    ));
+    cluster.skew(1, 0);
+    wait_for(&cluster, 0, Stage::Flipped);
+}
+
+#[test]
+fn a_canary_that_sees_others_turn_unhealthy_sends_the_fleet_back_and_it_stays_there() {
+    let mut cluster = before_the_flip(guided::fleet(5, 5));
+    let canary = BTreeSet::from(["node-1".to_owned()]);
+    order(&cluster, GuideOrder { canary, soak_ms: Some(300_000), ..flip_despite(&["members"]) });
+    let reads = |cluster: &Cluster| cluster.node(1).migration().unwrap().primary;
+    cluster.until("the canary reads gossip", || reads(&cluster) == StoreKind::Memberlist);
+    cluster.kill(3);
+    cluster.kill(4);
+    wait_for(&cluster, 0, Stage::Shadow);
+    let log = format!("{:?}", cluster.node(0).guide_log().unwrap());
+    assert!(log.contains("node-1: health: 2 instances"), "{log}");
+    cluster.restart(3);
+    cluster.restart(4);
+    cluster.advance(60 * SECOND);
+    assert_eq!(reads(&cluster), StoreKind::InMemory);
+}

@@ -1,0 +1,61 @@
+//! An update spreads no slower than the models of memberlist's and Serf's gossip say, and reaches everybody. In virtual
+//! time; a test run stops at 128 nodes.
+
+use std::time::Duration;
+
+use annulus_testkit::large_cluster::LargeCluster;
+
+use crate::sized;
+
+const LOSSES: [f64; 3] = [0.0, 0.1, 0.3];
+
+/// What a model says of updates at one size and loss. Of those that reach all nodes, the milliseconds that it takes:
+/// the median and the 99th percentile; and the percentage that never does.
+type Expected = (u64, u64, f64);
+
+/// An event simulation of memberlist's queue of broadcasts, 200 ms and three nodes a round: by size, for each loss.
+const MEMBERLIST: [(usize, [Expected; 3]); 5] = [
+    (9, [(230, 480, 4.2), (260, 570, 8.6), (320, 780, 27.0)]),
+    (30, [(390, 650, 0.6), (420, 730, 1.2), (540, 950, 7.1)]),
+    (128, [(550, 810, 0.1), (590, 870, 0.4), (760, 1100, 2.5)]),
+    (1000, [(760, 980, 0.0), (840, 1050, 0.0), (1060, 1360, 0.5)]),
+    (5000, [(950, 1100, 0.0), (1050, 1330, 2.5), (1330, 1590, 10.0)]),
+];
+
+/// The logistic curve of Serf's convergence simulator: the time until this part of the nodes has an update.
+fn serf(nodes: usize, loss: f64, part: f64) -> Duration {
+    let rounds = ((nodes + 1) as f64 * part / (1.0 - part)).ln() / (1.5 * (1.0 - loss));
+    Duration::from_millis(200) * rounds.ceil() as u32
+}
+
+fn quantile(sorted: &[Duration], part: f64) -> Duration {
+    sorted[((sorted.len() - 1) as f64 * part).round() as usize]
+}
+
+#[test]
+fn updates_spread_as_fast_as_the_models_say_and_miss_nobody() {
+    for (nodes, expected) in MEMBERLIST.into_iter().take(sized(3, 5)) {
+        let (mut cluster, updates) = (LargeCluster::new(nodes, 1), sized(10, (50_000 / nodes).min(200)));
+        for (loss, (median, slow, never)) in LOSSES.into_iter().zip(expected) {
+            cluster.loss = loss;
+            let arrivals: Vec<_> = (0..updates).map(|_| cluster.update()).collect();
+            let mut to_all: Vec<_> = arrivals.iter().map(|times| times[nodes - 1]).collect();
+            let mut to_one = arrivals.concat();
+            to_all.sort();
+            to_one.sort();
+            let [p50, last] = [0.5, 1.0].map(|part| quantile(&to_all, part).as_millis() as u64);
+            let late = to_all.iter().filter(|took| **took > Duration::from_millis(slow)).count();
+            println!(
+                "SOAK convergence: {nodes} nodes, loss {loss}: to all in {p50} ms (model {median}); {late} of {updates} \
+                 later than {slow} ms, the slowest {last}"
+            );
+            // What never arrives in the model is repaired here, and late. Three standard deviations are for chance.
+            let late_there = updates as f64 * (1.0 + never) / 100.0;
+            assert!(p50 <= median && late as f64 <= late_there + 3.0 * late_there.sqrt());
+            // A percentile needs some samples beyond it.
+            for part in [0.5, 0.99, 0.9999].into_iter().filter(|part| to_one.len() as f64 * (1.0 - part) >= 2.0) {
+                assert!(quantile(&to_one, part) <= serf(nodes, loss, part), "{part}: {:?}", quantile(&to_one, part));
+            }
+        }
+    }
+}

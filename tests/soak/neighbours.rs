@@ -1,0 +1,64 @@
+//! Two fleets are led to different stages at the same time, and one has the addresses of the other one's dead. In
+//! virtual time.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulus::config::StoreKind;
+use annulus::http::types::GuideOrder;
+use annulus::migration::Stage;
+use annulus::stores::memory::Memory;
+use annulus::testing::{Cluster, RING};
+use annulus_testkit::guided;
+
+use crate::sized;
+
+/// Five nodes. Those that start after `reused` was set belong to another fleet, with its own label and old store.
+fn fleet(seed: u64, reused: &Rc<Cell<bool>>) -> Cluster {
+    let (is_other, has_other_store, stores) = (reused.clone(), reused.clone(), [Memory::new(), Memory::new()]);
+    let builder = Cluster::builder(5).seed(seed).configure(move |number, config| {
+        guided::configure(config);
+        config.rings[0].auto_forget_unhealthy_periods = 1;
+        config.memberlist.cluster_label = if is_other.get() { "other" } else { "node" }.to_owned();
+        config.node.id = format!("{}-{number}", config.memberlist.cluster_label);
+        // Each fleet keeps knocking at the other one.
+        config.memberlist.join_members = (1..=5).map(|host| format!("10.0.0.{host}:7946")).collect();
+    });
+    builder.build_with(move |_, node| node.memory_store(stores[usize::from(has_other_store.get())].clone())).start()
+}
+
+fn story(seed: u64) {
+    let reused = Rc::default();
+    let mut cluster = fleet(seed, &reused);
+    let order = |cluster: &Cluster, node, goal| cluster.run(cluster.node(node).guide(GuideOrder::to(goal))).unwrap();
+    order(&cluster, 0, Stage::Flipped);
+    // Anywhere on the way.
+    cluster.advance(Duration::from_millis(seed * 7919 % 30_000));
+    reused.set(true);
+    for number in [3, 4] {
+        cluster.kill(number);
+        cluster.restart(number);
+    }
+    cluster.until("the other fleet has formed", || cluster.node(3).members().list.len() == 2);
+    order(&cluster, 3, Stage::Shadow);
+    guided::wait_for(&cluster, 3, Stage::Shadow);
+    guided::wait_for(&cluster, 0, Stage::Flipped);
+    for (numbers, name, store) in [(0..3, "node", StoreKind::Memberlist), (3..5, "other", StoreKind::InMemory)] {
+        for node in numbers.clone().map(|number| cluster.node(number)) {
+            let (ring, log) = (node.ring(RING).unwrap().snapshot(), node.guide_log().unwrap());
+            assert_eq!(node.migration().unwrap().primary, store, "seed {seed}");
+            assert!(ring.instances().iter().all(|one| one.id.starts_with(name)), "seed {seed}: {:?}", ring.desc());
+            assert!(numbers.clone().all(|number| ring.instance(&format!("{name}-{number}")).is_some()), "seed {seed}");
+            assert!(log.epochs.iter().all(|epoch| epoch.issuer.starts_with(name)), "seed {seed}: {log:?}");
+        }
+    }
+    cluster.until("the two have met", || !cluster.node(3).members().refused.is_empty());
+}
+
+#[test]
+fn two_fleets_that_meet_at_an_address_follow_their_own_decisions_only() {
+    let seeds = sized(1, 200);
+    (0..seeds).for_each(story);
+    println!("SOAK neighbours: {seeds} pairs of fleets; all arrived, none with an instance or a decision of the other");
+}
