@@ -31,7 +31,9 @@ pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
         let writes = Arc::<Writes>::default();
         // The other half is the other side's.
         let (first, step) = if options.join.is_some() { (1, 2) } else { (0, 1) };
-        for index in (first..instances).step_by(step) {
+        // The instance that told the other side to begin would pass for one whose heartbeats never arrive.
+        let signal = options.join.is_some().then_some(instances);
+        for index in (first..instances).step_by(step).chain(signal) {
             let node = nodes[index % nodes.len()].clone();
             tokio::spawn(heartbeats::write(node, index, options.beat, writes.clone()));
         }

@@ -32,7 +32,7 @@ struct Options {
     #[arg(long, default_value_t = 1000)]
     instances: usize,
     /// Sizes of the rings that receive a heartbeat.
-    #[arg(long, value_delimiter = ',', default_value = "100,1000,10000")]
+    #[arg(long, value_delimiter = ',', default_value = "100,300,1000,10000")]
     receivers: Vec<usize>,
     /// Cargo says that this is a benchmark.
     #[arg(long, hide = true)]

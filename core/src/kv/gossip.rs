@@ -35,6 +35,7 @@ mod merge;
 mod message;
 mod prints;
 mod push_pull;
+mod repeats;
 mod sketch;
 mod state;
 mod sweep;

@@ -144,20 +144,23 @@ impl Instance {
     /// Whether two entries differ in nothing but the heartbeat.
     #[must_use]
     pub fn same_content(&self, other: &Self) -> bool {
-        self.same_known_content(other) && self.unknown == other.unknown
+        self.same_known_content(other)
+            && (self.unknown.is_empty() && other.unknown.is_empty() || self.unknown == other.unknown)
     }
 
     /// Whether two entries differ in nothing but the heartbeat and fields that this version does not know. One of those
     /// may change with every heartbeat.
     #[must_use]
     pub fn same_known_content(&self, other: &Self) -> bool {
+        // A heartbeat shares its texts with the entry before it, and `==` would read them all the same.
+        let same = |one: &Arc<str>, other: &Arc<str>| Arc::ptr_eq(one, other) || one == other;
         self.state == other.state
-            && self.addr == other.addr
-            && self.zone == other.zone
+            && same(&self.addr, &other.addr)
+            && same(&self.zone, &other.zone)
             && self.registered_timestamp == other.registered_timestamp
             && self.read_only == other.read_only
             && self.read_only_updated_timestamp == other.read_only_updated_timestamp
-            && self.versions == other.versions
+            && (self.versions.is_empty() && other.versions.is_empty() || self.versions == other.versions)
             && self.same_tokens(other)
     }
 

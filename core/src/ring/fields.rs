@@ -77,6 +77,7 @@ pub(super) enum Payload<'a> {
 
 impl<'a> Field<'a> {
     /// Takes the next field off a message; `None` at its end.
+    #[inline(always)]
     pub(super) fn next(message: &mut &'a [u8]) -> Result<Option<Self>, String> {
         if message.is_empty() {
             return Ok(None);
@@ -116,6 +117,7 @@ impl<'a> Field<'a> {
 }
 
 /// Appends a varint.
+#[inline]
 pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -136,7 +138,17 @@ pub(super) const fn size_of_varint(value: u64) -> usize {
     (70 - (value | 1).leading_zeros() as usize) / 7
 }
 
+#[inline]
 pub(super) fn take_varint(bytes: &mut &[u8]) -> Result<u64, String> {
+    // Keys of fields, and most lengths.
+    if let [small @ ..0x80, rest @ ..] = *bytes {
+        *bytes = rest;
+        return Ok(u64::from(*small));
+    }
+    take_long_varint(bytes)
+}
+
+fn take_long_varint(bytes: &mut &[u8]) -> Result<u64, String> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first().ok_or("a number is cut short")?;
@@ -153,6 +165,7 @@ pub(super) fn take_varint(bytes: &mut &[u8]) -> Result<u64, String> {
     Err("a number with more than 64 bits".to_owned())
 }
 
+#[inline]
 fn take<'a>(bytes: &mut &'a [u8], length: u64) -> Result<&'a [u8], String> {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     let (field, rest) = bytes.split_at_checked(length).ok_or("a field is cut short")?;

@@ -76,13 +76,12 @@ impl Roll for RingRoll {
 
     fn change(&self, stored: &Value, beats: &[(Arc<str>, i64)]) -> Option<Value> {
         let ring = stored.downcast_ref::<Desc>()?;
-        let mut change = Desc { unknown: ring.unknown.clone(), ..Desc::default() };
-        for (id, date) in beats {
-            let known =
-                ring.instances.get_entry(id).filter(|(_, known)| known.timestamp < *date && !known.state.is_left());
-            let Some((id, known)) = known else { continue };
-            change.instances.insert(id.clone(), Instance { timestamp: *date, ..Instance::clone(known) });
-        }
+        let renewed = |(id, date): &(Arc<str>, i64)| {
+            let (id, known) = ring.instances.get_entry(id)?;
+            let is_news = known.timestamp < *date && !known.state.is_left();
+            is_news.then(|| (id.clone(), Arc::new(Instance { timestamp: *date, ..Instance::clone(known) })))
+        };
+        let change = Desc { instances: beats.iter().filter_map(renewed).collect(), unknown: ring.unknown.clone() };
         (!change.instances.is_empty()).then(|| Value::new(change))
     }
 

@@ -276,7 +276,8 @@ impl GossipStore {
     }
 
     /// Takes over later dates. Returns the prints that mean nothing here.
-    fn take_beats(&mut self, now: Now, beats: Vec<Beat>) -> Vec<u64> {
+    fn take_beats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
+        beats.retain(|beat| !self.prints.repeats.has(beat));
         let (keys, unknown) = self.by_key(&beats);
         for (key, beats) in keys {
             let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else { continue };

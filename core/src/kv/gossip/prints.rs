@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::repeats::Repeats;
 use super::sketch::{FIRST_SYMBOLS, Sketch};
 use super::state::Stored;
 use crate::kv::codec::{Codec as _, KeyCodec};
@@ -27,6 +28,7 @@ pub(super) struct Source {
 pub(super) struct Prints {
     /// Of all prints: the same on nodes that hold the same.
     pub(super) sum: u64,
+    pub(super) repeats: Repeats,
     sketch: Sketch,
     sources: BTreeMap<u64, Source>,
     former: BTreeMap<u64, Source>,
@@ -42,6 +44,7 @@ impl Default for Prints {
     fn default() -> Self {
         Self {
             sum: 0,
+            repeats: Repeats::default(),
             sketch: Sketch::new(FIRST_SYMBOLS),
             sources: BTreeMap::new(),
             former: BTreeMap::new(),
@@ -135,6 +138,7 @@ impl Prints {
         if self.sources.remove(&print).is_none() {
             return;
         }
+        self.repeats.forget(print);
         self.sum = self.sum.wrapping_sub(print);
         self.sketch.toggle(print, false);
         if self.former.insert(print, source).is_none() {

@@ -149,7 +149,8 @@ impl GossipStore {
         if beats.is_none() && self.config.node.is_some() {
             self.comparing.soon(now.mono);
         }
-        let beats = beats.unwrap_or_default();
+        let (beats, entries) = (beats.unwrap_or_default(), self.prints.len());
+        beats.iter().for_each(|beat| self.prints.repeats.note(*beat, entries));
 
         // Declared first, so that what is replaced is dropped after the lock: that is code of the application.
         #[allow(clippy::needless_late_init, reason = "the place of a declaration decides when it is dropped")]

@@ -74,11 +74,11 @@ fn put_tokens(out: &mut Vec<u8>, tokens: &[u32]) {
     }
     let start = out.len();
     out.resize(start + 5 * long.len(), 0);
-    for (bytes, token) in out[start..].chunks_exact_mut(5).zip(long) {
-        let token = u64::from(*token);
-        let part = |number: u32| (token >> (7 * number) & 0x7F | 0x80) << (8 * number);
-        let all = part(0) | part(1) | part(2) | part(3) | token >> 28 << 32;
-        bytes.copy_from_slice(&all.to_le_bytes()[..5]);
+    for ([low @ .., high], token) in out[start..].as_chunks_mut::<5>().0.iter_mut().zip(long) {
+        // 28 bits become two times 14, and these four times 7.
+        let halves = token & 0x3FFF | token << 2 & 0x3FFF_0000;
+        *low = ((halves + (halves & 0x3F80_3F80)) | 0x8080_8080).to_le_bytes();
+        *high = (token >> 28) as u8;
     }
 }
 
@@ -92,12 +92,14 @@ fn take_tokens(mut bytes: &[u8], tokens: &mut Vec<u32>) -> Result<(), String> {
             && let (long, []) = bytes.as_chunks::<5>()
         {
             let (before, mut lows, mut highs) = (tokens.len(), u32::MAX, 0);
-            tokens.extend(long.iter().map(|[a, b, c, d, high]| {
-                let (low, high) = (u32::from_le_bytes([*a, *b, *c, *d]), u32::from(*high));
+            tokens.resize(before + long.len(), 0);
+            for (token, [low @ .., high]) in tokens[before..].iter_mut().zip(long) {
+                let (low, high) = (u32::from_le_bytes(*low), u32::from(*high));
                 lows &= low;
                 highs |= high;
-                low & 0x7F | low >> 1 & 0x3F80 | low >> 2 & 0x1F_C000 | low >> 3 & 0xFE0_0000 | high << 28
-            }));
+                let halves = low & 0x007F_007F | low >> 1 & 0x3F80_3F80;
+                *token = halves & 0x3FFF | halves >> 2 & 0x0FFF_C000 | high << 28;
+            }
             if lows & 0x8080_8080 == 0x8080_8080 && highs < 0x10 {
                 return Ok(());
             }
