@@ -10,13 +10,14 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant as RealInstant};
+use std::time::Duration;
 
 use annulus::Node;
 use annulus::config::{Config, RingConfig};
 use annulus::env::Env;
 use annulus::transport::MemoryNetwork;
 use annulus_testkit::large_cluster::{Heartbeats, LargeCluster};
+use annulus_testkit::process::cpu_seconds;
 use clap::Parser;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
@@ -72,9 +73,9 @@ fn measure_cores(options: &Options) {
         let (mut cluster, period) = (LargeCluster::new(count, 1), Duration::from_secs(options.period));
         let mut heartbeats = Heartbeats::new(&mut cluster, count, options.tokens as usize, period);
         heartbeats.run(&mut cluster, SPREAD);
-        let (before, real, seconds) = (cluster.sent, RealInstant::now(), f64::from(options.seconds));
+        let (before, used, seconds) = (cluster.sent, processor(), f64::from(options.seconds));
         heartbeats.run(&mut cluster, Duration::from_secs_f64(seconds));
-        let took = real.elapsed().as_secs_f64() / seconds;
+        let took = (processor() - used) / seconds;
         let sent = (cluster.sent - before) as f64 / count as f64 / seconds / 1000.0;
         println!("| {count} | {sent:.1} | {took:.2} | {:.4} |", 100.0 * heartbeats.missing(&cluster, SPREAD));
     }
@@ -98,17 +99,12 @@ async fn measure(count: u16, options: &Options) {
     // Until what the start left behind has gone.
     tokio::time::sleep(Duration::from_secs(60)).await;
 
-    let (before, real) = (sent(&nodes), RealInstant::now());
+    let (before, used) = (sent(&nodes), processor());
     let span = Duration::from_secs(options.seconds.into());
     tokio::time::sleep(span).await;
-    let took = real.elapsed();
+    let took = processor() - used;
     let bytes = (sent(&nodes) - before) / nodes.len() as f64 / span.as_secs_f64();
-    println!(
-        "| {count} | {:.1} | {:.1} | {:.2} |",
-        joined.as_secs_f64(),
-        bytes / 1000.0,
-        took.as_secs_f64() / span.as_secs_f64(),
-    );
+    println!("| {count} | {:.1} | {:.1} | {:.2} |", joined.as_secs_f64(), bytes / 1000.0, took / span.as_secs_f64(),);
 }
 
 fn start(env: &Env, network: &MemoryNetwork, host: u16, options: &Options) -> Option<Node> {
@@ -134,4 +130,9 @@ fn sent(nodes: &[Node]) -> f64 {
         line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).unwrap_or(f64::NAN)
     };
     nodes.iter().map(of).sum()
+}
+
+/// Seconds that this process has had a processor.
+fn processor() -> f64 {
+    cpu_seconds().unwrap_or(f64::NAN)
 }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use annulus::testing::Cluster;
 use annulus_testkit::large_cluster::{Heartbeats, LargeCluster};
 use annulus_testkit::propagation::measure;
 
@@ -27,4 +28,16 @@ fn heartbeats_arrive_also_where_they_are_many_more_than_a_packet_holds() {
     heartbeats.run(&mut cluster, secs(6));
     let missing = heartbeats.missing(&cluster, secs(3));
     assert!(missing < 0.0005, "{missing}");
+}
+
+#[test]
+fn a_seed_refuses_nobody_when_more_join_at_once_than_it_may_have_streams() {
+    let cluster = Cluster::builder(200).configure(|_, config| {
+        config.rings.clear();
+        config.memberlist.join_members.truncate(1);
+    });
+    let cluster = cluster.start();
+    cluster.until("all know all", || cluster.nodes().all(|node| node.members().list.len() == 200));
+    assert!(cluster.elapsed() <= Duration::from_secs(1), "{:?}", cluster.elapsed());
+    assert!(cluster.node(0).metrics().contains(r#"annulus_streams_refused_total{reason="too_many"} 0"#));
 }

@@ -32,6 +32,12 @@ use crate::transport::{ByteBudget, PacketQueue, Transport};
 /// Packets taken from the socket at a time.
 const BATCH: usize = 64;
 
+/// While so many streams are being answered, half of what the transport allows, the next one waits in the listener's
+/// backlog for a moment. Where hundreds join at once, they would otherwise be accepted before the first is answered,
+/// and most be refused. It is no more than a moment: those who send nothing must not keep others out.
+const CROWD: u64 = 64;
+const CROWD_PAUSE: Duration = Duration::from_millis(1);
+
 /// What the transport actor works with. Outlives it, so a restart does not rebind.
 pub(crate) struct TransportShared {
     pub(crate) env: Env,
@@ -140,13 +146,16 @@ async fn receive(shared: Arc<TransportShared>) -> io::Error {
 /// As [`receive`].
 async fn accept(shared: Arc<TransportShared>) -> io::Error {
     loop {
+        if shared.streams.active() >= CROWD {
+            tokio::time::sleep(CROWD_PAUSE).await;
+        }
         let (stream, from) = match shared.transport.accept().await {
             Ok(accepted) => accepted,
             Err(error) => return error,
         };
-        let shared = shared.clone();
+        let (shared, active) = (shared.clone(), shared.streams.begin());
         tokio::task::spawn_local(async move {
-            let _active = shared.streams.begin();
+            let _active = active;
             let timeout = shared.stream_timeout;
             match tokio::time::timeout(timeout, serve(&shared, stream, from)).await {
                 Ok(Ok(())) => {}
