@@ -283,8 +283,12 @@ impl Duty {
             self.watched.fleet.start("ingester-9").await;
             let url = format!("{}/api/v1/rings/{RING}", self.watched.fleet.host("ingester-9").url());
             until("it is in Consul", async || {
-                let answer = client().get(&url).send().await.unwrap().text().await.unwrap();
-                answer.contains("ingester-9")
+                let ring: serde_json::Value = client().get(&url).send().await.unwrap().json().await.unwrap();
+                ring["instances"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .any(|one| one["id"] == "ingester-9" && one["state"] == "ACTIVE")
             })
             .await;
             self.watched.fleet.host("ingester-9").kill();
