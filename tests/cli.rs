@@ -592,6 +592,7 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     let planned = agent.text(&["migrate", "flip", "--dry-run"]);
     assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");
     assert_eq!(planned, agent.text(&["migrate", "plan"]));
+    assert!(agent.text(&["migrate", "flip", "--dry-run", "--canary", "5%"]).contains("first, and be watched: n1"));
     let refused = agent.ask(&["migrate", "flip", "--canary", "zone=nowhere"]);
     assert_ends(&refused, 1, &["no node is in zone nowhere"]);
     let flipped = agent.text(&["migrate", "flip", "--reason", "it is time", "--canary", "5%", "--soak", "1s"]);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus::config::StoreKind;
-use annulus::http::types::GuideOrder;
+use annulus::http::types::{GuideOrder, GuideStatus};
 use annulus::migration::{Objection, Stage};
 use annulus::testing::Cluster;
 use annulus_testkit::guided::{self, wait_for};
@@ -54,6 +54,9 @@ fn a_change_of_size_holds_the_flip_until_the_ring_is_steady() {
     let mut cluster = before_the_flip(guided::fleet_with(4, 2, |config| config.migration.steady_for = 120 * SECOND));
     cluster.advance(120 * SECOND);
     cluster.leave(3);
+    let says_so =
+        |status: GuideStatus| status.fleet.nodes["node-1"].iter().any(|ack| ack.closed.contains_key("steady"));
+    cluster.until("a dry run would show it", || cluster.run(cluster.node(0).guide_status()).is_some_and(says_so));
     order(&cluster, flip_despite(&[]));
     assert!(matches!(held(&cluster, "node-1", "steady"), Objection::RingChanges { limit_ms: 120_000, .. }));
     wait_for(&cluster, 0, Stage::Flipped);

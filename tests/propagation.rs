@@ -20,6 +20,7 @@ fn no_node_is_left_behind_where_a_tenth_of_all_packets_is_lost() {
     assert!(lossy.all_max <= 2000.0, "{lossy:?}");
 }
 
+/// Takes some ten seconds: 3600 heartbeats, at each of sixty nodes.
 #[test]
 fn heartbeats_arrive_also_where_they_are_many_more_than_a_packet_holds() {
     let secs = Duration::from_secs;

@@ -109,10 +109,10 @@ impl LeadArgs {
             let status: Answer<GuideStatus> = client.get(PATH).await?;
             has_come_to(goal, reached(&status))?;
         }
-        if self.dry_run {
-            return plan(&client, goal, output).await;
-        }
         let (picks, soak_ms) = canary.map(|canary| (canary.canary, canary.soak)).unwrap_or_default();
+        if self.dry_run {
+            return plan(&client, goal, &picks, output).await;
+        }
         if let Some(at) = self.at {
             let wait = at
                 .duration_since(SystemTime::now())
@@ -329,10 +329,10 @@ fn by_hand(status: &GuideStatus, epoch: &Epoch, stage: Stage) -> String {
 }
 
 /// What an order would do.
-pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
+pub(crate) async fn plan(client: &Client, goal: Stage, picks: &[Pick], output: Format) -> anyhow::Result<ExitCode> {
     let by_hand =
         |status: &GuideStatus| status.epoch.as_ref().map(|epoch| by_hand(status, epoch, goal)).unwrap_or_default();
-    let outlook = Outlook::ask(client, goal, by_hand).await?;
+    let outlook = Outlook::ask(client, goal, first(client, picks).await?, by_hand).await?;
     output.print(&outlook, || outlook.text())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -26,6 +26,8 @@ pub(crate) struct Outlook {
     possible: bool,
     /// Who is asked before each step.
     nodes: BTreeSet<String>,
+    /// Who would flip first.
+    canary: BTreeSet<String>,
     /// Who has to be changed by hand.
     others: BTreeSet<String>,
     /// What nodes would object now: of each node the gates that are closed, with the reasons.
@@ -74,6 +76,7 @@ impl Outlook {
     pub(crate) async fn ask(
         client: &Client,
         goal: Stage,
+        canary: BTreeSet<String>,
         by_hand: impl FnOnce(&GuideStatus) -> String,
     ) -> anyhow::Result<Self> {
         let guide: Answer<GuideStatus> = client.get("/api/v1/migration/guide").await?;
@@ -113,6 +116,7 @@ impl Outlook {
             bytes_per_s: rates.sum::<f64>() as u64,
             owners_moved: status.and_then(|status| status.parity.as_ref()).map(|parity| parity.ownership_delta),
             way,
+            canary,
             by_hand,
         })
     }
@@ -126,6 +130,10 @@ impl Outlook {
         }
         for stage in self.way.iter().skip(1) {
             text += &format!("  {stage:<8} {}\n", self.does(*stage));
+        }
+        if !self.canary.is_empty() {
+            let first = self.canary.iter().cloned().collect::<Vec<_>>().join(", ");
+            text += &format!("would flip first, and be watched: {}\n", escape(&first));
         }
         for (node, gate, reason) in self
             .objections

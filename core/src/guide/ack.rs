@@ -140,7 +140,8 @@ impl Ack {
         };
         let next = match &epoch.step {
             Step::Prepare { next } | Step::Commit { next, .. } => Some(*next),
-            Step::Rest | Step::Return => ack.stage.toward(epoch.goal),
+            // At its goal, likewise: the next order may be tried out first.
+            Step::Rest | Step::Return => ack.stage.toward(epoch.goal).or_else(|| ack.stage.toward(Stage::Flipped)),
         };
         ack.closed = held(match follower.goes_first(own) {
             true => Some(Passage::Soak),

@@ -9,6 +9,7 @@ use annulus_core::kv::{CasAction, Mergeable as _, StoreError, Value};
 
 use super::shared::{GuideOrder, GuideShared, LOOK};
 use super::tell;
+use crate::config::format_duration;
 
 /// For how many milliseconds those who went first are watched, unless it is said.
 const SOAK_MS: u64 = 30_000;
@@ -156,7 +157,8 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
             None
         }
         Next::Watch => {
-            shared.state.lock().waits = vec!["those who went first are being watched".to_owned()];
+            let soak = format_duration(Duration::from_millis(latest.soak_ms));
+            shared.state.lock().waits = vec![format!("those who went first to stay well for {soak}")];
             None
         }
         Next::Issue(epoch) => match issue(&shared, &id, *epoch).await {
