@@ -137,8 +137,8 @@ pub mod wire {
     pub use annulus_core::wire::{Compression, Key, KeyError, Label};
 }
 
-/// For whoever operates nodes: what is wrong, where to look, what to do. This module has nothing but its text, whose links
-/// to other files lead there in the repository only.
+/// For whoever operates nodes: what is wrong, where to look, what to do. This module has nothing but its text, whose
+/// links to other files lead there in the repository only.
 #[cfg(doc)]
 #[doc = include_str!("../docs/operations.md")]
 pub mod operations {}

@@ -1,8 +1,8 @@
-//! Serving each request where its key lives: a [`tower`](https://docs.rs/tower) layer for axum, hyper and whatever else takes
-//! one, and a middleware of actix-web where that feature is on as well (feature `routing`).
+//! Serving each request where its key lives: a [`tower`](https://docs.rs/tower) layer for axum, hyper and whatever else
+//! takes one, and a middleware of actix-web where that feature is on as well (feature `routing`).
 //!
-//! Every instance gets any request, from whatever balances the load, and [`RouteLayer`] hands it to an owner of its key:
-//! itself, or another one over HTTP.
+//! Every instance gets any request, from whatever balances the load, and [`RouteLayer`] hands it to an owner of its
+//! key: itself, or another one over HTTP.
 //!
 //! ```
 //! use annulus::routing::RouteLayer;
@@ -19,12 +19,12 @@
 //! ```
 //!
 //! # What is safe
-//! Two nodes may see different rings for a moment, and then two instances serve one key. A request is handed on twice at
-//! most, and then served where it is: it never goes in circles. An owner is not a lock; see `docs/embedding.md`.
+//! Two nodes may see different rings for a moment, and then two instances serve one key. A request is handed on twice
+//! at most, and then served where it is: it never goes in circles. An owner is not a lock; see `docs/embedding.md`.
 //!
-//! Where an owner does not answer, the next one is asked, if the request may be repeated (by its method, RFC 9110 §9.2.2) and
-//! its body is small; or if it never went out. Everything else is streamed, and fails with 502. Connections that change their
-//! protocol (WebSocket) are not handed on: serve them where they arrive, by a key of `None`.
+//! Where an owner does not answer, the next one is asked, if the request may be repeated (by its method, RFC 9110
+//! §9.2.2) and its body is small; or if it never went out. Everything else is streamed, and fails with 502. Connections
+//! that change their protocol (WebSocket) are not handed on: serve them where they arrive, by a key of `None`.
 //!
 //! A layer inside of a nested axum router hands on the whole path where the feature `axum` is on.
 

@@ -1,8 +1,8 @@
 //! Whole clusters in virtual time, for the tests of whoever embeds a node (feature `testing`, for `dev-dependencies`).
 //!
-//! The nodes of a [`Cluster`] are real ones, with their actors, stores and rings. They run on the thread of the test, talk
-//! through memory, and their time moves when all of them wait: an hour is over in a moment, and readiness, suspicion and
-//! heartbeat timeouts with it. The same seed gives the same run.
+//! The nodes of a [`Cluster`] are real ones, with their actors, stores and rings. They run on the thread of the test,
+//! talk through memory, and their time moves when all of them wait: an hour is over in a moment, and readiness,
+//! suspicion and heartbeat timeouts with it. The same seed gives the same run.
 //!
 //! ```
 //! use std::time::Duration;

@@ -126,7 +126,8 @@ fn every_alert_has_a_runbook_and_every_code_of_a_problem_has_an_alert_and_a_plac
         let book = &books[name];
         assert!(!book.shown.is_empty() && !book.cure.is_empty(), "{name}: nothing to look at, or nothing to do");
     }
-    // What AnnulusProblem leaves out is what others look at, or tell by a metric of its own; and two codes in a rollout.
+    // What AnnulusProblem leaves out is what others look at, or tell by a metric of its own; and two codes in a
+    // rollout.
     let codes = |text: &str| -> BTreeSet<String> {
         let lists = text.split(", code").skip(1).map(|part| part.split('"').nth(1).unwrap());
         lists.flat_map(|list| list.split('|')).map(str::to_owned).collect()

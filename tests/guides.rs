@@ -1,5 +1,5 @@
-//! The promise: what a guide shows whole can be copied. The configuration is good as it stands and the one that the steps
-//! speak of, a node starts with it, and stages are called what commands call them.
+//! The promise: what a guide shows whole can be copied. The configuration is good as it stands and the one that the
+//! steps speak of, a node starts with it, and stages are called what commands call them.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used)]

@@ -1,8 +1,8 @@
-//! Rings of partitions that nodes of Annulus and of Grafana's dskit keep together: who owns what, where keys and tenants
-//! go, and what becomes of it when nodes start again.
+//! Rings of partitions that nodes of Annulus and of Grafana's dskit keep together: who owns what, where keys and
+//! tenants go, and what becomes of it when nodes start again.
 //!
-//! Takes a quarter of a minute: dskit looks at its partitions once a second, and its compare-and-swaps wait a second when two
-//! meet.
+//! Takes a quarter of a minute: dskit looks at its partitions once a second, and its compare-and-swaps wait a second
+//! when two meet.
 
 #![allow(clippy::unwrap_used)]
 

@@ -19,8 +19,8 @@ const FAILURES: u32 = 3;
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
     /// A command for the shell here that ends with 0 while all is well, such as a query for your error rate. It is run
-    /// before the flip, which does not begin when it fails, and every five seconds during it and after it. When it fails
-    /// three times in a row, the fleet goes back.
+    /// before the flip, which does not begin when it fails, and every five seconds during it and after it. When it
+    /// fails three times in a row, the fleet goes back.
     #[arg(long, value_name = "COMMAND", group = "checks")]
     check: Option<String>,
     #[command(flatten)]

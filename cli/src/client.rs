@@ -42,13 +42,13 @@ pub(crate) struct NodeArgs {
     )]
     node: Vec<String>,
 
-    /// Ask every node that the named one knows: members say where their API is. Only for what shows something; the admin
-    /// token goes to nodes that were named.
+    /// Ask every node that the named one knows: members say where their API is. Only for what shows something; the
+    /// admin token goes to nodes that were named.
     #[arg(long, global = true)]
     all: bool,
 
-    /// File with the authorities, in PEM, that the certificates of nodes behind https:// are checked by, in place of those
-    /// of the system.
+    /// File with the authorities, in PEM, that the certificates of nodes behind https:// are checked by, in place of
+    /// those of the system.
     #[arg(long, global = true, env = "ANNULUS_CA_CERT", hide_env_values = true, value_name = "FILE")]
     ca_cert: Option<PathBuf>,
 
@@ -101,7 +101,8 @@ impl NodeArgs {
         }
     }
 
-    /// For a command that shows something of several nodes: those that were named, and with `--all` those that they know.
+    /// For a command that shows something of several nodes: those that were named, and with `--all` those that they
+    /// know.
     pub(crate) async fn asked(&self) -> anyhow::Result<Vec<Client>> {
         let mut clients = self.named()?;
         if !self.all {

@@ -38,12 +38,12 @@ const PATHS: [&str; 19] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DebugCommand {
-    /// Write everything that nodes say about themselves into one file, to send to whoever helps. Secrets are hidden, and
-    /// values of the store are not in it; names and addresses are. Of the whole cluster: --all.
+    /// Write everything that nodes say about themselves into one file, to send to whoever helps. Secrets are hidden,
+    /// and values of the store are not in it; names and addresses are. Of the whole cluster: --all.
     Bundle {
-        /// The file, of JSON lines: the first says when and by whom it was made, each other one is a node with its answers
-        /// by path. Default: annulus-debug-TIME.jsonl here. `-` is standard output, for a container whose files nobody
-        /// can fetch.
+        /// The file, of JSON lines: the first says when and by whom it was made, each other one is a node with its
+        /// answers by path. Default: annulus-debug-TIME.jsonl here. `-` is standard output, for a container whose files
+        /// nobody can fetch.
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
     },

@@ -61,7 +61,8 @@ impl Endpoint {
         Ok(Self { port: base.port_u16().unwrap_or(port), base, host, tls })
     }
 
-    /// Sends a request whose target is a path below this endpoint, and returns the head of the answer; the body follows.
+    /// Sends a request whose target is a path below this endpoint, and returns the head of the answer; the body
+    /// follows.
     pub(crate) async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Failed> {
         let broken = |error: &dyn std::error::Error| Failed::Broken(deepest(error));
         let below = request.uri().path_and_query().map_or("/", |path| path.as_str());

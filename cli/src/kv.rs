@@ -27,8 +27,8 @@ pub(crate) enum KvCommand {
         /// Write only if the key has this version; 0 means that it must not exist.
         #[arg(long, value_name = "N")]
         if_version: Option<u64>,
-        /// Wait until others have it: majority (of all members), zones (a node in most zones), or a number of nodes, the one
-        /// that is asked included. Exits with 1 when they do not say so in time; the write stands.
+        /// Wait until others have it: majority (of all members), zones (a node in most zones), or a number of nodes,
+        /// the one that is asked included. Exits with 1 when they do not say so in time; the write stands.
         #[arg(long, value_name = "WHO")]
         confirm: Option<String>,
     },

@@ -38,7 +38,8 @@ pub(crate) struct Outlook {
     bytes: u64,
     /// Bytes a second that heartbeats add while both stores are written, about.
     bytes_per_s: u64,
-    /// The share of keys that would have another first owner after a flip, 0 to 1; only known while both stores are written.
+    /// The share of keys that would have another first owner after a flip, 0 to 1; only known while both stores are
+    /// written.
     owners_moved: Option<f64>,
     /// What the runtime file of the others has to say at the end.
     by_hand: Option<String>,

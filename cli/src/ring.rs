@@ -53,14 +53,15 @@ enum RingCommand {
         name: String,
         /// The tenant.
         tenant: String,
-        /// How many instances the application gives it. 0: all. Not needed where the node knows it from its application.
+        /// How many instances the application gives it. 0: all. Not needed where the node knows it from its
+        /// application.
         size: Option<u32>,
         /// Also those that its data was written to since then, for example 12h.
         #[arg(long, value_parser = parse_duration)]
         lookback: Option<Duration>,
     },
-    /// Have the node's own instance take reads only, so that tenants' new data goes to others and it can empty before it
-    /// goes.
+    /// Have the node's own instance take reads only, so that tenants' new data goes to others and it can empty before
+    /// it goes.
     ReadOnly {
         /// The ring.
         name: String,

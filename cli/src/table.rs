@@ -52,8 +52,8 @@ impl Mark {
 /// Which rows are shown, in which order, and how often.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct View {
-    /// Only rows with this text in a column, whatever their case: `state=leaving`, `zone=!a` for all others. Given several
-    /// times, all must be so. Tables only: JSON stays whole.
+    /// Only rows with this text in a column, whatever their case: `state=leaving`, `zone=!a` for all others. Given
+    /// several times, all must be so. Tables only: JSON stays whole.
     #[arg(long = "where", value_name = "COLUMN=TEXT", value_parser = condition)]
     only: Vec<Condition>,
     /// Sort by this column, numbers as numbers; with `-` before it the other way round. Tables only.

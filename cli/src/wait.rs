@@ -19,8 +19,8 @@ const AGAIN: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 pub(crate) struct Wait {
     /// What to wait for; where several are given, for all of them. `ready`; `fine`: nothing is known to be wrong;
-    /// `members=N`: so many are alive; `instances=RING:N`: so many have a recent heartbeat; `flip-safe`: every gate of the
-    /// migration is open; `primary=STORE`: reads the ring there.
+    /// `members=N`: so many are alive; `instances=RING:N`: so many have a recent heartbeat; `flip-safe`: every gate of
+    /// the migration is open; `primary=STORE`: reads the ring there.
     #[arg(long = "for", required = true, value_name = "CONDITION", value_delimiter = ',')]
     conditions: Vec<Condition>,
 

@@ -336,7 +336,8 @@ fn check_inspection(seen: &Inspection, len: usize) {
     assert_eq!(json["error"].is_null(), seen.is_ok());
 }
 
-/// What nodes of ours say in few bytes: what is read and written again means the same, and a store takes whatever it is.
+/// What nodes of ours say in few bytes: what is read and written again means the same, and a store takes whatever it
+/// is.
 pub fn compact(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(message) = Compact::decode(bytes.clone()) {

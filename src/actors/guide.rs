@@ -56,7 +56,8 @@ impl Guide {
             if !state.follower.see(id, epoch) {
                 return;
             }
-            // The others went back before they were released. This one may have missed it, and the file may say nothing.
+            // The others went back before they were released. This one may have missed it, and the file may say
+            // nothing.
             let back = epoch.stage.runtime(epoch.from, epoch.to);
             (state.follower.memory().cloned(), Some(back).filter(|_| was_guided && epoch.is_released()))
         };

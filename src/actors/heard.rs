@@ -1,5 +1,5 @@
-//! Addresses that problems are reported about, because of what comes from them. Anybody can send, and under any address,
-//! so they are few, and each is reported now and then only.
+//! Addresses that problems are reported about, because of what comes from them. Anybody can send, and under any
+//! address, so they are few, and each is reported now and then only.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

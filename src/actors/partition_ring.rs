@@ -1,5 +1,5 @@
-//! The partition ring actor: follows a ring of partitions, publishes it for look-ups, and keeps the partitions that this
-//! node owns in it. One for each ring.
+//! The partition ring actor: follows a ring of partitions, publishes it for look-ups, and keeps the partitions that
+//! this node owns in it. One for each ring.
 
 pub(crate) mod shared;
 

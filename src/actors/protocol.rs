@@ -39,8 +39,8 @@ pub enum Fault {
     Panic,
     /// The actor stops itself.
     Stop,
-    /// The actor holds up the node's thread for a minute, as code that blocks does. Others take the node for dead, and a
-    /// watchdog that asks [`Node::pulse`](crate::Node::pulse), `/live` or systemd's, should restart its process.
+    /// The actor holds up the node's thread for a minute, as code that blocks does. Others take the node for dead, and
+    /// a watchdog that asks [`Node::pulse`](crate::Node::pulse), `/live` or systemd's, should restart its process.
     Hang,
 }
 

@@ -251,8 +251,8 @@ section! {
         /// names below. /live, /ready and /metrics are answered under any name.
         #[serde(deserialize_with = "units::list")]
         pub allowed_hosts: Vec<String>,
-        /// What /metrics puts before the names of metrics that Grafana's databases prefix, so that their dashboards fit:
-        /// cortex_ as in Mimir, loki_ or tempo_.
+        /// What /metrics puts before the names of metrics that Grafana's databases prefix, so that their dashboards
+        /// fit: cortex_ as in Mimir, loki_ or tempo_.
         pub metrics_prefix: String,
         /// Allow requests that break things on purpose, for exercises.
         pub drills_enabled: bool,

@@ -1,7 +1,7 @@
 //! One question to another node.
 //!
-//! Where its API is comes from the network, so nothing but this question goes there, and nothing comes back but an answer
-//! of the wanted form and a bounded size. The admin token never does.
+//! Where its API is comes from the network, so nothing but this question goes there, and nothing comes back but an
+//! answer of the wanted form and a bounded size. The admin token never does.
 
 #[cfg(feature = "https")]
 use std::sync::{Arc, OnceLock};

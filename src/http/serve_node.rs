@@ -16,9 +16,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 impl NodeBuilder {
     /// Like [`NodeBuilder::start`], and answers at `http.listen`, if the configuration names an address: pages, API and
-    /// metrics, from tasks of the calling runtime, so that who asks much does not hold up the node. It ends when the node is
-    /// [stopped](Node::stop) or [leaves](Node::leave); that all handles are dropped does not end a node that answers. Port 0
-    /// lets the system choose one, which the log tells.
+    /// metrics, from tasks of the calling runtime, so that who asks much does not hold up the node. It ends when the
+    /// node is [stopped](Node::stop) or [leaves](Node::leave); that all handles are dropped does not end a node that
+    /// answers. Port 0 lets the system choose one, which the log tells.
     ///
     /// # Errors
     /// [`ServeError`]: the node cannot start, or nobody could ask it. Nothing is left running then.

@@ -17,7 +17,8 @@ impl Wake for Parked {
     }
 }
 
-/// Runs a future that needs no runtime of its own on this thread, for so long at most; `None` when it was not ready by then.
+/// Runs a future that needs no runtime of its own on this thread, for so long at most; `None` when it was not ready by
+/// then.
 pub(super) fn wait<T>(env: &Env, longest: Duration, work: impl Future<Output = T>) -> Option<T> {
     let waker = Waker::from(Arc::new(Parked(std::thread::current())));
     let (mut context, mut work) = (Context::from_waker(&waker), pin!(work));

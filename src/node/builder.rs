@@ -201,8 +201,8 @@ impl NodeBuilder {
         starting.await.unwrap_or_else(|_| Err(died_at_start()))
     }
 
-    /// Like [`NodeBuilder::start`], for threads without an executor. Blocks for the few milliseconds that it takes, or for
-    /// up to 30 s where `memberlist.advertise_addr` is a name that is not in DNS yet.
+    /// Like [`NodeBuilder::start`], for threads without an executor. Blocks for the few milliseconds that it takes, or
+    /// for up to 30 s where `memberlist.advertise_addr` is a name that is not in DNS yet.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running then.

@@ -23,11 +23,11 @@ const AGAIN: Duration = Duration::from_millis(250);
 pub enum Concern {
     /// So many nodes, this one included.
     Nodes(usize),
-    /// More than half of all live members, this one included. Members that are other programs count as members and cannot
-    /// confirm anything.
+    /// More than half of all live members, this one included. Members that are other programs count as members and
+    /// cannot confirm anything.
     Majority,
-    /// A node in more than half of all zones, this one's included. The zone of a member is that of its instance in a ring of
-    /// this node; those without any are one zone together.
+    /// A node in more than half of all zones, this one's included. The zone of a member is that of its instance in a
+    /// ring of this node; those without any are one zone together.
     MajorityOfZones,
 }
 
@@ -90,8 +90,9 @@ impl Count {
 }
 
 impl Node {
-    /// Waits until a write to gossip is known to be where it should be: it is sent to other nodes directly, and each says
-    /// that it has it. `key` is the whole key, `written` what the compare-and-swap returned. Only nodes of ours confirm.
+    /// Waits until a write to gossip is known to be where it should be: it is sent to other nodes directly, and each
+    /// says that it has it. `key` is the whole key, `written` what the compare-and-swap returned. Only nodes of ours
+    /// confirm.
     ///
     /// A write to Consul or etcd is confirmed by itself, and one that changed nothing has nothing to confirm.
     ///
@@ -184,7 +185,8 @@ impl Sending {
             tokio::select! {
                 _ = again.tick() => {
                     witnesses.retain(|node| !count.by.contains_key(node.as_str()));
-                    // As many as may be missing, and then those after them; and from the beginning, as packets get lost.
+                    // As many as may be missing, and then those after them; and from the beginning, as packets get
+                    // lost.
                     for _ in 0..witnesses.len().min(count.missing()) {
                         let Some((message, to)) = message.clone().zip(witnesses.get(next % witnesses.len())) else { break };
                         gossip.say(SayInShort::To(to.clone(), message));

@@ -68,9 +68,9 @@ impl Node {
         let _ = stopped.await;
     }
 
-    /// Waits until the node's own thread has taken up a task. That is at once, unless something holds the thread up, such
-    /// as a codec of the application that blocks: then it is when that goes on, and until then others take this node for
-    /// dead. For watchdogs, which give it a limit of theirs.
+    /// Waits until the node's own thread has taken up a task. That is at once, unless something holds the thread up,
+    /// such as a codec of the application that blocks: then it is when that goes on, and until then others take this
+    /// node for dead. For watchdogs, which give it a limit of theirs.
     ///
     /// # Errors
     /// [`Exit`], when the node has ended.

@@ -23,10 +23,10 @@ impl Node {
         self.say(|| SetMeta::Application(meta.clone())).await
     }
 
-    /// Tells the members where this node's HTTP API is, for a host that has it in a server of its own: a URL that others
-    /// reach, up to the path below which it is mounted. Pages and commands that are about all nodes find it by that.
-    /// [`http::Server`](crate::http::Server) does it by itself, unless `http.advertise` says otherwise. An empty text
-    /// takes it back. It travels behind the [meta](Self::set_meta) of the application; where there is no room for
+    /// Tells the members where this node's HTTP API is, for a host that has it in a server of its own: a URL that
+    /// others reach, up to the path below which it is mounted. Pages and commands that are about all nodes find it by
+    /// that. [`http::Server`](crate::http::Server) does it by itself, unless `http.advertise` says otherwise. An empty
+    /// text takes it back. It travels behind the [meta](Self::set_meta) of the application; where there is no room for
     /// both, it is left out.
     ///
     /// # Errors

@@ -55,8 +55,9 @@ impl Node {
         self.system.mirror.as_ref().map(|shared| shared.status.load_full())
     }
 
-    /// Waits until the migration stands as wanted on this node, and returns its status then. The condition is asked again
-    /// whenever that changes, at least twice a second. `None` when the store is not `multi`. Bound it with a timeout.
+    /// Waits until the migration stands as wanted on this node, and returns its status then. The condition is asked
+    /// again whenever that changes, at least twice a second. `None` when the store is not `multi`. Bound it with a
+    /// timeout.
     ///
     /// ```no_run
     /// # use annulus::{Exit, Node, config::StoreKind};

@@ -49,15 +49,16 @@ impl PartitionRingHandle {
         self.shared.ring.load().shuffle_shard(tenant, size)
     }
 
-    /// The same, as many as the application says ([`NodeBuilder::shard_sizes`](super::NodeBuilder::shard_sizes)); all where it
-    /// says nothing.
+    /// The same, as many as the application says ([`NodeBuilder::shard_sizes`](super::NodeBuilder::shard_sizes)); all
+    /// where it says nothing.
     #[must_use]
     pub fn tenant_shard(&self, tenant: &str) -> PartitionShard {
         let size = self.shard_sizes.as_ref().map_or(0, |size| size(self.name(), tenant));
         self.shuffle_shard(tenant, size)
     }
 
-    /// [`PartitionRingHandle::shuffle_shard`] with all that were among them within the `lookback`: to read what was written meanwhile.
+    /// [`PartitionRingHandle::shuffle_shard`] with all that were among them within the `lookback`: to read what was
+    /// written meanwhile.
     #[must_use]
     pub fn shuffle_shard_with_lookback(&self, tenant: &str, size: usize, lookback: Duration) -> PartitionShard {
         let now = self.shared.env.now().unix;
@@ -97,8 +98,8 @@ impl PartitionRingHandle {
         self.shared.ring.load_full()
     }
 
-    /// Changes the state of a partition, as an operator does before it goes: INACTIVE, it is read and not written. Returns
-    /// whether it was another one.
+    /// Changes the state of a partition, as an operator does before it goes: INACTIVE, it is read and not written.
+    /// Returns whether it was another one.
     ///
     /// # Errors
     /// [`PartitionRingError`] when the ring does not allow it, or the store failed.

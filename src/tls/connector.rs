@@ -67,7 +67,8 @@ impl Connector {
     }
 }
 
-/// `contents` are those of the authorities' file, if there is one, then of the own certificate and its key, if there is one.
+/// `contents` are those of the authorities' file, if there is one, then of the own certificate and its key, if there is
+/// one.
 fn client_config(
     authorities: &Authorities,
     own: Option<&OwnCertificate>,

@@ -1,5 +1,5 @@
-//! Thousands of nodes in virtual time: the real cores of membership and gossip store, which exchange real bytes, without
-//! the actors around them and without an index for lookups. Whole nodes need too much memory for that.
+//! Thousands of nodes in virtual time: the real cores of membership and gossip store, which exchange real bytes,
+//! without the actors around them and without an index for lookups. Whole nodes need too much memory for that.
 //!
 //! It begins as a cluster that has formed: all know all, and have the same ring.
 

@@ -1,6 +1,6 @@
 //! The kit in a real Kubernetes: its API server, its controllers and its scheduler. The kubelet of all machines is this
-//! test, which starts an agent for each pod. `scripts/soak cluster` runs it, where `ANNULUS_KUBERNETES` is a folder with
-//! Kubernetes' programs; there is no Debian package of them.
+//! test, which starts an agent for each pod. `scripts/soak cluster` runs it, where `ANNULUS_KUBERNETES` is a folder
+//! with Kubernetes' programs; there is no Debian package of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

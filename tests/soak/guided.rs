@@ -1,5 +1,5 @@
-//! Fleets are led from store to store while nodes die, links break, clocks jump, actors fail and others lead, too. In virtual
-//! time; a seed decides everything, so a run that goes wrong can be had again.
+//! Fleets are led from store to store while nodes die, links break, clocks jump, actors fail and others lead, too. In
+//! virtual time; a seed decides everything, so a run that goes wrong can be had again.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -35,8 +35,8 @@ struct Story {
     log: Vec<String>,
 }
 
-/// How far a node is: 0 reads the old store alone, 1 writes both, 2 reads the new one, 3 has given the old one up. `None`
-/// while it does not know yet.
+/// How far a node is: 0 reads the old store alone, 1 writes both, 2 reads the new one, 3 has given the old one up.
+/// `None` while it does not know yet.
 fn phase(node: &Node) -> Option<usize> {
     let status = node.migration().expect("it has two stores");
     (!status.waiting_for_runtime).then_some(match (status.primary, status.mirror_enabled) {

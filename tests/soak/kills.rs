@@ -1,5 +1,5 @@
-//! Actors and nodes are killed by the thousand, in virtual time and under load. A seed decides who and when, so a run that goes
-//! wrong can be had again.
+//! Actors and nodes are killed by the thousand, in virtual time and under load. A seed decides who and when, so a run
+//! that goes wrong can be had again.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
-//! Fleets of ours and of Grafana's dskit, of three to ten nodes, of which one after the other starts again: all name the same
-//! owners and partitions, of the whole ring and of tenants.
+//! Fleets of ours and of Grafana's dskit, of three to ten nodes, of which one after the other starts again: all name
+//! the same owners and partitions, of the whole ring and of tenants.
 
 use annulus::Node;
 use annulus_testkit::dskit_peer::DskitPeer;

@@ -50,8 +50,8 @@ impl Writer {
         agent.http().clone_into(&mut self.target.lock());
     }
 
-    /// Ends, and waits until everybody has all that was acknowledged. Returns how much that was, and how often a write was
-    /// refused.
+    /// Ends, and waits until everybody has all that was acknowledged. Returns how much that was, and how often a write
+    /// was refused.
     pub(crate) async fn all_arrived(self, agents: &Agents) -> (usize, usize) {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap();

@@ -45,8 +45,8 @@ pub struct Fleet {
     pub nodes: BTreeMap<String, Option<Ack>>,
     /// Live members that never answer, such as the Grafana databases. Somebody changes their files by hand.
     pub others: BTreeSet<String>,
-    /// Nodes of Annulus that lived a while ago and are not seen any more: dead, or cut off together with the rest of the
-    /// fleet from whoever looks.
+    /// Nodes of Annulus that lived a while ago and are not seen any more: dead, or cut off together with the rest of
+    /// the fleet from whoever looks.
     #[serde(default)]
     pub gone: BTreeSet<String>,
 }
@@ -65,8 +65,8 @@ impl Fleet {
         self.nodes.iter().filter_map(answer).collect()
     }
 
-    /// Why whoever sees this must not decide for all: it sees no more than half of them, and the others may live on where
-    /// it does not see them. `None` where it sees more, and where somebody took that upon himself.
+    /// Why whoever sees this must not decide for all: it sees no more than half of them, and the others may live on
+    /// where it does not see them. `None` where it sees more, and where somebody took that upon himself.
     #[must_use]
     pub fn minority(&self, overrides: &BTreeMap<String, String>) -> Option<String> {
         let (seen, gone) = (self.nodes.len(), self.gone.len());

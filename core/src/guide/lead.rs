@@ -49,8 +49,8 @@ struct Held {
 }
 
 impl Leader {
-    /// Says what the next decision is. When the fleet gives up, the decision says for whom it waited. Whoever sees only a
-    /// [minority](Fleet::minority) decides nothing, however long that lasts.
+    /// Says what the next decision is. When the fleet gives up, the decision says for whom it waited. Whoever sees only
+    /// a [minority](Fleet::minority) decides nothing, however long that lasts.
     #[must_use]
     pub fn decide(
         &mut self,

@@ -1,5 +1,6 @@
-//! Proof that gossip arrives: now and then a node writes a beacon with its time, and everybody sees how old it is when it
-//! comes. The value, its codec and the rules are those of dskit's propagation delay tracker, so the two read each other's.
+//! Proof that gossip arrives: now and then a node writes a beacon with its time, and everybody sees how old it is when
+//! it comes. The value, its codec and the rules are those of dskit's propagation delay tracker, so the two read each
+//! other's.
 //!
 //! There is about one beacon an interval for the whole cluster: whoever finds none that is younger writes one.
 

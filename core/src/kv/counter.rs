@@ -9,9 +9,10 @@ use crate::shared_map::Change;
 
 /// A number that many nodes add to and subtract from at the same time, and nothing of it is lost.
 ///
-/// It has a part for each of those who count, and its value is the sum. Two copies join by taking the further one of each
-/// part, so a part must have one writer at a time: give [`Counter::add`] the id of the node, and use it in a
-/// compare-and-swap. A part stays for as long as the counter does, so names that are made anew for every process add up.
+/// It has a part for each of those who count, and its value is the sum. Two copies join by taking the further one of
+/// each part, so a part must have one writer at a time: give [`Counter::add`] the id of the node, and use it in a
+/// compare-and-swap. A part stays for as long as the counter does, so names that are made anew for every process add
+/// up.
 ///
 /// ```
 /// use annulus_core::clock::Now;

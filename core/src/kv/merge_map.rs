@@ -14,8 +14,9 @@ use crate::shared_map::Change;
 
 /// A map from names to values that are mergeable themselves: counters by tenant, sets by zone.
 ///
-/// What happens to an entry is merged by the rules of its value, also where two nodes make the same entry at the same time.
-/// A removal ends that: of what others wrote to the entry meanwhile nothing remains, and whoever makes it again begins anew.
+/// What happens to an entry is merged by the rules of its value, also where two nodes make the same entry at the same
+/// time. A removal ends that: of what others wrote to the entry meanwhile nothing remains, and whoever makes it again
+/// begins anew.
 ///
 /// ```
 /// use annulus_core::clock::Now;

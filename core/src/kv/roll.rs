@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::value::Value;
 use crate::wire::compact::Beat;
 
-/// Follows one value whose entries have a writer each and a date, such as a ring with its heartbeats, and knows each by a
-/// [print](crate::wire::compact): a hash of the key, the entry's name, and all that is in it but the date.
+/// Follows one value whose entries have a writer each and a date, such as a ring with its heartbeats, and knows each by
+/// a [print](crate::wire::compact): a hash of the key, the entry's name, and all that is in it but the date.
 ///
 /// Entries that are tombstones have no print: they go as wholes.
 pub trait Roll: Send + Sync {
@@ -29,8 +29,8 @@ pub trait Roll: Send + Sync {
     /// The names of the entries of `theirs` that a value has in a later version.
     fn newer(&self, value: &Value, theirs: &Value) -> Vec<Arc<str>>;
 
-    /// The entries whose last heartbeat seems to be missing here, with the dates that are known: those that were not heard
-    /// of for longest, and not for ever, as many as that.
+    /// The entries whose last heartbeat seems to be missing here, with the dates that are known: those that were not
+    /// heard of for longest, and not for ever, as many as that.
     fn stalest(&self, value: &Value, now_unix_secs: i64, count: usize) -> Vec<Beat>;
 }
 

@@ -4,8 +4,8 @@ mod packer;
 
 pub(crate) use self::packer::Packer;
 
-/// What is in a block. The bytes come from others, so one that declares more than `most` bytes, or than snappy can make of
-/// so many, is refused before anything is allocated for it.
+/// What is in a block. The bytes come from others, so one that declares more than `most` bytes, or than snappy can make
+/// of so many, is refused before anything is allocated for it.
 pub(crate) fn unpack(block: &[u8], most: usize) -> Result<Vec<u8>, String> {
     declared(block, most)?;
     snap::raw::Decoder::new().decompress_vec(block).map_err(damaged)

@@ -45,7 +45,8 @@ impl<T: Mergeable> Kv<T> {
         Self { store, prefix: prefix.into(), codecs: None, value: PhantomData }
     }
 
-    /// The same where prefixes may lie below this one that have values of other types: [`Kv::list`] leaves their keys out.
+    /// The same where prefixes may lie below this one that have values of other types: [`Kv::list`] leaves their keys
+    /// out.
     #[must_use]
     pub fn with_codecs(self, codecs: Arc<Codecs>) -> Self {
         Self { codecs: Some(codecs), ..self }
@@ -98,9 +99,9 @@ impl<T: Mergeable> Kv<T> {
         outcome
     }
 
-    /// Changes the value of a key, and makes one first where there is none: a compare-and-swap for whoever only wants to
-    /// change it in place, with errors of its own. `change` may be called several times; what it did before an error is
-    /// dropped.
+    /// Changes the value of a key, and makes one first where there is none: a compare-and-swap for whoever only wants
+    /// to change it in place, with errors of its own. `change` may be called several times; what it did before an error
+    /// is dropped.
     ///
     /// ```
     /// # use annulus_core::clock::Now;

@@ -53,8 +53,8 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
         let mut beats = 0;
         for tick in 0..1800_u32 {
             now = now + Duration::from_millis(100);
-            // For a minute everybody beats every five seconds, and sometimes moves; then there is peace, for longer than three
-            // of the longest pauses between two comparisons.
+            // For a minute everybody beats every five seconds, and sometimes moves; then there is peace, for longer
+            // than three of the longest pauses between two comparisons.
             for (number, store) in stores.iter_mut().enumerate() {
                 store.handle(now, Input::Tick);
                 if tick < 600 && (tick as usize + 7 * number).is_multiple_of(50) {

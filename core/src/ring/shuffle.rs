@@ -25,7 +25,8 @@ mod select;
 #[cfg(test)]
 mod tests;
 
-/// Bytes that the members of all shards of one ring may take. One that was dropped is chosen again, in some microseconds.
+/// Bytes that the members of all shards of one ring may take. One that was dropped is chosen again, in some
+/// microseconds.
 const MOST_BYTES: usize = 64 << 20;
 
 /// Bytes that look-ups in shards may need besides, for who owns which token. Most shards are never asked that.

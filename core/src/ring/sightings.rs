@@ -77,9 +77,9 @@ struct Sighting {
 }
 
 impl Sightings {
-    /// For a ring in gossip whose readers go by what that says of the dead as well. (Where the ring is in another store,
-    /// who has left gossip may be well.) dskit's go by heartbeats alone, so where all are to name the same owners at any
-    /// moment this is not for them.
+    /// For a ring in gossip whose readers go by what that says of the dead as well. (Where the ring is in another
+    /// store, who has left gossip may be well.) dskit's go by heartbeats alone, so where all are to name the same
+    /// owners at any moment this is not for them.
     #[must_use]
     pub fn heeding_deaths() -> Self {
         Self { heeds_deaths: true, ..Self::default() }

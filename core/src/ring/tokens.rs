@@ -15,8 +15,8 @@ use super::desc::{Desc, Instance, InstanceState};
 /// How an instance chooses its tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TokenGenerator {
-    /// Evenly at random ([`random_tokens`]): with 128 tokens an instance has from three quarters to five quarters of its
-    /// due.
+    /// Evenly at random ([`random_tokens`]): with 128 tokens an instance has from three quarters to five quarters of
+    /// its due.
     #[default]
     Random,
     /// Those that dskit works out from the instance's number and that of its zone ([`spread_tokens`]). Of fewer than

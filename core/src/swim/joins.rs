@@ -73,8 +73,8 @@ impl Joins {
         next
     }
 
-    /// A seed has too many guests, and is to be asked again in a moment: [`Timer::JoinAgain`]. Returns how the contact ended
-    /// when it was so too often.
+    /// A seed has too many guests, and is to be asked again in a moment: [`Timer::JoinAgain`]. Returns how the contact
+    /// ended when it was so too often.
     pub(super) fn come_again(&mut self, now: Instant, id: u64, to: SocketAddr, shared: &mut Shared) -> Option<Contact> {
         let join = self.by_id.get_mut(&id)?;
         if join.again == MOST_AGAIN || shared.is_leaving {

@@ -259,8 +259,8 @@ impl Swim {
         let Some(dialed) = self.push_pulls.ended(exchange) else { return };
         let before = self.shared.own_incarnation();
         let contact = match merge::state_in(result) {
-            // The seed has too many guests. It is not taken for a member yet, or this node would be no newcomer when it comes
-            // again.
+            // The seed has too many guests. It is not taken for a member yet, or this node would be no newcomer when it
+            // comes again.
             Ok(remote)
                 if dialed.purpose.is_join()
                     && remote.user_state == IN_SHORT

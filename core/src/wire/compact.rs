@@ -1,12 +1,12 @@
 //! What nodes of ours say among themselves, in few bytes: heartbeats, and comparisons of what they hold.
 //!
 //! It travels as a message of the application, so every transport, label and key takes it as it is. It is for members
-//! that announced that they understand it ([`Trailer`](crate::swim::Trailer)) and for nobody else: dskit would take it for
-//! a protobuf and count it as invalid, as none begins with [`FIRST`].
+//! that announced that they understand it ([`Trailer`](crate::swim::Trailer)) and for nobody else: dskit would take it
+//! for a protobuf and count it as invalid, as none begins with [`FIRST`].
 //!
 //! All numbers are little-endian. An entry of a value is named by its **print**: 64 bits of a hash of the key, the
-//! entry's name and all that is in it but its date. So a print says who and what at once, and whoever knows it knows the
-//! entry.
+//! entry's name and all that is in it but its date. So a print says who and what at once, and whoever knows it knows
+//! the entry.
 //!
 //! | message | after [`FIRST`], the kind, and the sender's name behind its length |
 //! |---|---|

@@ -1,5 +1,6 @@
-//! Who takes part in a guided migration, as this node has seen them: the living, and those who lived a while ago. Members
-//! are forgotten half a minute after their death, and a node that is cut off would take the few that are left for all.
+//! Who takes part in a guided migration, as this node has seen them: the living, and those who lived a while ago.
+//! Members are forgotten half a minute after their death, and a node that is cut off would take the few that are left
+//! for all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -55,8 +55,8 @@ pub(crate) struct PartitionRingShared {
 }
 
 impl PartitionRingShared {
-    /// Has the ring changed by the store that this node uses. `edit` is given the ring, removed entries included, and the
-    /// time in Unix seconds; it returns the new ring, or `None` to leave it. It may be called several times.
+    /// Has the ring changed by the store that this node uses. `edit` is given the ring, removed entries included, and
+    /// the time in Unix seconds; it returns the new ring, or `None` to leave it. It may be called several times.
     pub(crate) async fn edit<F>(&self, edit: F) -> Result<CasOutcome, PartitionRingError>
     where
         F: Fn(Option<&PartitionRingDesc>, i64) -> Result<Option<PartitionRingDesc>, PartitionError> + Send,

@@ -24,7 +24,8 @@ pub(crate) struct PartitionRingEntry {
     pub(super) actor: Addr<PartitionRingActor>,
 }
 
-/// Says how partition rings are merged. Those that this node is not configured with are passed on and shown all the same.
+/// Says how partition rings are merged. Those that this node is not configured with are passed on and shown all the
+/// same.
 pub(super) fn register_partition_rings(config: &Config, codecs: &Codecs) {
     codecs.register_guest(Arc::new(PartitionRingCodec::default()));
     for ring in &config.partition_rings {

@@ -12,8 +12,8 @@ use crate::http::response::Response;
 use crate::http::types::{GuideOrder, GuideStatus};
 use crate::node::Node;
 
-/// Where the fleet is, and whether that was decided. Where nothing counts that was, every node goes by its runtime file,
-/// and this one says where that has led it.
+/// Where the fleet is, and whether that was decided. Where nothing counts that was, every node goes by its runtime
+/// file, and this one says where that has led it.
 fn stands(node: &Node) -> (Stage, bool) {
     match node.guided_move() {
         Some(guided) => (guided.stage, true),

@@ -10,8 +10,8 @@
 //!   bounded number of writers. Peers that hang keep at most half of them, so they cannot stop the probes of the
 //!   others.
 //!
-//! * **TLS**, if there is any ([`Secure`]), comes before both, within deadlines of its own. Who hangs in it is treated as
-//!   one that takes no packets.
+//! * **TLS**, if there is any ([`Secure`]), comes before both, within deadlines of its own. Who hangs in it is treated
+//!   as one that takes no packets.
 //!
 //! `Ok` from [`try_send_packet`](Transport::try_send_packet) means that the packet was queued. Whether it left is
 //! counted. Packets to one destination may overtake each other.

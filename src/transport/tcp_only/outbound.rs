@@ -106,8 +106,8 @@ async fn dial(shared: &Shared, to: SocketAddr) -> Result<Dialed, Delivery> {
     }
 }
 
-/// Whether the other side does not want us. Over TLS 1.3 it has not seen our certificate when we begin to write. What it
-/// sends otherwise makes the next handshake cheaper.
+/// Whether the other side does not want us. Over TLS 1.3 it has not seen our certificate when we begin to write. What
+/// it sends otherwise makes the next handshake cheaper.
 async fn is_refused(stream: &mut Box<dyn Stream>) -> bool {
     let verdict = timeout(PATIENCE, stream.read_u8()).await;
     matches!(verdict, Ok(Err(error)) if Refusal::is(&error))

@@ -2,8 +2,8 @@
 //!
 //! Now and then a node asks a random one whether it holds the same. If not, the other one answers with a sketch of all
 //! that it holds, and from that and its own the first one knows what differs: it asks for what it lacks, and tells what
-//! the other one lacks. While nothing changes this is one small packet now and then; after a change it is each second. When
-//! it does not help, the two exchange everything, as Go's programs always do.
+//! the other one lacks. While nothing changes this is one small packet now and then; after a change it is each second.
+//! When it does not help, the two exchange everything, as Go's programs always do.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

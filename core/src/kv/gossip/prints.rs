@@ -1,7 +1,7 @@
 //! All that this node holds, as prints: what two nodes compare. See [`wire::compact`](crate::wire::compact).
 //!
-//! An entry of a ring has a print of its own, and follows it with every change. Any other value has one as a whole, which
-//! is made when somebody wants to compare: that takes its encoding.
+//! An entry of a ring has a print of its own, and follows it with every change. Any other value has one as a whole,
+//! which is made when somebody wants to compare: that takes its encoding.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

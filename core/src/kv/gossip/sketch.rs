@@ -1,9 +1,9 @@
 //! What differs between two sets of prints, for a few bytes for each difference and none for what both have.
 //!
-//! A print is in the first symbol, and in fewer and fewer of the later ones. The difference of two sketches is a sketch of
-//! the differences alone: a symbol that holds just one print names it, and once that is taken out of the others, some of
-//! them hold just one. Some 1.4 to 1.7 symbols for each difference are enough; whoever took too few asks for more, and
-//! nobody has to know how many there are.
+//! A print is in the first symbol, and in fewer and fewer of the later ones. The difference of two sketches is a sketch
+//! of the differences alone: a symbol that holds just one print names it, and once that is taken out of the others,
+//! some of them hold just one. Some 1.4 to 1.7 symbols for each difference are enough; whoever took too few asks for
+//! more, and nobody has to know how many there are.
 //!
 //! Source: Yang, Gilad, Alizadeh: Practical Rateless Set Reconciliation, SIGCOMM 2024, §4 and §5.
 

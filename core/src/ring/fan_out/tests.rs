@@ -234,7 +234,8 @@ fn zones_answer_as_a_whole() {
     }
 }
 
-/// Whatever the order of the answers: with as many failures as are tolerated there is an answer, with more there is none.
+/// Whatever the order of the answers: with as many failures as are tolerated there is an answer, with more there is
+/// none.
 #[test]
 fn a_quorum_depends_on_who_fails_and_not_on_when() {
     let rng = &mut SmallRng::seed_from_u64(9);

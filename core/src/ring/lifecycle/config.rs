@@ -35,8 +35,8 @@ pub struct LifecycleConfig {
     /// The instance that has to have tokens before it takes some, for five minutes at most. Default none.
     pub join_behind: Option<String>,
     /// How long a hand-over may take, if the application wants any: then it is told to fetch what it needs while it is
-    /// JOINING, and to give away what it has while it is LEAVING ([`Output::HandOver`](super::Output::HandOver)). Default
-    /// none.
+    /// JOINING, and to give away what it has while it is LEAVING ([`Output::HandOver`](super::Output::HandOver)).
+    /// Default none.
     pub hand_over: Option<Duration>,
     /// How long it must have been ACTIVE, and shown by its own node's view of the ring, before it is ready. Default
     /// 15 s.

@@ -1,7 +1,7 @@
 //! The bytes of a partition ring: dskit's `partition_ring_desc.proto`, in one raw snappy block.
 //!
-//! As with instance rings, sizes are checked before anything is allocated, equal rings have equal bytes, and fields that
-//! this version does not know are written again.
+//! As with instance rings, sizes are checked before anything is allocated, equal rings have equal bytes, and fields
+//! that this version does not know are written again.
 
 use std::sync::Arc;
 

@@ -13,15 +13,15 @@ pub struct PartitionConfig {
     pub instance: String,
     /// The numbers of the partitions that it owns.
     pub partitions: Vec<i32>,
-    /// Whether instances may own several. Then the id of an owner is `instance/partition`. Every instance should say the
-    /// same.
+    /// Whether instances may own several. Then the id of an owner is `instance/partition`. Every instance should say
+    /// the same.
     pub several: bool,
     /// A partition is PENDING until so many instances own it. Default 1.
     pub min_partition_owners_count: usize,
     /// And have done so for this long. Default 10 s.
     pub min_partition_owners_duration: Duration,
-    /// An INACTIVE partition that nobody owns is removed after this long: by then nobody must need what was written to it.
-    /// Zero: never. Default 13 hours.
+    /// An INACTIVE partition that nobody owns is removed after this long: by then nobody must need what was written to
+    /// it. Zero: never. Default 13 hours.
     pub delete_inactive_partition_after: Duration,
 }
 
@@ -56,8 +56,8 @@ impl PartitionKeeper {
         Self { config, fresh }
     }
 
-    /// The ring as it should be at `now` (Unix seconds), or `None` when it is. `current` may hold removed partitions and
-    /// owners, and the result keeps them.
+    /// The ring as it should be at `now` (Unix seconds), or `None` when it is. `current` may hold removed partitions
+    /// and owners, and the result keeps them.
     ///
     /// Partitions of the instance that are missing are added, and it owns them; they become ACTIVE when they have their
     /// owners. And partitions of others that nobody needs any more are removed.

@@ -163,8 +163,8 @@ impl Mergeable for PartitionRingDesc {
         (!Mergeable::is_empty(&delta)).then_some(delta)
     }
 
-    /// Numbers of partitions, and ids of owners: with a mark before each, since nothing keeps an owner from being called
-    /// like a number.
+    /// Numbers of partitions, and ids of owners: with a mark before each, since nothing keeps an owner from being
+    /// called like a number.
     fn content(&self) -> Vec<String> {
         let partitions = self.partitions.keys().map(|number| format!("partition {number}"));
         partitions.chain(self.owners.keys().map(|id| format!("owner {id}"))).collect()

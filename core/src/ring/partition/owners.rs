@@ -47,8 +47,8 @@ impl PartitionRing {
 
     /// The instances that own a partition and serve the operation, by the instance ring that they are in. Each of them
     /// has all of it, so all but one may fail: as many zones but one, where they are in different ones. Where instances
-    /// own several partitions one of each zone is named: one that takes writes, too, if there is any, and of those the one
-    /// with the highest number.
+    /// own several partitions one of each zone is named: one that takes writes, too, if there is any, and of those the
+    /// one with the highest number.
     ///
     /// # Errors
     /// [`RingError::NoReplica`] when no owner serves.

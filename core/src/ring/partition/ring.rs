@@ -1,7 +1,7 @@
 //! An immutable partition ring for look-ups.
 //!
-//! To a [`Snapshot`] a partition is an instance that never misses a heartbeat, and each key has one replica. So all that
-//! makes look-ups and shards of instances fast is there for partitions, too.
+//! To a [`Snapshot`] a partition is an instance that never misses a heartbeat, and each key has one replica. So all
+//! that makes look-ups and shards of instances fast is there for partitions, too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +102,8 @@ impl PartitionRing {
         self.ring.owned(&id_of(partition), WRITE)
     }
 
-    /// Which part of all keys belongs to each partition, from 0 to 1, whatever the states; in the order of their numbers.
+    /// Which part of all keys belongs to each partition, from 0 to 1, whatever the states; in the order of their
+    /// numbers.
     #[must_use]
     pub fn ownership(&self) -> Vec<(i32, f64)> {
         let shares = self.ring.ownership().into_iter();

@@ -17,8 +17,8 @@ pub struct PartitionShard {
 const EARLIEST: Duration = Duration::from_secs(2);
 
 impl PartitionRing {
-    /// The partitions of a tenant: so many of those that are ACTIVE; 0, or more than there are: all of them. Every reader
-    /// chooses the same, dskit's included (`ShuffleShard`).
+    /// The partitions of a tenant: so many of those that are ACTIVE; 0, or more than there are: all of them. Every
+    /// reader chooses the same, dskit's included (`ShuffleShard`).
     #[must_use]
     pub fn shuffle_shard(&self, tenant: &str, size: usize) -> PartitionShard {
         PartitionShard { shard: self.ring.shuffle_shard(tenant, size), numbers: self.numbers.clone() }

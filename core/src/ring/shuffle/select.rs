@@ -80,7 +80,8 @@ impl Zones {
     }
 }
 
-/// What dskit seeds its generator with. Each zone has draws of its own, so that a change in one leaves the others alone.
+/// What dskit seeds its generator with. Each zone has draws of its own, so that a change in one leaves the others
+/// alone.
 fn seed(tenant: &str, zone: &str) -> i64 {
     let mut hash = Md5::new_with_prefix(tenant);
     if !zone.is_empty() {

@@ -80,7 +80,8 @@ fn a_larger_shard_contains_the_smaller_ones_and_is_spread_over_the_zones() {
     }
 }
 
-/// Whatever happened to the ring: who was in the shard in the last hour, and still is there, is in the one to read from.
+/// Whatever happened to the ring: who was in the shard in the last hour, and still is there, is in the one to read
+/// from.
 #[test]
 fn a_look_back_finds_all_who_were_written_to() {
     let rng = &mut SmallRng::seed_from_u64(5);

@@ -23,8 +23,8 @@ impl Snapshot {
     /// The shard of a tenant: so many instances, the same number in each zone where zones count, so that `size` is
     /// rounded up. 0, or more than there are: all. Instances that take reads only are in no shard.
     ///
-    /// Every reader of the ring chooses the same, dskit's included (`ShuffleShard`). When an instance comes or goes, one
-    /// member of a shard changes at most; and a larger shard of a tenant contains the smaller ones.
+    /// Every reader of the ring chooses the same, dskit's included (`ShuffleShard`). When an instance comes or goes,
+    /// one member of a shard changes at most; and a larger shard of a tenant contains the smaller ones.
     ///
     /// The answer is kept for the next time, as long as nothing but heartbeats arrives.
     ///

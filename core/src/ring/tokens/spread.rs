@@ -1,5 +1,5 @@
-//! dskit's spread-minimizing tokens: each instance works out its own from its number alone, and all those from 0 on share
-//! the circle evenly.
+//! dskit's spread-minimizing tokens: each instance works out its own from its number alone, and all those from 0 on
+//! share the circle evenly.
 //!
 //! Instance 0 has [`SPREAD_TOKENS`] tokens at equal distances. Each further one takes as much as is its due, in equal
 //! pieces, always from the widest range of whoever has most. In the second zone all tokens are one higher than in the
