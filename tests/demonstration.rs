@@ -8,6 +8,10 @@ use std::process::{Command, Output};
 
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::Etcd;
+use parking_lot::Mutex;
+
+/// One run keeps most of two cores busy. With two at once, heartbeats miss their timeout of four seconds.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// The example, built by `cargo test` beside the binary.
 fn example() -> Option<PathBuf> {
@@ -23,6 +27,7 @@ fn run(arguments: &[&str]) -> Option<Output> {
         );
         return None;
     };
+    let _turn = ONE_AT_A_TIME.lock();
     let mut command = Command::new(example);
     command.args(["--fast", "--output", "json"]).args(arguments).env("ANNULUS_BIN", env!("CARGO_BIN_EXE_annulus"));
     Some(command.output().unwrap())
