@@ -54,14 +54,14 @@ use serde::de::DeserializeOwned;
 
 pub use self::builder::NodeBuilder;
 pub use self::confirm::{Concern, Unconfirmed, Witness};
-pub use self::error::{CompareError, JoinError, LabelError, NotReady, ReadOnlyError, UnknownActor};
+pub use self::error::{CompareError, JoinError, LabelError, NotReady, ReadOnlyError, UnknownActor, WaitError};
 pub use self::guide::{GuideError, GuideLog, GuideOrder, GuideStatus, GuidedMove};
 pub use self::keys::KeyStatus;
 pub use self::labels::{LabelPlan, LabelStatus, LabelStep};
 pub use self::metrics::{Exposition, MetricsFormat, NodeCollector};
 pub use self::migration::Preflight;
 pub use self::partition_ring::{PartitionRingHandle, PartitionRingStatus, PartitionStatus};
-pub use self::ring::{RingHandle, RingView, ShardChange, WaitError, shard_of};
+pub use self::ring::{RingHandle, RingView, ShardChange, shard_of};
 pub use self::status::{ActorStatus, InstanceStatus, RingStatus};
 use crate::actors::ask::{ask, ask_once};
 #[cfg(feature = "http")]

@@ -14,26 +14,17 @@ use anyhow::Result;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
+use crate::workload::{KEYS, LOOKUPS, SHARD, TENANTS, tenants};
 use crate::{Size, partitions};
 
-/// Look-ups that are timed together.
-pub(crate) const LOOKUPS: u32 = 20_000;
-
-/// The same for each of two threads: long beside their start.
+/// Look-ups of each of two threads: long beside their start.
 const THREAD_LOOKUPS: u32 = 100_000;
-
-/// How many instances a tenant gets, and how many tenants there are whose shards are asked for again and again.
-pub(crate) const SHARD: usize = 15;
-pub(crate) const TENANTS: u32 = 1000;
 
 /// How often two threads run.
 const THREAD_RUNS: usize = 11;
 
 /// Keys of which both sides name the owners.
 const SAMPLE: u32 = 1 << 16;
-
-/// The first key. Tokens come from smaller numbers, so no key is one.
-pub(crate) const KEYS: u32 = 1 << 31;
 
 /// Measures a ring of this size. Times are in nanoseconds.
 pub(crate) fn measure(size: Size) -> Result<Value> {
@@ -143,10 +134,6 @@ fn updates(ring: &Snapshot, desc: &Desc, changed: &Desc, now: Duration) -> f64 {
         back = !back;
     };
     nanos(|| (), update)
-}
-
-pub(crate) fn tenants(count: u32) -> Vec<String> {
-    (0..count).map(|number| format!("tenant-{number}")).collect()
 }
 
 /// The shard of another tenant each time: so many that none is known when it comes again.

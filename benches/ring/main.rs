@@ -10,11 +10,13 @@
 //!
 //! | file | subject |
 //! |---|---|
+//! | `workload` | keys and tenants |
 //! | `partitions` | our side of partitions |
 //! | `annulus` | the rest of our side; `interop/dskit-ring-bench` is the other one |
 
 mod annulus;
 mod partitions;
+mod workload;
 
 use std::process::{Command, Stdio};
 use std::str::FromStr;

@@ -8,7 +8,7 @@ use annulus_testkit::large_ring::scramble;
 use annulus_testkit::timing::nanos;
 use serde_json::{Value, json};
 
-use crate::annulus::{KEYS, LOOKUPS, SHARD, TENANTS, tenants};
+use crate::workload::{KEYS, LOOKUPS, SHARD, TENANTS, tenants};
 
 /// Adds the figures of the partition ring.
 pub(crate) fn measure(instances: &Desc, figures: &mut Value) {

@@ -6,6 +6,7 @@
 
 mod company;
 mod lead;
+pub(crate) mod order;
 pub(crate) mod shared;
 pub(crate) mod sight;
 mod tell;
@@ -22,7 +23,6 @@ use annulus_core::guide::{Ack, Chain, Stage};
 use annulus_core::kv::KeyChange;
 use annulus_core::migration::RuntimeMulti;
 
-pub use self::shared::GuideOrder;
 use self::shared::GuideShared;
 use self::sight::PERIOD;
 use super::ask::{Later, later};

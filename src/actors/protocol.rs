@@ -15,7 +15,7 @@ use annulus_core::wire::{Key, Label, NodeName, StreamMessage};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::guide::GuideOrder;
+use super::guide::order::GuideOrder;
 use super::keys::{KeyChangeError, LabelCheck};
 use super::meta::MetaError;
 use crate::transport::BytePermit;

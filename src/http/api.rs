@@ -16,11 +16,11 @@ use tokio::time::timeout;
 use super::admin::Admin;
 use super::call::{Call, Form, wants_page};
 use super::error::ApiError;
-use super::fleet::LastLook;
 use super::pages;
 use super::response::Response;
 use super::route::{Route, RouteMatch};
 use super::session::same;
+use super::shared::{ApiShared, LastLook};
 use super::stream::Streams;
 use crate::node::{Node, Severity};
 
@@ -46,12 +46,9 @@ const CROWDED_SHOWN_FOR: Duration = Duration::from_secs(60);
 /// sends them ([`Caller`](super::Caller)).
 #[derive(Clone)]
 pub struct Api {
-    pub(super) node: Node,
+    pub(super) shared: ApiShared,
     /// What all paths begin with.
     prefix: Arc<str>,
-    pub(super) admin: Admin,
-    pub(super) streams: Streams,
-    pub(super) fleet: LastLook,
 }
 
 impl Api {
@@ -71,7 +68,8 @@ impl Api {
     #[must_use]
     pub fn with_admin(node: Node, admin: Admin) -> Self {
         admin.keep_fresh(&node);
-        Self { node, prefix: Arc::default(), admin, streams: Streams::default(), fleet: LastLook::default() }
+        let shared = ApiShared { node, admin, streams: Streams::default(), fleet: LastLook::default() };
+        Self { shared, prefix: Arc::default() }
     }
 
     /// The same below a path such as `/annulus`, for a server that passes on whole paths.
@@ -85,12 +83,12 @@ impl Api {
         let text = "more clients hold HTTP connections than there are places: those that ask nothing are closed, and when \
                     there are none, only /live, /ready and /metrics are answered; see who opens them, or keep them \
                     away from this port";
-        self.node.hub().raise_for(CROWDED_SHOWN_FOR, "http_crowded", "", Severity::Warning, text);
+        self.shared.node.hub().raise_for(CROWDED_SHOWN_FOR, "http_crowded", "", Severity::Warning, text);
     }
 
     /// Ends all streams, so that a server can shut down. Further streams end at once.
     pub fn close(&self) {
-        self.streams.closing.cancel();
+        self.shared.streams.closing.cancel();
     }
 
     /// Answers a request. Never fails: an error is a response as well.
@@ -120,14 +118,14 @@ impl Api {
         let found = RouteMatch::at(path).ok_or_else(nothing)?;
         let handler = found.route.handler(&head.method)?;
         if !found.route.is_probe() {
-            self.admin.check_host(head)?;
+            self.shared.admin.check_host(head)?;
         }
         let body = if matches!(head.method, Method::GET | Method::HEAD) {
             Bytes::new()
         } else {
             self.body(head, found.route, body).await?
         };
-        let call = Call::new(self, head.clone(), path, found.names()?, body)?;
+        let call = Call::new(self.shared.clone(), head.clone(), path, found.names()?, body)?;
         let late = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, "no answer was found in time");
         timeout(ANSWER, handler(call)).await.map_err(late)?
     }
@@ -138,11 +136,13 @@ impl Api {
         B: hyper::body::Body,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
-        let Err(refused) = self.admin.check_change(head) else { return read(body, MAX_BODY).await };
+        let Err(refused) = self.shared.admin.check_change(head) else { return read(body, MAX_BODY).await };
         if route.is_login() {
             return read(body, MAX_LOGIN).await;
         }
-        let Some(mark) = self.admin.session(&head.headers, self.node.env().now()) else { return Err(refused) };
+        let Some(mark) = self.shared.admin.session(&head.headers, self.shared.node.env().now()) else {
+            return Err(refused);
+        };
         let body = read(body, MAX_BODY).await?;
         let form = Form::parse(&body)?;
         if form.field("mark").is_some_and(|given| same(given, &mark)) {
@@ -189,6 +189,9 @@ where
 
 impl std::fmt::Debug for Api {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Api").field("node", &self.node).field("admin", &self.admin).finish_non_exhaustive()
+        f.debug_struct("Api")
+            .field("node", &self.shared.node)
+            .field("admin", &self.shared.admin)
+            .finish_non_exhaustive()
     }
 }

@@ -9,11 +9,10 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::admin::Admin;
-use super::api::Api;
 use super::caller::OverTls;
 use super::error::ApiError;
-use super::fleet::LastLook;
 use super::session::Visitor;
+use super::shared::{ApiShared, LastLook};
 use super::stream::Streams;
 use crate::node::Node;
 
@@ -39,16 +38,16 @@ pub(super) struct Call {
 impl Call {
     /// `path` is that below the place where all this is mounted.
     pub(super) fn new(
-        api: &Api,
+        shared: ApiShared,
         head: Parts,
         path: &str,
         names: Vec<(String, String)>,
         body: Bytes,
     ) -> Result<Self, ApiError> {
         let query = parse_query(head.uri.query().unwrap_or_default())?;
-        let (node, streams, admin) = (api.node.clone(), api.streams.clone(), api.admin.clone());
+        let ApiShared { node, admin, streams, fleet } = shared;
         let visitor = admin.visitor(&head, node.env().now());
-        let (root, fleet) = (root_of(path), api.fleet.clone());
+        let root = root_of(path);
         let over_tls = head.extensions.get::<OverTls>().is_some();
         Ok(Self { node, streams, names, query, headers: head.headers, body, root, visitor, admin, fleet, over_tls })
     }

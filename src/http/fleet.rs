@@ -2,18 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use futures_util::{StreamExt, stream};
-use tokio::sync::Mutex;
 
 use super::call::Call;
 use super::error::ApiError;
 use super::health::state;
 use super::members::membership;
-use super::other_node::OtherNodes;
 use super::response::{Response, json};
+use super::shared::LastLook;
 use super::types::{Fleet, FleetNode, MemberState, RingSummary, Summary};
 use crate::node::{Node, RingHandle};
 
@@ -31,15 +29,6 @@ const FRESH: Duration = Duration::from_secs(2);
 
 /// What is asked of each.
 const PATH: &str = "/api/v1/summary";
-
-/// What the nodes said last. Clones share it.
-#[derive(Clone, Default)]
-pub(super) struct LastLook {
-    others: OtherNodes,
-    said: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
-    /// Held by who asks them.
-    asking: Arc<Mutex<()>>,
-}
 
 /// This node in short.
 pub(super) async fn summary(call: Call) -> Result<Response, ApiError> {

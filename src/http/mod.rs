@@ -30,6 +30,7 @@
 //! | `api.rs` | from a request to its handler |
 //! | `health.rs`, `members.rs`, `rings.rs`, `kv.rs`, `keys.rs`, `labels.rs` | handlers, one subject a file |
 //! | `migration.rs`, `actors.rs`, `settings.rs`, `events.rs`, `messages.rs` | further handlers |
+//! | `shared.rs` | what all requests have in common |
 //! | `fleet.rs`, `other_node.rs` | asks all other nodes |
 //! | `call.rs`, `response.rs`, `error.rs` | what a handler is given, and what it gives |
 //! | `admin.rs`, `token.rs`, `session.rs`, `caller.rs` | who may change state, and who may ask at all |
@@ -73,6 +74,7 @@ mod serve_node;
 pub mod server;
 mod session;
 mod settings;
+mod shared;
 mod stream;
 mod token;
 pub mod types;

@@ -67,7 +67,7 @@ macro_rules! routes {
 /// All routes, for the index and the reference. Who asks a `probe` may name the node as he likes, and is answered when
 /// nobody else is: orchestrators and scrapers ask by a pod's address or by a service's name.
 pub static ROUTES: &[Route] = routes! {
-    "/" "a page: everything at a glance; for programs this index" { GET pages::overview::show }
+    "/" "a page: everything at a glance; for programs this index" { GET index }
     "/live" "whether the process serves, and its node has not failed and does not hang" { GET health::live } probe
     "/ready" "whether every joined ring is ready to serve, and the node stays" { GET health::ready } probe
     "/api/v1/problems" "what is wrong on this node now" { GET health::problems }
@@ -132,8 +132,11 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/events" "server-sent events of what happens on this node" { GET events::list }
 };
 
-/// The table itself, for people who look around.
-pub(super) async fn index(call: Call) -> Result<Response, ApiError> {
+/// The overview for a browser; for everybody else the table itself.
+async fn index(call: Call) -> Result<Response, ApiError> {
+    if call.wants_page() {
+        return pages::overview::show(call).await;
+    }
     let link =
         |route: &Route| Link { methods: route.methods(), path: route.path.to_owned(), about: route.about.to_owned() };
     Ok(json(&Index {

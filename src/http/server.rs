@@ -155,7 +155,7 @@ impl Server {
         let crowded = move || crowd.crowded();
         let patience = Patience::default();
         tokio::select! {
-            () = connection::serve(self.listener, self.security, patience, api.streams.closing.clone(), crowded, answer) => {}
+            () = connection::serve(self.listener, self.security, patience, api.shared.streams.closing.clone(), crowded, answer) => {}
             () = async { shutdown.await; api.close(); tokio::time::sleep(GRACE).await } => {}
         }
         Ok(())

@@ -1,6 +1,8 @@
 //! What a node answers when it cannot do what it was asked.
 
-use super::ring::WaitError;
+use std::time::Duration;
+
+use crate::actors::exit::Exit;
 use crate::actors::problems::Problem;
 
 /// Why a node should be given no work yet, or no more. [`Node::ready`](super::Node::ready) lists all reasons there are.
@@ -108,4 +110,26 @@ pub struct UnknownActor {
     pub name: String,
     /// The names that there are.
     pub known: Vec<String>,
+}
+
+/// Why a ring is not waited for any longer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WaitError {
+    /// The node has ended, so the ring will not change any more.
+    #[error("{exit}, so ring {ring:?} does not change any more")]
+    Ended {
+        /// The ring that was waited for.
+        ring: String,
+        /// How the node ended.
+        exit: Exit,
+    },
+    /// The time that was given is over.
+    #[error("ring {ring:?} was not so within {}", humantime::format_duration(*.after))]
+    Late {
+        /// The ring that was waited for.
+        ring: String,
+        /// For how long.
+        after: Duration,
+    },
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::actors::ask::ask_once;
-pub use crate::actors::guide::GuideOrder;
+pub use crate::actors::guide::order::GuideOrder;
 use crate::actors::protocol::Aim;
 
 /// Where a guided migration stands, as one node knows.

@@ -11,7 +11,8 @@ use annulus_core::ring::{Batch, Operation, ReplicationSet, RingError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::ring::{RingHandle, WaitError};
+use super::error::WaitError;
+use super::ring::RingHandle;
 use super::wait;
 use crate::actors::exit::Exit;
 use crate::actors::heartbeat::hand_over::ShardSizes;

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 pub use self::shards::{ShardChange, shard_of};
 pub use self::view::RingView;
 use super::blocking;
-use super::error::{NotReady, ReadOnlyError};
+use super::error::{NotReady, ReadOnlyError, WaitError};
 use super::status::RingStatus;
 use super::wait;
 use crate::actors::ask::ask;
@@ -31,28 +31,6 @@ use crate::actors::ring_watcher::shared::RingShared;
 use crate::actors::shadow::ShadowRing;
 use crate::actors::system::System;
 use crate::actors::system::rings::RingEntry;
-
-/// Why a ring is not waited for any longer.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum WaitError {
-    /// The node has ended, so the ring will not change any more.
-    #[error("{exit}, so ring {ring:?} does not change any more")]
-    Ended {
-        /// The ring that was waited for.
-        ring: String,
-        /// How the node ended.
-        exit: Exit,
-    },
-    /// The time that was given is over.
-    #[error("ring {ring:?} was not so within {}", humantime::format_duration(*.after))]
-    Late {
-        /// The ring that was waited for.
-        ring: String,
-        /// For how long.
-        after: Duration,
-    },
-}
 
 /// Looks up owners in one ring. `Send + Sync + Clone`, cheap to clone, never waits and never allocates on a lookup.
 #[derive(Clone)]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
 use super::gates::{MAJORITY, Passage, SKEW, VERSIONS, closed, reached};
-use super::lead::few;
+use super::words::few;
 use crate::kv::StoreKind;
 use crate::migration::{MigrationStatus, Objection};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::ack::{Ack, Fleet};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::gates::OTHERS;
-use super::lead::few;
+use super::words::few;
 use crate::migration::RuntimeMulti;
 
 /// What comes after the last decision.

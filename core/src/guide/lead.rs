@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 use super::ack::{Ack, Fleet};
 use super::advance::{Next, advance};
 use super::epoch::{Epoch, EpochId, Step};
-
-/// How many nodes a reason names.
-const NAMED: usize = 5;
+use super::words::few;
 
 /// How long one of those who go first may be unwell, before all go back.
 const UNWELL: Duration = Duration::from_secs(15);
@@ -135,13 +133,4 @@ impl Held {
             }
         }
     }
-}
-
-/// The first of them, and how many more there are.
-#[must_use]
-pub fn few(waits: &[String]) -> String {
-    let more = waits.len().saturating_sub(NAMED);
-    let named =
-        waits.iter().take(NAMED).map(|one| one.chars().take(200).collect::<String>()).collect::<Vec<_>>().join("; ");
-    if more > 0 { format!("{named}; and {more} more") } else { named }
 }

@@ -32,6 +32,7 @@ mod lead;
 mod ring_gates;
 #[cfg(test)]
 mod tests;
+mod words;
 
 pub use self::ack::{Ack, Fleet, compare_nodes};
 pub use self::advance::{Next, advance, aim};
@@ -39,5 +40,6 @@ pub use self::chain::{Break, Chain};
 pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage};
 pub use self::follower::{Follower, Memory};
 pub use self::gates::{READY, gates, reached};
-pub use self::lead::{Leader, Patience, few};
+pub use self::lead::{Leader, Patience};
 pub use self::ring_gates::{RingGates, RingSight};
+pub use self::words::few;

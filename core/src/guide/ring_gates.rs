@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::gates::{HEALTH, ISLANDS, LOOKUPS, STEADY, WATCH, WINDOW};
-use super::lead::few;
+use super::words::few;
 use crate::clock::Now;
 use crate::migration::{Objection, millis};
 use crate::ring::Snapshot;

@@ -7,7 +7,7 @@
 //!   [`ahead`]: what is dated further ahead than clocks differ.
 //! - [`tokens`]: hashing keys, drawing tokens, and who owns a token that two instances claim.
 //! - [`snapshot`]: an immutable ring made for look-ups; `roster`: who is in it; `topology`: who owns what, which
-//!   heartbeats leave alone; [`replication`]: the answers; [`operation`]: what a look-up is for; [`options`]: how a
+//!   heartbeats leave alone; [`replication`]: quorums; [`operation`]: what a look-up is for; [`options`]: how a
 //!   ring is read.
 //! - [`fan_out`]: asking those who have some keys, or all, until enough have answered.
 //! - `shuffle`: which part of the ring a tenant gets.
@@ -76,9 +76,9 @@ pub use options::{LookupStrategy, RingOptions};
 pub use parity::{Differences, RingParity};
 pub use plan::{Balance, Plan, PlanError, PlannedChange, PlannedInstance};
 pub use ranges::{KeyRange, RangeMove, Shift};
-pub use replication::{Owner, Replicas, ReplicationSet, RingError, Strategy};
+pub use replication::{RingError, Strategy};
 pub use ring_instance::RingInstance;
 pub use rules::{MergeStrategy, RingRules};
 pub use sightings::{MemberVerdict, Sightings};
-pub use snapshot::{Heartbeat, InstanceCounts, Shard, Snapshot};
+pub use snapshot::{Heartbeat, InstanceCounts, Owner, Replicas, ReplicationSet, Shard, Snapshot};
 pub use tokens::{TokenGenerator, key_hash, owner_map};

@@ -5,7 +5,7 @@
 //! the owners of a partition serve is told by the instance ring that they are in as well.
 //!
 //! - `desc`: the value, dskit's `PartitionRingDesc`; `merge`: how copies of it join; `codec`: its bytes.
-//! - `ring`: look-ups; `shard`: the partitions of a tenant; `owners`: who serves a partition.
+//! - `ring`: look-ups; `shard`: the partitions of a tenant; `owners`, `replicas`: who owns and serves a partition.
 //! - `keeper`: what an instance does for its partitions.
 
 mod codec;
@@ -13,6 +13,7 @@ mod desc;
 mod keeper;
 mod merge;
 mod owners;
+mod replicas;
 mod ring;
 mod shard;
 #[cfg(test)]
@@ -24,6 +25,6 @@ pub use self::desc::{
 };
 pub use self::keeper::{PartitionConfig, PartitionKeeper};
 pub use self::merge::merge_partitions_dskit;
-pub use self::owners::PartitionReplicas;
+pub use self::replicas::PartitionReplicas;
 pub use self::ring::PartitionRing;
 pub use self::shard::PartitionShard;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+mod answers;
 mod build;
 mod counts;
 mod health;
@@ -17,6 +18,7 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
+pub use self::answers::{Owner, Replicas, ReplicationSet};
 pub use self::counts::InstanceCounts;
 pub use self::health::Heartbeat;
 use self::health::{Health, NextChange, Times};
@@ -24,7 +26,7 @@ pub use self::shard::Shard;
 use super::desc::Desc;
 use super::operation::Operation;
 use super::options::{LookupStrategy, RingOptions};
-use super::replication::{Chosen, Owner, Replicas, ReplicationSet, RingError, Strategy};
+use super::replication::{Chosen, RingError, Strategy};
 use super::ring_instance::RingInstance;
 use super::roster::{Roster, shown};
 use super::shuffle::Shards;

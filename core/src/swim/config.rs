@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
-use super::joins::JOIN_WIDTH;
 use super::networks::Networks;
 use super::table::MAX_MEMBERS;
 use crate::wire::PacketOptions;
 use crate::wire::message::{VSN, Vsn};
+
+/// Seeds contacted at a time, and answers that are enough where nobody wants more.
+pub(super) const JOIN_WIDTH: usize = 3;
 
 /// Settings of the membership core.
 ///

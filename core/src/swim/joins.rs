@@ -11,12 +11,10 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::api::Output;
+use super::config::JOIN_WIDTH;
 use super::contact::{Contact, ContactError};
 use super::shared::Shared;
 use super::timers::Timer;
-
-/// Seeds contacted at a time, and answers that are enough where nobody wants more.
-pub(super) const JOIN_WIDTH: usize = 3;
 
 /// The pause before a seed is asked again that has too many guests: up to this, and each time half as much more.
 const COME_AGAIN: Duration = Duration::from_millis(60);

@@ -74,12 +74,6 @@ pub struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
-    /// Where a member is, of all that it announced; `None` for one without zone-aware routing.
-    #[must_use]
-    pub fn of(announced: &'a [u8]) -> Option<Self> {
-        super::trailer::place(announced)
-    }
-
     /// What is announced of it; `None` when dskit could not announce this zone: without a name, or with one that is
     /// longer than [`MAX_ZONE`] or has control characters.
     #[must_use]

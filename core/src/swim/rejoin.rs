@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::joins::JOIN_WIDTH;
+use super::config::JOIN_WIDTH;
 use super::member::Member;
 use super::shared::Shared;
 use super::timers::Timer;

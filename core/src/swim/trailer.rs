@@ -109,11 +109,15 @@ pub(super) fn application(meta: &Bytes) -> Bytes {
     begin(meta).map_or_else(|| meta.clone(), |begin| meta.slice(front(meta, begin)..begin))
 }
 
-/// Where a member is, of all that it announced. Members of dskit announce nothing else; what an application of ours
-/// says may begin alike, so there it has to be said that it is a place.
-pub(super) fn place(meta: &[u8]) -> Option<Place<'_>> {
-    let len = begin(meta).map_or(meta.len(), |begin| front(meta, begin));
-    Place::read(&meta[..len]).filter(|(_, read)| *read == len).map(|(place, _)| place)
+impl<'a> Place<'a> {
+    /// Where a member is, of all that it announced; `None` for one without zone-aware routing.
+    #[must_use]
+    pub fn of(announced: &'a [u8]) -> Option<Self> {
+        // Members of dskit announce nothing else. What an application of ours says may begin alike, so there the
+        // trailer has to say that it is a place.
+        let len = begin(announced).map_or(announced.len(), |begin| front(announced, begin));
+        Self::read(&announced[..len]).filter(|(_, read)| *read == len).map(|(place, _)| place)
+    }
 }
 
 /// How much stands in front of what the application says, where the trailer begins here.
@@ -179,14 +183,14 @@ mod tests {
             let application = Bytes::copy_from_slice(application);
             let all = said.around(&application);
             assert!(all.starts_with(b"\x01\x02\x06zone-a") && all.len() <= MAX_META);
-            assert_eq!((super::application(&all), super::place(&all)), (application, Some(place)));
+            assert_eq!((super::application(&all), super::Place::of(&all)), (application, Some(place)));
             assert!(Trailer::of(&all).unwrap().compact);
         }
         assert_eq!(Trailer::of(&said.around(&Bytes::new())), Some(said));
         // One of dskit's, and what only looks like it.
-        assert_eq!(super::place(b"\x01\x02\x06zone-a"), Some(place));
+        assert_eq!(super::Place::of(b"\x01\x02\x06zone-a"), Some(place));
         let alike = Bytes::from_static(b"\x01\x02\x06zone-a");
-        assert_eq!((super::place(&api(":1").around(&alike)), super::place(b"\x01\x02\x01ab")), (None, None));
+        assert_eq!((super::Place::of(&api(":1").around(&alike)), super::Place::of(b"\x01\x02\x01ab")), (None, None));
     }
 
     #[test]
@@ -216,7 +220,7 @@ mod tests {
             let application = application(&meta);
             let is_inside = |part: &Bytes| part.is_empty() || meta.windows(part.len()).any(|window| window == part);
             prop_assert!(is_inside(&application));
-            let _ = place(&meta);
+            let _ = Place::of(&meta);
             prop_assert_eq!(application.len() < meta.len(), Trailer::of(&meta).is_some());
         }
     }

@@ -21,19 +21,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+pub use super::message::Beat;
 use super::message::NodeName;
 
 /// The first byte of all these messages: a field of protobuf's that cannot be (number 0, type 7).
 pub const FIRST: u8 = 0x07;
-
-/// An entry that is still there: its print, and its date in seconds since the Unix epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Beat {
-    /// Which entry, and what is in it.
-    pub print: u64,
-    /// When it was written last.
-    pub date: i64,
-}
 
 /// What a beat takes in a message at most, when its date is within a minute of the first: bytes.
 pub const BEAT_LEN: usize = 10;

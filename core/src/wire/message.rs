@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::compact::Beat;
 use super::label::Label;
 
 /// The name of a member, unique in its cluster.
@@ -361,4 +360,13 @@ pub enum StreamMessage {
     User(Bytes),
     /// Type 13: why the peer refused.
     Error(String),
+}
+
+/// An entry that is still there: its print, and its date in seconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Beat {
+    /// Which entry, and what is in it.
+    pub print: u64,
+    /// When it was written last.
+    pub date: i64,
 }

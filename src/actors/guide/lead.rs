@@ -7,7 +7,8 @@ use std::time::Duration;
 use annulus_core::guide::{Ack, Chain, Epoch, EpochId, Leader, Next, Patience, Stage, Step, aim, few, gates, reached};
 use annulus_core::kv::{CasAction, Mergeable as _, StoreError, Value};
 
-use super::shared::{GuideOrder, GuideShared, LOOK};
+use super::order::GuideOrder;
+use super::shared::{GuideShared, LOOK};
 use super::tell;
 use crate::config::format_duration;
 

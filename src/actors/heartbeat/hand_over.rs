@@ -6,17 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use annulus_core::ring::{InstanceState, Operation, Shift, Snapshot};
-use futures_util::future::{AbortHandle, Abortable, BoxFuture};
+use futures_util::future::{AbortHandle, Abortable};
 
 use super::range_change::RangeChange;
 use super::reports;
-use super::shared::HeartbeatShared;
+use super::shared::{HandOver, HeartbeatShared};
 
 /// How much longer than its time code may take that does not give up when it is told to.
 const GRACE: Duration = Duration::from_secs(1);
-
-/// The application's own code.
-pub(crate) type HandOver = Arc<dyn Fn(RangeChange) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// How many instances, or partitions, of a ring a tenant gets; 0: all. Asked with the name of the ring, and the tenant.
 pub(crate) type ShardSizes = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;

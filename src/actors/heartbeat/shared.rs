@@ -8,11 +8,11 @@ use annulus_core::kv::SharedStore;
 use annulus_core::ring::lifecycle::{LifecycleConfig, LifecycleDurable};
 use annulus_core::ring::{InstanceState, Snapshot};
 use arc_swap::ArcSwap;
-use futures_util::future::AbortHandle;
+use futures_util::future::{AbortHandle, BoxFuture};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::hand_over::HandOver;
+use super::range_change::RangeChange;
 use crate::actors::events::EventHub;
 use crate::actors::exit::Exit;
 use crate::actors::members::Members;
@@ -20,6 +20,9 @@ use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::ring_watcher::shared::RingShared;
 use crate::env::Env;
 use crate::histogram::Histogram;
+
+/// The application's code that fetches and gives away data.
+pub(crate) type HandOver = Arc<dyn Fn(RangeChange) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// How this node's instance is doing in a ring.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ::config::{FileFormat, Value, ValueKind};
 
+use super::converted::Converted;
 use super::flags;
 use super::rings::Program;
 use super::table::RUNTIME_CONFIG;
@@ -28,27 +29,11 @@ pub struct Converter {
     expand: Option<Variables>,
 }
 
-/// What was made.
-#[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Converted {
-    /// The configuration in YAML. Comments say what became of settings that have no counterpart.
-    pub yaml: String,
-    /// What is still to be set or decided before a node starts with it. Empty also where variables hide the values.
-    pub problems: Vec<ConfigProblem>,
-}
-
-/// What goes in and what comes out have secrets in them.
+/// What goes in has secrets in it.
 impl fmt::Debug for Converter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { program, file, .. } = self;
         f.debug_struct("Converter").field("program", program).field("file", file).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Converted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Converted").field("problems", &self.problems).finish_non_exhaustive()
     }
 }
 

@@ -23,6 +23,7 @@
 //! | `convert.rs`, `work.rs`, `draft.rs` | their file to ours |
 
 mod convert;
+mod converted;
 mod draft;
 mod flags;
 mod rings;
@@ -32,7 +33,8 @@ mod work;
 
 use std::fmt::Write as _;
 
-pub use self::convert::{Converted, Converter};
+pub use self::convert::Converter;
+pub use self::converted::Converted;
 pub use self::rings::Program;
 use self::table::{BLOCKS, Here, LIFECYCLER, MEMBERLIST, PARTITION_RING, RING, STORE, Theirs};
 

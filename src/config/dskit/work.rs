@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ::config::Value;
 
-use super::convert::Converted;
+use super::converted::Converted;
 use super::draft::Draft;
 use super::rings::{Form, Program, Ring};
 use super::table::{Here, MEMBERLIST, MULTI_KV_CONFIG, RING, STORE, Theirs};

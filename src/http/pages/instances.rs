@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use maud::{Markup, html};
 
 use super::layout::may_change;
-use super::ring::state;
 use super::words::{ago, count, name, percent};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
@@ -17,7 +16,7 @@ type Column = (&'static str, &'static str, fn(&InstanceStatus, &InstanceStatus) 
 const COLUMNS: [Column; 6] = [
     ("id", "Instance", |a, b| a.id.cmp(&b.id)),
     ("zone", "Zone", |a, b| a.zone.cmp(&b.zone)),
-    ("state", "State", |a, b| (a.healthy, state(a.state)).cmp(&(b.healthy, state(b.state)))),
+    ("state", "State", |a, b| (a.healthy, a.state.to_string()).cmp(&(b.healthy, b.state.to_string()))),
     ("age", "Last heartbeat", |a, b| b.heartbeat_age_s.cmp(&a.heartbeat_age_s)),
     ("tokens", "Tokens", |a, b| b.tokens.cmp(&a.tokens)),
     ("share", "Keys", |a, b| b.ownership.total_cmp(&a.ownership)),

@@ -8,14 +8,10 @@ use super::{migration, partitions, rings};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::Response;
-use crate::http::route::index;
 use crate::http::types::Fleet;
 use crate::node::{Node, Severity};
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
-    if !call.wants_page() {
-        return index(call).await;
-    }
     let (node, root) = (call.node(), call.root.as_str());
     let (handles, partitioned) = (node.rings(), node.partition_rings());
     let body = html! {

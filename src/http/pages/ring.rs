@@ -83,7 +83,7 @@ impl Shards {
         let snapshot = ring.snapshot();
         let shards = snapshot.heartbeats().map(|(instance, heartbeat)| Shard {
             id: instance.id.to_string(),
-            state: if heartbeat.fresh { state(instance.state) } else { "UNHEALTHY".to_owned() },
+            state: if heartbeat.fresh { instance.state.to_string() } else { "UNHEALTHY".to_owned() },
             address: instance.addr.to_string(),
             timestamp: time(heartbeat.timestamp),
             registered_timestamp: time(instance.registered_timestamp),
@@ -108,11 +108,6 @@ fn time(unix: i64) -> String {
     }
 }
 
-/// The name of a state, as the store has it.
-pub(super) fn state(state: InstanceState) -> String {
-    state.to_string()
-}
-
 /// Whether other nodes see the same ring, in words.
 async fn agreement(call: &Call, status: &RingStatus) -> String {
     let fleet = call.fleet.glance(call.node()).await;
@@ -133,7 +128,7 @@ fn summary(status: &RingStatus, agreement: &str) -> Markup {
     let mut states = std::collections::BTreeMap::<String, usize>::new();
     let mut zones = std::collections::BTreeMap::<&str, (usize, usize)>::new();
     for one in all {
-        *states.entry(state(one.state)).or_default() += 1;
+        *states.entry(one.state.to_string()).or_default() += 1;
         let zone = zones.entry(&one.zone).or_default();
         (zone.0, zone.1) = (zone.0 + 1, zone.1 + usize::from(one.healthy));
     }
@@ -168,7 +163,7 @@ fn summary(status: &RingStatus, agreement: &str) -> Markup {
             @if let Some(own) = &status.own {
                 dt { "This node" }
                 dd {
-                    (state(own.state)) ", " (count(own.tokens, "token"))
+                    (own.state.to_string()) ", " (count(own.tokens, "token"))
                     @match &own.not_ready {
                         None => ", ready",
                         Some(reason) => { ": " strong.bad { "▲ " (visible(reason)) } },

@@ -4,7 +4,6 @@
 //! not exactly an answer to the question is an error.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use annulus_core::kv::{StoreError, StoreKind};
@@ -15,7 +14,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::http::{Answer, Http};
+use super::http::{Answer, Http, escape};
 use super::{ConsulOptions, VALUE_LIMIT};
 use crate::config::consul_key;
 use crate::stores::remote::Pair;
@@ -345,19 +344,6 @@ pub(super) fn parse_pairs(body: &[u8], target: &Target) -> Result<Vec<Pair>, Sto
 
 fn index_of(response: &Answer) -> Option<u64> {
     response.headers().get("X-Consul-Index")?.to_str().ok()?.parse().ok()
-}
-
-/// Escapes everything but the characters that URLs never give a meaning to, and the slash between the parts of a key.
-pub(super) fn escape(key: &str) -> String {
-    let mut escaped = String::with_capacity(key.len());
-    for &byte in key.as_bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~/".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            let _ = write!(escaped, "%{byte:02X}");
-        }
-    }
-    escaped
 }
 
 fn append_query(url: &mut String, query: &[String]) {

@@ -17,10 +17,10 @@ use hyper::header::{HeaderMap, HeaderName};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::Instant;
 
 use super::ConsulOptions;
-use super::client::escape;
 use super::connect::Connector;
 use super::tls::Tls;
 use super::token::Token;
@@ -199,4 +199,10 @@ impl Answer {
 
 fn unavailable(reason: impl Into<String>) -> StoreError {
     StoreError::Unavailable { store: StoreKind::Consul, reason: reason.into() }
+}
+
+/// Escapes everything but what RFC 3986 calls unreserved, and the slash between the parts of a key.
+pub(super) fn escape(key: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+    utf8_percent_encode(key, ESCAPED).to_string()
 }

@@ -3,7 +3,8 @@
 use annulus_core::rate::TokenBucket;
 use tokio::time::Instant;
 
-use super::client::{escape, parse_pairs};
+use super::client::parse_pairs;
+use super::http::escape;
 use super::watch::{IndexChange, WatchPosition};
 use super::*;
 use crate::stores::arbitrary;

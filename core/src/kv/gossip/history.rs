@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::state::Contents;
 use super::{GossipConfig, GossipStore};
 use crate::clock::Now;
 use crate::kv::codec::Codec;
@@ -105,6 +104,15 @@ impl History {
         self.limit = config.history_bytes;
     }
 
+    /// What was sent, and what was received.
+    pub(super) fn lists(&self) -> [&VecDeque<Arc<PastMessage>>; 2] {
+        [&self.sent.list, &self.received.list]
+    }
+
+    pub(super) fn clear(&mut self) {
+        (self.sent, self.received) = Default::default();
+    }
+
     fn add(&mut self, direction: Direction, mut message: PastMessage) {
         self.last_id += 1;
         message.id = self.last_id;
@@ -122,36 +130,6 @@ impl History {
         {
             messages.bytes -= oldest.cost();
         }
-    }
-}
-
-impl Contents {
-    /// The latest messages, as far as they are kept.
-    #[must_use]
-    pub fn past_messages(&self) -> PastMessages {
-        // There may be very many, and the store waits for the lock: so they are copied behind it.
-        let [sent, received] = {
-            let state = self.lock();
-            [&state.history.sent, &state.history.received].map(|messages| messages.list.clone())
-        };
-        let copied = |list: VecDeque<Arc<PastMessage>>| list.iter().map(|message| (**message).clone()).collect();
-        PastMessages { sent: copied(sent), received: copied(received) }
-    }
-
-    /// One of them, if it is still there.
-    #[must_use]
-    pub fn past_message(&self, id: u64) -> Option<PastMessage> {
-        let state = self.lock();
-        let History { sent, received, .. } = &state.history;
-        let mut all = [sent, received].into_iter().flat_map(|messages| &messages.list);
-        all.find(|message| message.id == id).map(|message| (**message).clone())
-    }
-
-    /// Forgets them.
-    pub fn forget_past_messages(&self) {
-        let mut state = self.lock();
-        let History { limit, last_id, .. } = state.history;
-        state.history = History { limit, last_id, ..History::default() };
     }
 }
 

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::history::History;
+use super::history::{History, PastMessage, PastMessages};
 use super::liveness::Liveness;
-use super::tombstones::TombstoneCounts;
+use super::tombstones::{TombstoneCount, TombstoneCounts};
 use super::unknown::UnknownKeys;
 use super::{GossipStats, Output};
 use crate::kv::admission::Refused;
@@ -57,6 +57,34 @@ impl Contents {
     #[must_use]
     pub fn unknown_keys(&self, now: Instant, codec: &str) -> Vec<Arc<str>> {
         self.lock().unknown.of_codec(now, codec)
+    }
+
+    /// Tombstones inside the values, by key: as the last sweep found them, which is within a minute. At most 64 keys
+    /// are named, and `(others)` has the rest.
+    #[must_use]
+    pub fn tombstones(&self) -> Vec<(Arc<str>, TombstoneCount)> {
+        self.lock().tombstones.list()
+    }
+
+    /// The latest messages, as far as they are kept.
+    #[must_use]
+    pub fn past_messages(&self) -> PastMessages {
+        // There may be very many, and the store waits for the lock: so they are copied behind it.
+        let lists = self.lock().history.lists().map(VecDeque::clone);
+        let [sent, received] = lists.map(|list| list.into_iter().map(Arc::unwrap_or_clone).collect());
+        PastMessages { sent, received }
+    }
+
+    /// One of them, if it is still there.
+    #[must_use]
+    pub fn past_message(&self, id: u64) -> Option<PastMessage> {
+        let state = self.lock();
+        state.history.lists().into_iter().flatten().find(|message| message.id == id).map(|message| (**message).clone())
+    }
+
+    /// Forgets them.
+    pub fn forget_past_messages(&self) {
+        self.lock().history.clear();
     }
 
     /// The lock is held for map operations only, never while code of a codec or a value runs: a panic there leaves

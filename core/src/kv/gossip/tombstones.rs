@@ -6,8 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::state::Contents;
-
 /// Most keys that are named.
 const NAMED: usize = 64;
 
@@ -61,19 +59,14 @@ impl TombstoneCounts {
         }
     }
 
+    pub(super) fn list(&self) -> Vec<(Arc<str>, TombstoneCount)> {
+        self.0.iter().map(|(key, counts)| (key.clone(), *counts)).collect()
+    }
+
     fn take_from_others(&mut self, present: u64) {
         if let Some(others) = self.0.get_mut(OTHERS) {
             others.present = others.present.saturating_sub(present);
         }
-    }
-}
-
-impl Contents {
-    /// Tombstones inside the values, by key: as the last sweep found them, which is within a minute. At most 64 keys
-    /// are named, and `(others)` has the rest.
-    #[must_use]
-    pub fn tombstones(&self) -> Vec<(Arc<str>, TombstoneCount)> {
-        self.lock().tombstones.0.iter().map(|(key, counts)| (key.clone(), *counts)).collect()
     }
 }
 

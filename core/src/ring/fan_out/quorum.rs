@@ -11,8 +11,9 @@ use futures_util::stream::FuturesUnordered;
 
 use super::CallError;
 use super::turn::{Step, Turns};
-use crate::ring::replication::{ReplicationSet, RingError};
+use crate::ring::replication::RingError;
 use crate::ring::ring_instance::RingInstance;
+use crate::ring::snapshot::ReplicationSet;
 
 /// The same question to the instances of a [`ReplicationSet`]. As a future it is ready when enough have answered, with
 /// their answers in the order of the set, or when too many have failed. Calls that are not needed any more end.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{Snapshot, quorum};
+use super::{ReplicationSet, Snapshot, quorum};
 use crate::ring::operation::Operation;
 use crate::ring::options::LookupStrategy;
-use crate::ring::replication::{Chosen, ReplicationSet, RingError, Strategy};
+use crate::ring::replication::{Chosen, RingError, Strategy};
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::topology::{Members, Topology};
 

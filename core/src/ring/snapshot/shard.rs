@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Snapshot;
+use super::{ReplicationSet, Snapshot};
 use crate::ring::operation::Operation;
-use crate::ring::replication::{Chosen, ReplicationSet, RingError, Strategy};
+use crate::ring::replication::{Chosen, RingError, Strategy};
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::shuffle::{Part, Request};
 use crate::ring::topology::Topology;

@@ -1,0 +1,31 @@
+//! What all requests to one node have in common.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use arc_swap::ArcSwapOption;
+use tokio::sync::Mutex;
+
+use super::admin::Admin;
+use super::other_node::OtherNodes;
+use super::stream::Streams;
+use super::types::Fleet;
+use crate::node::Node;
+
+/// Clones share it.
+#[derive(Clone)]
+pub(super) struct ApiShared {
+    pub(super) node: Node,
+    pub(super) admin: Admin,
+    pub(super) streams: Streams,
+    pub(super) fleet: LastLook,
+}
+
+/// What the nodes said last. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct LastLook {
+    pub(super) others: OtherNodes,
+    pub(super) said: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
+    /// Held by who asks them.
+    pub(super) asking: Arc<Mutex<()>>,
+}
