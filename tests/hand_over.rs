@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use annulus::ring::{InstanceState, Operation, RangeMove};
-use annulus::{Node, NodeBuilder, RangeChange};
+use annulus::{Node, NodeBuilder, RangeChange, RingHandle};
 use annulus_testkit::fleet::{Fleet, RING, until, until_seen};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -103,6 +103,18 @@ async fn code_that_panics_or_takes_too_long_is_told_and_ends_nothing() {
 /// What each instance has, as its application keeps it.
 type Rows = Arc<Mutex<BTreeMap<String, BTreeSet<u32>>>>;
 
+/// The ring as each instance sees it.
+type Receivers = Arc<Mutex<BTreeMap<String, RingHandle>>>;
+
+/// An instance takes a row, and passes it on where it knows better than the writer, as `docs/embedding.md` advises.
+fn receive(receivers: &Receivers, rows: &Rows, id: &str, key: u32) {
+    let mut rows = rows.lock();
+    let owners = receivers.lock().get(id).and_then(|ring| ring.get(key, Operation::Write).ok());
+    for id in owners.iter().flat_map(|owners| owners.ids()).chain([id]) {
+        rows.entry(id.to_owned()).or_default().insert(key);
+    }
+}
+
 /// An application that copies rows as it is told, and takes its time over it.
 fn keeping(builder: NodeBuilder, rows: &Rows) -> NodeBuilder {
     let rows = rows.clone();
@@ -141,7 +153,10 @@ async fn what_is_written_while_instances_come_and_go_is_where_it_is_looked_for()
         }
 
         let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::<Mutex<Vec<u32>>>::default());
+        let receivers = Receivers::default();
+        receivers.lock().extend(fleet.nodes.iter().map(|node| (node.id().to_owned(), node.ring(RING).unwrap())));
         let writer = {
+            let receivers = receivers.clone();
             let (rows, ring, stop, written) = (rows.clone(), ring.clone(), stop.clone(), written.clone());
             tokio::spawn(async move {
                 let mut refused = 0;
@@ -152,7 +167,7 @@ async fn what_is_written_while_instances_come_and_go_is_where_it_is_looked_for()
                     let key = number.wrapping_mul(0x9e37_79b9);
                     match ring.get(key, Operation::Write) {
                         Ok(owners) => {
-                            owners.ids().for_each(|id| _ = rows.lock().entry(id.to_string()).or_default().insert(key));
+                            owners.ids().for_each(|id| receive(&receivers, &rows, id, key));
                             written.lock().push(key);
                         }
                         Err(_) => refused += 1,
@@ -164,6 +179,7 @@ async fn what_is_written_while_instances_come_and_go_is_where_it_is_looked_for()
         };
         for number in [2, 3] {
             let node = keeping(fleet.builder(number), &rows).start().await.unwrap();
+            receivers.lock().insert(node.id().to_owned(), node.ring(RING).unwrap());
             until("it serves", async || state(&first, node.id()) == Some(InstanceState::Active)).await;
             fleet.nodes.push(node);
         }
@@ -186,4 +202,36 @@ async fn what_is_written_while_instances_come_and_go_is_where_it_is_looked_for()
         assert!(written.lock().len() > 100);
         fleet.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_leaves_while_another_joins_gives_away_what_it_took_in_its_place() {
+    let mut fleet = Fleet::empty(|_, config| config.rings[0].replication_factor = 1);
+    fleet.add(1).await;
+    let rows = Rows::default();
+    let second = keeping(fleet.builder(2), &rows).start().await.unwrap();
+    until("the second one serves", async || state(&second, "node-2") == Some(InstanceState::Active)).await;
+    let (told, go_on) = (Told::default(), Arc::<Notify>::default());
+    let third = noting(fleet.builder(3), &told, &go_on).start().await.unwrap();
+    until("the third one has fetched", async || {
+        state(&second, "node-3") == Some(InstanceState::Joining) && !told.lock().is_empty()
+    })
+    .await;
+
+    let owner = |node: &Node, key, op| node.ring(RING).unwrap().get(key, op).unwrap().ids().next().unwrap().to_owned();
+    let keys = (0..1000).map(annulus_testkit::large_ring::scramble);
+    let written: BTreeSet<u32> = keys.filter(|key| owner(&second, *key, Operation::Write) == "node-2").collect();
+    assert!(written.iter().any(|key| owner(&second, *key, Operation::Reporting) == "node-3"));
+    rows.lock().insert("node-2".into(), written.clone());
+    second.leave().await;
+
+    let lost = || {
+        let has = |key: u32| rows.lock()[&owner(&third, key, Operation::Read)].contains(&key);
+        written.iter().filter(|key| !has(**key)).count()
+    };
+    until("the second one is gone", async || state(&third, "node-2").is_none()).await;
+    assert_eq!(lost(), 0, "of {} while the third one joins", written.len());
+    go_on.notify_one();
+    until("the third one serves", async || state(&third, "node-3") == Some(InstanceState::Active)).await;
+    assert_eq!(lost(), 0, "of {} when it serves", written.len());
 }

@@ -15,6 +15,9 @@ use super::shared::{HandOver, HeartbeatShared};
 /// How much longer than its time code may take that does not give up when it is told to.
 const GRACE: Duration = Duration::from_secs(1);
 
+/// How long our own watch may take to show that we leave. One of Consul asks once a second.
+const LEAVING_SHOWN_WITHIN: Duration = Duration::from_secs(3);
+
 /// How many instances, or partitions, of a ring a tenant gets; 0: all. Asked with the name of the ring, and the tenant.
 pub(crate) type ShardSizes = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;
 
@@ -126,13 +129,15 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
     let (work, handle) = {
         let (shared, (handle, registration)) = (shared.clone(), AbortHandle::new_pair());
         let work = async move {
-            // Large rings are arranged on another thread: before the first one is there, everything would seem to be
-            // new.
-            let mut published = shared.view.published.subscribe();
-            while !leaving && !shared.view.snapshot.load().desc().instances.contains_key(shared.config.id.as_str()) {
-                if published.changed().await.is_err() {
-                    break;
-                }
+            if leaving {
+                // What our own look-ups sent to us after the data was given away would be lost. But a store that is down
+                // shows nothing, and the data must still go.
+                let patience = LEAVING_SHOWN_WITHIN.min(shared.config.hand_over.unwrap_or_default() / 4);
+                _ = tokio::time::timeout(patience, shown(&shared, |own| own != Some(InstanceState::Active))).await;
+            } else {
+                // Large rings are arranged on another thread: before the first one is there, everything would seem to
+                // be new.
+                shown(&shared, |own| own.is_some()).await;
             }
             let change = change(&shared, leaving);
             if leaving {
@@ -159,6 +164,13 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
     call(&shared, leaving, async move { _ = work.await }).await == Ended::Ready
 }
 
+/// Waits until this node's look-ups have our instance in a state that is `wanted`.
+async fn shown(shared: &HeartbeatShared, wanted: fn(Option<InstanceState>) -> bool) {
+    let mut published = shared.view.published.subscribe();
+    let own = || shared.view.snapshot.load().desc().instances.get(shared.config.id.as_str()).map(|own| own.state);
+    while !wanted(own()) && published.changed().await.is_ok() {}
+}
+
 /// What our instance takes over by serving, or leaves to others by going.
 fn change(shared: &HeartbeatShared, leaving: bool) -> RangeChange {
     let (now, seen) = (shared.env.now().unix, shared.view.snapshot.load_full());
@@ -173,6 +185,8 @@ fn change(shared: &HeartbeatShared, leaving: bool) -> RangeChange {
     }
     let [with, without] = [with, without].map(|ring| Arc::new(seen.with_health(&ring, now)));
     let (before, snapshot) = if leaving { (with, without) } else { (without, with) };
-    let moves = snapshot.moved_for(&id, &before, Operation::WriteNoExtend);
+    // Who leaves also has what it took in place of others who come or go, and must not give its data to such a one alone.
+    let op = if leaving { Operation::Write } else { Operation::WriteNoExtend };
+    let moves = snapshot.moved_for(&id, &before, op);
     RangeChange { before, snapshot, id, moves }
 }
