@@ -37,6 +37,9 @@ fn customise(config: &mut Config, mirror: bool) {
         two_stores(config, StoreKind::Memberlist, StoreKind::InMemory);
         config.kv.multi.mirror_enabled = true;
     }
+    // The nodes' own heartbeats would be counted, too: the more of them, the slower the machine is.
+    config.rings[0].heartbeat_period = Duration::from_secs(600);
+    config.rings[0].heartbeat_timeout = Duration::from_secs(3600);
     // No exchange of whole states.
     config.memberlist.pull_push_interval = Some(Duration::from_secs(3600));
 }

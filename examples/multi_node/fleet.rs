@@ -143,7 +143,8 @@ impl Fleet {
     pub fn prepare(options: &Options) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new().prefix("annulus-demo-").tempdir()?;
         let run = format!("annulus-demo-{}-{:x}", std::process::id(), started());
-        let mut slots = Vec::new();
+        let (mut slots, mut ports) = (Vec::new(), free_ports());
+        let mut free_port = || ports.next().context("no port is free for both UDP and TCP");
         for number in 1..=options.nodes {
             let id = format!("node-{number}");
             let runtime_file = directory.path().join(format!("{id}.runtime.yaml"));
@@ -280,16 +281,13 @@ impl Fleet {
     }
 }
 
-/// A port that is free for UDP and TCP now.
-fn free_port() -> anyhow::Result<u16> {
-    for _ in 0..50 {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let port = listener.local_addr()?.port();
-        if UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    anyhow::bail!("no port is free for both UDP and TCP")
+/// Ports that are free for UDP and TCP now. They are below those that systems give to outgoing connections, one of
+/// which could take a node's port while it restarts.
+fn free_ports() -> impl Iterator<Item = u16> {
+    (rand::random_range(10_000..30_000)..32_768).filter(|port| {
+        let addr = (Ipv4Addr::LOCALHOST, *port);
+        TcpListener::bind(addr).is_ok() && UdpSocket::bind(addr).is_ok()
+    })
 }
 
 fn started() -> u128 {

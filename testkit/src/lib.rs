@@ -136,8 +136,9 @@ impl PortLease {
             if held.len() == count {
                 break;
             }
-            let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
-            if let Ok(udp) = UdpSocket::bind(tcp.local_addr().unwrap()) {
+            // Below those that the system gives to outgoing connections, of which tests make thousands.
+            let addr = ("127.0.0.1", rand::random_range(10_000..32_768));
+            if let (Ok(tcp), Ok(udp)) = (TcpListener::bind(addr), UdpSocket::bind(addr)) {
                 held.push((tcp, udp));
             }
         }
