@@ -119,11 +119,11 @@ async fn missing(peer: &Peer, acknowledged: &BTreeMap<String, BTreeMap<String, u
     Ok(missing)
 }
 
-/// Lookups of changing keys: thousands a second in this process, up to a hundred over HTTP with agents.
+/// Lookups of changing keys: thousands a second in this process, as fast as HTTP goes with agents.
 async fn look_up(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
     let mut number = 0_u64;
     while !stop.load(Ordering::Acquire) && !slot.killed.load(Ordering::Acquire) {
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
         let _working = slot.working.read().await;
         let Some(peer) = slot.peer.load_full().filter(|_| slot.settled.load(Ordering::Acquire)) else { continue };
         match &*peer {

@@ -183,14 +183,14 @@ mod tests {
             let application = Bytes::copy_from_slice(application);
             let all = said.around(&application);
             assert!(all.starts_with(b"\x01\x02\x06zone-a") && all.len() <= MAX_META);
-            assert_eq!((super::application(&all), super::Place::of(&all)), (application, Some(place)));
+            assert_eq!((super::application(&all), Place::of(&all)), (application, Some(place)));
             assert!(Trailer::of(&all).unwrap().compact);
         }
         assert_eq!(Trailer::of(&said.around(&Bytes::new())), Some(said));
         // One of dskit's, and what only looks like it.
-        assert_eq!(super::Place::of(b"\x01\x02\x06zone-a"), Some(place));
+        assert_eq!(Place::of(b"\x01\x02\x06zone-a"), Some(place));
         let alike = Bytes::from_static(b"\x01\x02\x06zone-a");
-        assert_eq!((super::Place::of(&api(":1").around(&alike)), super::Place::of(b"\x01\x02\x01ab")), (None, None));
+        assert_eq!((Place::of(&api(":1").around(&alike)), Place::of(b"\x01\x02\x01ab")), (None, None));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What outlives the guide actor.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -12,7 +12,6 @@ use annulus_core::kv::{CasAction, LwwRegister, Mergeable as _, SharedStore, Stor
 use annulus_core::migration::RuntimeMulti;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use super::company::Company;
 use super::sight::JudgedRing;

@@ -12,7 +12,7 @@ use super::rings::Program;
 use super::table::RUNTIME_CONFIG;
 use super::values::items;
 use super::work::Work;
-use crate::config::error::{ConfigError, ConfigProblem};
+use crate::config::error::ConfigError;
 use crate::config::expand::Variables;
 use crate::config::load::{parse_text, read_file};
 use crate::config::text::TopLevel;

@@ -1,7 +1,7 @@
 //! One ring: drawn, counted, a key looked up, its instances in a table.
 
 use annulus_core::clock::Now;
-use annulus_core::ring::{InstanceState, Operation, key_hash};
+use annulus_core::ring::{Operation, key_hash};
 use maud::{Markup, html};
 use serde::Serialize;
 
