@@ -153,9 +153,9 @@ impl Server {
         };
         let crowd = api.clone();
         let crowded = move || crowd.crowded();
-        let patience = Patience::default();
+        let (patience, closing) = (Patience::default(), api.shared.streams.closing.clone());
         tokio::select! {
-            () = connection::serve(self.listener, self.security, patience, api.shared.streams.closing.clone(), crowded, answer) => {}
+            () = connection::serve(self.listener, self.security, patience, closing, crowded, answer) => {}
             () = async { shutdown.await; api.close(); tokio::time::sleep(GRACE).await } => {}
         }
         Ok(())

@@ -130,17 +130,11 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
         let (shared, (handle, registration)) = (shared.clone(), AbortHandle::new_pair());
         let work = async move {
             if leaving {
-                // What our own look-ups sent to us after the data was given away would be lost. But a store that is down
-                // shows nothing, and the data must still go.
+                // What our own look-ups sent to us after the data was given away would be lost. But a store that is
+                // down shows nothing, and the data must still go.
                 let patience = LEAVING_SHOWN_WITHIN.min(shared.config.hand_over.unwrap_or_default() / 4);
                 _ = tokio::time::timeout(patience, shown(&shared, |own| own != Some(InstanceState::Active))).await;
-            } else {
-                // Large rings are arranged on another thread: before the first one is there, everything would seem to
-                // be new.
-                shown(&shared, |own| own.is_some()).await;
-            }
-            let change = change(&shared, leaving);
-            if leaving {
+                let change = change(&shared, leaving);
                 // What others took over a moment ago may be on its way to somebody who hangs.
                 let gives = async {
                     if !change.moves.is_empty() {
@@ -150,6 +144,10 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
                 futures_util::join!(catch_up(&shared), gives);
                 return;
             }
+            // Large rings are arranged on another thread: before the first one is there, everything would seem to be
+            // new.
+            shown(&shared, |own| own.is_some()).await;
+            let change = change(&shared, leaving);
             // What has changed since is news when the instance serves.
             *shared.held.lock().await = Some(change.snapshot.clone());
             if !change.moves.is_empty() {
@@ -166,9 +164,8 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
 
 /// Waits until this node's look-ups have our instance in a state that is `wanted`.
 async fn shown(shared: &HeartbeatShared, wanted: fn(Option<InstanceState>) -> bool) {
-    let mut published = shared.view.published.subscribe();
     let own = || shared.view.snapshot.load().desc().instances.get(shared.config.id.as_str()).map(|own| own.state);
-    while !wanted(own()) && published.changed().await.is_ok() {}
+    _ = shared.view.published.subscribe().wait_for(|_| wanted(own())).await;
 }
 
 /// What our instance takes over by serving, or leaves to others by going.
@@ -185,7 +182,8 @@ fn change(shared: &HeartbeatShared, leaving: bool) -> RangeChange {
     }
     let [with, without] = [with, without].map(|ring| Arc::new(seen.with_health(&ring, now)));
     let (before, snapshot) = if leaving { (with, without) } else { (without, with) };
-    // Who leaves also has what it took in place of others who come or go, and must not give its data to such a one alone.
+    // Who leaves also has what it took in place of others who come or go, and must not give its data to such a one
+    // alone.
     let op = if leaving { Operation::Write } else { Operation::WriteNoExtend };
     let moves = snapshot.moved_for(&id, &before, op);
     RangeChange { before, snapshot, id, moves }
