@@ -73,7 +73,7 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
     for index in 0..options.nodes {
         let first = nodes.first().and_then(Node::gossip_addr).map(|address| address.to_string());
         let seed = options.join.clone().or(first);
-        let node = Node::builder(config(index, seed, options.rings)).codec(KEY, Arc::new(RingCodec)).start().await?;
+        let node = Node::builder(config(index, seed, options)).codec(KEY, Arc::new(RingCodec)).start().await?;
         if index == 0 && options.join.is_none() {
             let ring = Stored::new(large_ring::desc(instances, TOKENS));
             node.store().cas(KEY, Box::new(move |_| CasAction::Write(ring.clone()))).await?;
@@ -114,7 +114,7 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
 }
 
 /// As a node in a cluster of Grafana's databases.
-fn config(index: usize, seed: Option<String>, ring: bool) -> Config {
+fn config(index: usize, seed: Option<String>, options: &FleetOptions) -> Config {
     let mut config = Config::default();
     config.node.id = format!("ours-{index}");
     config.http.listen = String::new();
@@ -124,7 +124,8 @@ fn config(index: usize, seed: Option<String>, ring: bool) -> Config {
     config.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
     config.memberlist.bind_port = 0;
     config.memberlist.join_members = seed.into_iter().collect();
-    if ring {
+    config.memberlist.compact_gossip = !options.whole;
+    if options.rings {
         // It is read only: what instances write, we write, so that it can be timed.
         config.rings = vec![RingConfig::named("bench").with(|ring| {
             ring.join = false;

@@ -1,5 +1,5 @@
-//! The ring in gossip under its heartbeats, beside dskit doing the same: N nodes in one process, dskit's own transport
-//! and format.
+//! The ring in gossip under its heartbeats, beside dskit doing the same: N nodes in one process, dskit's own transport.
+//! Ours send each other compact heartbeats, or with `--whole` dskit's own format.
 //!
 //! ```sh
 //! cargo bench -p annulus-testkit --bench kv                                      # everything: some four minutes
@@ -79,6 +79,9 @@ struct FleetOptions {
     /// Every node keeps a ring for look-ups, instead of only watching the key.
     #[arg(long)]
     rings: bool,
+    /// Ours send whole entries, as dskit does (`compact_gossip: false`).
+    #[arg(long)]
+    whole: bool,
     /// Join the other side at this address, and write every other instance: with `--mixed`.
     #[arg(long, hide = true)]
     join: Option<String>,
@@ -141,6 +144,10 @@ fn run(program: &Path, isolated: bool, arguments: &[String], options: &FleetOpti
     command.args(["--beat", &format!("{}ms", options.beat.as_millis())]);
     if options.rings {
         command.arg("--rings");
+    }
+    // dskit has no other format, and no such flag.
+    if options.whole && program == std::env::current_exe()? {
+        command.arg("--whole");
     }
     let done = command.stderr(Stdio::inherit()).output()?;
     ensure!(done.status.success(), "it ended with {}", done.status);

@@ -10,7 +10,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `values` | the operations on a value; `interop/dskit-kv-bench -values` is the other side |
-//! | `received` | a heartbeat from the payload of a packet to the stored value |
+//! | `received` | a heartbeat from the payload of a packet to the snapshot |
 
 mod received;
 mod values;
@@ -41,6 +41,7 @@ struct Options {
 
 const ROWS: &[Row] = &[
     ("merge of a full ring into an equal one", "merge_equal", time),
+    ("an equal ring arrives: decode and merge", "arrives_equal", time),
     ("merge of a full ring into an empty one", "merge_empty", time),
     ("merge of one heartbeat", "merge_heartbeat", time),
     ("clone", "clone", time),

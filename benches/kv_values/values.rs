@@ -20,6 +20,9 @@ pub(crate) fn measure(instances: usize) -> Result<Value> {
     // Decoded, so that it shares no memory with the other: what comes from another node does not.
     let mut equal = RingCodec.decode(&encoded)?.downcast_ref::<Desc>().context("not a ring")?.clone();
     let merge_equal = nanos(|| (), |()| equal.join(&full, now));
+    // As a store does it with a push/pull.
+    let arrives = || -> Result<_> { Ok(RingCodec.join(&stored, &RingCodec.decode_sharing(&encoded, &stored)?, now)?) };
+    arrives()?;
     let merge_empty = nanos(Desc::default, |empty| empty.join(&full, now));
 
     let mut date = now.unix_secs();
@@ -32,6 +35,7 @@ pub(crate) fn measure(instances: usize) -> Result<Value> {
 
     Ok(json!({
         "merge_equal": merge_equal,
+        "arrives_equal": nanos(|| (), |()| arrives()),
         "merge_empty": merge_empty,
         "merge_heartbeat": merge_heartbeat,
         "clone": nanos(|| (), |()| full.clone()),

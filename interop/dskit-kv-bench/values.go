@@ -26,6 +26,11 @@ func timeValues(instances int) map[string]float64 {
 		"decode":       measure.Nanos(measure.Nothing, func(struct{}) { _, _ = codec.Decode(encoded) }),
 		"encoded_size": float64(len(encoded)),
 	}
+	figures["arrives_equal"] = measure.Nanos(measure.Nothing, func(struct{}) {
+		update, err := codec.Decode(encoded)
+		measure.Check(err)
+		merge(equal, update.(*ring.Desc))
+	})
 	// Each is newer than the one before.
 	newest := full.Ingesters[measure.ID(instances/2)]
 	heartbeat := func() *ring.Desc {
