@@ -354,8 +354,10 @@ async fn a_mirror_that_does_not_take_what_is_written_is_a_problem_until_it_does(
     }
     // One that Consul never takes.
     put(&fleet.nodes[0], "large", json!("x".repeat(600 << 10))).await;
-    let problem = told(&fleet.nodes[0], "mirror_behind").await;
-    assert!(problem.text.contains("large") && problem.text.contains("bytes of at most"), "{problem}");
+    // On a busy machine it has waited long enough to be told before anybody knows that it is too large.
+    let names_it = |text: &str| text.contains("large") && text.contains("bytes of at most");
+    let tells = async || problem(&fleet.nodes[0], "mirror_behind").is_some_and(|problem| names_it(&problem.text));
+    until_seen("the key is named, with its size", || fleet.nodes[0].problems(), tells).await;
     fleet.nodes[0].kv::<Map>(JSON_PREFIX).delete("large").await.unwrap();
     over(&fleet.nodes[0], "mirror_behind").await;
     fleet.stop().await;

@@ -70,6 +70,8 @@ struct Entry {
     retry_at: Option<Instant>,
     /// Attempts in a row that found the store out of reach.
     probes: u32,
+    /// What the store answered, if it refused the last attempt.
+    refusal: Option<Arc<str>>,
 }
 
 impl Entry {
@@ -115,8 +117,8 @@ pub(super) struct Outbox {
     failures: u32,
     retry_at: Option<Instant>,
     had_outage: bool,
-    /// What the store answered to the last attempt that failed.
-    error: Option<String>,
+    /// Why the store is out of reach, until it answers again.
+    outage: Option<String>,
 }
 
 impl Outbox {
@@ -130,9 +132,10 @@ impl Outbox {
         self.oldest.first().map(|(_, at)| *at)
     }
 
-    /// What the store answered to the last attempt that failed.
+    /// Why the oldest of all waits, if an attempt has failed.
     pub(super) fn error(&self) -> Option<&str> {
-        self.error.as_deref()
+        let ((_, key), _) = self.oldest.first()?;
+        self.outage.as_deref().or_else(|| self.entries.get(key)?.refusal.as_deref())
     }
 
     /// Whether everything up to this position was acknowledged.
@@ -273,6 +276,7 @@ impl Outbox {
         self.in_flight = self.in_flight.saturating_sub(1);
         let flight = self.change(key, |entry| {
             let flight = entry.flight.take()?;
+            entry.refusal = error.filter(|error| !is_outage(error)).map(|error| error.to_string().into());
             match error {
                 None => {
                     entry.failures = 0;
@@ -296,9 +300,7 @@ impl Outbox {
             }
             Some(flight)
         })?;
-        if let Some(error) = error {
-            self.error = Some(error.to_string());
-        }
+        self.outage = error.filter(|error| is_outage(error)).map(ToString::to_string);
         let mut done = Flushed { up_to: flight.newest, since: flight.oldest.at, recovered: false };
         match error {
             None => {

@@ -137,6 +137,12 @@ fn a_mirror_that_takes_nothing_is_told_with_the_answer_until_it_takes_all() {
     stores.work(&mut bench);
     assert!(stores.0[Side::A.index()].contains_key("once"));
     assert_eq!(told(&bench), [""; 0]);
+
+    // The next write hangs, and the refusal of before is not its reason.
+    bench.input(Input::Op { id: OpId(10), key: "later".into(), kind: OpKind::Cas });
+    bench.input(Input::OpDone { id: OpId(10), side: Side::B, result: Ok(OpEffect::Written(once())) });
+    let trouble = bench.core.troubles(bench.now + secs(20)).remove(0);
+    assert!(trouble.text.contains("the oldest for 20 s: it does not answer"), "{trouble:?}");
     // Nobody expects anything of a mirror that is off.
     bench.runtime(mirror(false));
     assert_eq!(told(&bench), [""; 0]);
