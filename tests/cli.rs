@@ -194,6 +194,9 @@ fn shells_complete_commands_and_the_version_names_the_commit() {
     }
     let version = stdout(&run(&["--version"]));
     assert!(version.starts_with(&format!("annulus {}", env!("CARGO_PKG_VERSION"))), "{version}");
+    assert_eq!(stdout(&run(&["version"])), version);
+    let built: serde_json::Value = serde_json::from_str(&stdout(&run(&["version", "--output", "json"]))).unwrap();
+    assert_eq!(built["commit"], env!("ANNULUS_REVISION"));
 }
 
 #[test]

@@ -129,6 +129,8 @@ enum Command {
         /// The shell.
         shell: Shell,
     },
+    /// Print the version of this command, and the commit that it was built from.
+    Version,
 }
 
 fn main() -> ExitCode {
@@ -174,6 +176,11 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Keygen(command) => command.run(output),
         Command::Keys(command) => ask(command.run(&target, output)),
         Command::Debug(command) => ask(command.run(&target, output)),
+        Command::Version => {
+            let built = serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "commit": env!("ANNULUS_REVISION") });
+            output.print(&built, || concat!("annulus ", env!("ANNULUS_VERSION")).to_owned())?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "annulus", &mut script);
