@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -112,4 +113,70 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
     }
     // Whoever asked too often in vain wishes for it: hardly ever, though only one in three answers comes.
     assert!(exchanges < 10, "{exchanges} times everything");
+}
+
+/// What a store sends to single nodes over a message.
+fn answers(store: &mut GossipStore, now: Now, message: Bytes) -> Vec<Said> {
+    while store.poll_output().is_some() {}
+    store.handle(now, Input::UserMessage(message));
+    let said = std::iter::from_fn(|| store.poll_output()).filter_map(|output| match output {
+        Output::Send { bytes, .. } => Some(Compact::decode(bytes).unwrap().said),
+        _ => None,
+    });
+    said.collect()
+}
+
+#[test]
+fn only_who_has_a_write_confirms_it() {
+    let (now, mut writer) = (Now::read(), store(0));
+    let confirms = |witness: &mut GossipStore, writer: &GossipStore| {
+        let message = writer.to_keep(RING, &Value::new(ring(writer)), 7).unwrap();
+        let confirms = matches!(answers(witness, now, message)[..], [Said::Kept { id: 7, .. }]);
+        assert_eq!(confirms, ring(witness) == ring(writer));
+        confirms
+    };
+    let config = GossipConfig { node: Some(name(1)), ..GossipConfig::default() };
+    let codecs = Arc::new(Codecs::default());
+    codecs.register_key(RING, Arc::new(RingCodec));
+    let mut small = GossipStore::new(GossipConfig { max_bytes: 2000, ..config.clone() }, codecs);
+    let mut without_the_key = GossipStore::new(config, Arc::default());
+
+    beat(&mut writer, now, 0, InstanceState::Active, 1);
+    assert!(confirms(&mut small, &writer));
+    assert!(confirms(&mut small, &writer), "again, as an answer may get lost");
+    assert!(!confirms(&mut without_the_key, &writer));
+    (1..1000).for_each(|number| beat(&mut writer, now, number, InstanceState::Active, number as u32));
+    assert!(!confirms(&mut small, &writer), "it has the key, and no room for more");
+    assert!(confirms(&mut store(2), &writer));
+    beat(&mut writer, now + Duration::from_secs(86_400), 0, InstanceState::Active, 1);
+    assert!(!confirms(&mut store(2), &writer), "one entry is dated ahead");
+}
+
+proptest::proptest! {
+    #[test]
+    fn a_compact_heartbeat_becomes_the_whole_entry_or_a_request(
+        written in (0..4, 0..2_u32),
+        known in proptest::option::of((0..4, 0..2_u32)),
+        seconds in 1..200_u64,
+    ) {
+        let (now, mut sender, mut receiver) = (Now::read(), store(0), store(1));
+        let write = |store: &mut GossipStore, now, (state, token)| {
+            while store.poll_output().is_some() {}
+            beat(store, now, 0, InstanceState::from_number(state), token);
+        };
+        known.into_iter().for_each(|known| write(&mut receiver, now, known));
+        let (later, before) = (now + Duration::from_secs(seconds), ring(&receiver));
+        write(&mut sender, now, written);
+        write(&mut sender, later, written);
+        let beats = std::iter::from_fn(|| sender.poll_output()).flat_map(|output| match output {
+            Output::Broadcast(broadcast) => broadcast.beats,
+            _ => Vec::new(),
+        });
+        let said = answers(&mut receiver, later, Compact { from: name(0), said: Said::Beats(beats.collect()) }.encode());
+        if known == Some(written) {
+            assert_eq!((ring(&receiver), said), (ring(&sender), Vec::new()));
+        } else {
+            assert!(matches!(said[..], [Said::Ask(_)]) && ring(&receiver) == before, "{said:?}");
+        }
+    }
 }

@@ -131,10 +131,9 @@ impl GossipStore {
                 self.send_sketch(&from, symbols);
             }
             Said::Keep { id, pairs } => {
-                for pair in read_state(pairs, self.config.max_keys) {
-                    self.take_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
+                if read_state(pairs, self.config.max_keys).all(|pair| self.keep_pair(now, pair)) {
+                    self.say(&from, Said::Kept { id, unix_millis: now.unix_millis() });
                 }
-                self.say(&from, Said::Kept { id, unix_millis: now.unix_millis() });
             }
             Said::Kept { id, unix_millis } => {
                 self.contents.lock().outputs.push_back(Output::Kept { id, by: from, unix_millis });

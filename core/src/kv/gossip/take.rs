@@ -76,6 +76,24 @@ impl GossipStore {
         }
     }
 
+    /// Takes a pair whose writer waits for a confirmation. Returns whether all of it is here now.
+    pub(super) fn keep_pair(&mut self, now: Now, pair: Result<KeyValuePair, PairError>) -> bool {
+        let (sent, refused) = (pair.as_ref().ok().cloned(), self.stats.entries_refused);
+        self.take_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
+        self.stats.entries_refused == refused && sent.is_some_and(|sent| self.covers(now, &sent))
+    }
+
+    /// Whether a pair would add nothing to what is stored. There are many reasons to leave one out, so the result is
+    /// looked at, and not the reasons.
+    fn covers(&self, now: Now, pair: &KeyValuePair) -> bool {
+        let Some(stored) = self.lookup(&pair.key) else { return false };
+        let adds_nothing = |sent: Value| matches!(merge::joined(&*stored.codec, &stored.value, &sent, now), Ok(None));
+        stored.codec.id() == pair.codec
+            && !self.codecs.faults().in_quarantine(&pair.key, now.mono)
+            && Liveness::of(pair).is_ok_and(|sent| sent <= stored.liveness)
+            && decode(&*stored.codec, &pair.value, Some(&stored.value)).is_ok_and(adds_nothing)
+    }
+
     fn take_valid_pair(&mut self, now: Now, pair: &KeyValuePair, origin: Origin) -> Result<(), NotTaken> {
         let Some(codec) = self.codecs.of_key_and_id(&pair.key, &pair.codec) else {
             self.stats.invalid_key += 1;
