@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use annulus::node::RangeChange;
-use annulus::ring::{KeyRange, Operation, RangeMove};
+use annulus::ring::{KeyRange, Operation, RangeMove, RingInstance};
 use annulus_testkit::fleet::{Fleet, PATIENCE, RING};
 use futures_util::{Stream, StreamExt};
 
@@ -37,7 +37,9 @@ async fn a_node_is_told_which_keys_it_gains_and_loses_and_who_had_them() {
     assert_eq!((owned, first.lost().count()), (keys(&first.snapshot.owned(&id, OP)), 0));
     assert!(first.gained().all(|one| one.from.is_empty() && one.to.iter().any(|to| **to == *id)));
 
-    let kept = ring.snapshot();
+    let (kept, mut view) = (ring.snapshot(), ring.view());
+    let is_third = |owner: &RingInstance| &*owner.id == "node-3";
+    let key = (0..=u32::MAX).step_by(1 << 16).find(|key| view.owner(*key, OP).is_some_and(is_third)).unwrap();
     assert!(fleet.take("node-3").leave().await.unfinished.is_empty());
     let mut held = first.snapshot.clone();
     let last = loop {
@@ -53,6 +55,10 @@ async fn a_node_is_told_which_keys_it_gains_and_loses_and_who_had_them() {
     };
     assert_eq!(owned, keys(&held.owned(&id, OP)));
     assert!(last.gained().any(|one| one.from.iter().any(|from| **from == *"node-3")));
+
+    // A view follows the ring.
+    assert!(!is_third(view.owner(key, OP).unwrap()));
+    assert!(view.get(key, OP).is_ok() && view.snapshot().instance("node-3").is_none());
 
     // Who kept the ring as it was is told the same at once.
     let at_once = next(&mut ring.ranges_since(kept.clone(), OP)).await.unwrap();

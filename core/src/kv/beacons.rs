@@ -231,6 +231,16 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
+    fn beacons_keep_the_laws() {
+        // A number has one writer.
+        let samples = [(1, 1000, 0), (1, 1000, 2000), (1, 1000, 3000), (1, 1500, 0), (2, 1000, 0)];
+        let samples = samples.map(|(id, published_at, deleted_at)| Beacons {
+            beacons: [(id, Beacon { published_at, deleted_at, published_by: id.to_string() })].into(),
+        });
+        crate::kv::laws::check(&samples, Now::read()).unwrap();
+    }
+
+    #[test]
     fn the_bytes_are_dskits() {
         let beacon = Beacon { published_at: 1000, deleted_at: 0, published_by: "n".to_owned() };
         let value = Value::new(Beacons { beacons: [(1, beacon)].into() });

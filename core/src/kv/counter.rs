@@ -128,3 +128,12 @@ impl Mergeable for Counter {
         self.parts.is_empty()
     }
 }
+
+#[cfg(test)]
+proptest::proptest! {
+    #[test]
+    fn digests_are_equal_exactly_when_all_fields_are(parts in [("[ab]", 0..2_u64, 0..2_u64), ("[ab]", 0..2, 0..2)]) {
+        let [one, other] = parts.clone().map(|(who, added, subtracted)| Part { added, subtracted }.digest(&who));
+        assert_eq!(one == other, parts[0] == parts[1]);
+    }
+}

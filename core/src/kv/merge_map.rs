@@ -241,3 +241,16 @@ impl<V: fmt::Debug> fmt::Debug for MergeMap<V> {
         f.debug_map().entries(entries).finish()
     }
 }
+
+#[cfg(test)]
+proptest::proptest! {
+    #[test]
+    fn digests_are_equal_exactly_when_all_fields_are(lives in [("[ab]", 0..2_i64, 0..3_u64), ("[ab]", 0..2, 0..3)]) {
+        let [one, other] = lives.clone().map(|(key, since, count)| {
+            let mut counter = super::Counter::default();
+            counter.add("n", count);
+            Life { value: (count > 0).then_some(counter), since }.digest(&key)
+        });
+        assert_eq!(one == other, lives[0] == lives[1]);
+    }
+}

@@ -142,3 +142,13 @@ fn all_travel_as_they_are() {
     register.set(at(1), Some(1_u8));
     travel(&register);
 }
+
+#[test]
+fn a_pair_names_what_changed_in_either_part_and_no_more() {
+    let mut pair = <(LwwSet, LwwSet)>::default();
+    pair.0.insert(at(1), "x");
+    pair.1.insert(at(1), "x");
+    let earlier = pair.clone();
+    pair.1.insert(at(2), "y");
+    assert_eq!(pair.changed_since(&earlier), ["1/y"]);
+}

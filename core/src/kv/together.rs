@@ -30,8 +30,11 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
             if names.is_empty() && !is_empty { vec![String::new()] } else { names }
         };
         let (first, second) = (whole(self.0.content(), self.0.is_empty()), whole(self.1.content(), self.1.is_empty()));
-        let first = first.into_iter().map(|name| format!("0/{name}"));
-        first.chain(second.into_iter().map(|name| format!("1/{name}"))).collect()
+        numbered(first, second)
+    }
+
+    fn changed_since(&self, earlier: &Self) -> Vec<String> {
+        numbered(self.0.changed_since(&earlier.0), self.1.changed_since(&earlier.1))
     }
 
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
@@ -46,6 +49,12 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
     fn is_empty(&self) -> bool {
         self.0.is_empty() && self.1.is_empty()
     }
+}
+
+/// The names of both parts, each behind the number of its part.
+fn numbered(first: Vec<String>, second: Vec<String>) -> Vec<String> {
+    let first = first.into_iter().map(|name| format!("0/{name}"));
+    first.chain(second.into_iter().map(|name| format!("1/{name}"))).collect()
 }
 
 fn both<A: Default, B: Default>(one: Option<A>, other: Option<B>) -> Option<(A, B)> {

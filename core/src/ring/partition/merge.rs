@@ -170,6 +170,13 @@ impl Mergeable for PartitionRingDesc {
         partitions.chain(self.owners.keys().map(|id| format!("owner {id}"))).collect()
     }
 
+    fn changed_since(&self, earlier: &Self) -> Vec<String> {
+        let partitions = self.partitions.changes_since(&earlier.partitions).filter(|one| one.before != one.after);
+        let owners = self.owners.changes_since(&earlier.owners).filter(|one| one.before != one.after);
+        let partitions = partitions.map(|one| format!("partition {}", one.key));
+        partitions.chain(owners.map(|one| format!("owner {}", one.key))).collect()
+    }
+
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
         let is_old = |date: i64| before_unix_secs.is_none_or(|before| date < before);
         let partitions = retain(&mut self.partitions, |one| !(one.is_deleted() && is_old(one.state_timestamp)));
@@ -186,4 +193,15 @@ fn retain<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, keep: impl Fn(&V)
     let before = map.len();
     map.retain(|_, one| keep(one));
     before - map.len()
+}
+
+#[cfg(test)]
+#[test]
+fn only_what_was_written_counts_as_changed() {
+    let partitions = (0..100).map(|number| (number, Partition::default())).collect();
+    let earlier = PartitionRingDesc { partitions, ..PartitionRingDesc::default() };
+    let mut ring = earlier.clone();
+    ring.partitions.remove(&7);
+    ring.owners.insert("a".into(), PartitionOwner::default());
+    assert_eq!(ring.changed_since(&earlier), ["partition 7", "owner a"]);
 }
