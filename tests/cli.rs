@@ -596,6 +596,14 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");
     assert_eq!(planned, agent.text(&["migrate", "plan"]));
     assert!(agent.text(&["migrate", "flip", "--dry-run", "--canary", "5%"]).contains("first, and be watched: n1"));
+    let plan = agent.json(&["migrate", "plan"]);
+    assert_eq!(plan["next_steps"], json!(["annulus migrate mirror"]));
+    let watched = ["--canary", "5%", "--soak", "10m", "--check", "true", "--check-for", "1m"];
+    let watched = agent.json(&[&["migrate", "flip", "--dry-run"][..], &watched].concat());
+    assert_eq!(watched["takes_s"], plan["takes_s"].as_u64().unwrap() + 660);
+    let too_early = agent.ask(&["migrate", "rollback", "--dry-run"]);
+    assert_ends(&too_early, 1, &[]);
+    assert!(text_of(&too_early).contains("there is no way there"));
     let refused = agent.ask(&["migrate", "flip", "--canary", "zone=nowhere"]);
     assert_ends(&refused, 1, &["no node is in zone nowhere"]);
     let flipped = agent.text(&["migrate", "flip", "--reason", "it is time", "--canary", "5%", "--soak", "1s"]);
@@ -639,6 +647,24 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
         assert!(log.contains(part), "{part:?} is not in\n{log}");
     }
     assert!(agent.json(&["migrate", "log"])["epochs"][0]["previous"].is_string());
+}
+
+#[test]
+fn an_order_waits_for_its_time_and_a_dry_run_names_who_objects_unless_overridden() {
+    let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
+    let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
+    assert_ends(&agent.ask(&["migrate", "backfill", "--at", "2020-01-01T00:00:00Z"]), 1, &["is over"]);
+    let at = std::time::SystemTime::now() + Duration::from_secs(5);
+    let begun = agent.ask(&["migrate", "backfill", "--no-wait", "--at", &humantime::format_rfc3339(at).to_string()]);
+    assert_ends(&begun, 0, &["begins in"]);
+    assert_eq!(agent.json(&["migrate", "watch"])["epoch"]["stage"], "shadow");
+    let decided = agent.json(&["migrate", "log"])["epochs"][0]["unix_ms"].as_u64().unwrap();
+    assert!(std::time::UNIX_EPOCH + Duration::from_millis(decided + 100) >= at);
+
+    let objects = |plan: &Value| plan["objections"]["n1"]["steady"].is_object();
+    agent.eventually(&["migrate", "flip", "--dry-run", "--output", "json"], objects);
+    assert!(!objects(&agent.json(&["migrate", "flip", "--dry-run", "--override", "steady=a test"])));
+    assert!(!objects(&agent.json(&["migrate", "abort", "--dry-run"])));
 }
 
 /// What dashboards of rings and gossip ask, each as a condition that holds for a member of five that is well.

@@ -106,3 +106,21 @@ fn a_canary_that_sees_others_turn_unhealthy_sends_the_fleet_back_and_it_stays_th
     cluster.advance(60 * SECOND);
     assert_eq!(reads(&cluster), StoreKind::InMemory);
 }
+
+#[test]
+fn after_a_flip_nodes_say_what_they_would_object_to_a_seal_and_to_a_rollback() {
+    let cluster = before_the_flip(guided::fleet(4, 6));
+    order(&cluster, flip_despite(&[]));
+    wait_for(&cluster, 0, Stage::Flipped);
+    let objects = || {
+        let ack = cluster.run(cluster.node(0).guide_status()).unwrap().fleet.nodes["node-1"].clone().unwrap();
+        (!ack.closed.is_empty(), ack.no_way_back)
+    };
+    cluster.until("both ways are open", || objects() == (false, false));
+    // From now on its heartbeats are in the old store alone.
+    cluster.cut(&[3], &[0, 1, 2]);
+    cluster.until("a seal would be held up", || objects().0);
+    cluster.until("a rollback would be held up", || objects().1);
+    cluster.heal();
+    cluster.until("both ways are open again", || objects() == (false, false));
+}

@@ -15,7 +15,7 @@ use crate::canary::{Pick, pick};
 use crate::check::Check;
 use crate::client::{Answer, Client, NodeArgs};
 use crate::log::complain;
-use crate::outlook::{Outlook, reached};
+use crate::outlook::{Outlook, by_hand, reached};
 use crate::output::{Format, cell, escape, say};
 use crate::table::Table;
 
@@ -110,8 +110,17 @@ impl LeadArgs {
             has_come_to(goal, reached(&status))?;
         }
         let (picks, soak_ms) = canary.map(|canary| (canary.canary, canary.soak)).unwrap_or_default();
+        let mut order = GuideOrder {
+            back,
+            reason: self.reason,
+            canary: first(&client, &picks).await?,
+            soak_ms: soak_ms.map(|soak| soak.as_millis() as u64),
+            overrides: self.overrides.into_iter().collect(),
+            ..GuideOrder::to(goal)
+        };
         if self.dry_run {
-            return plan(&client, goal, &picks, output).await;
+            let checked = check.map_or(Duration::ZERO, |mut check| check.left());
+            return Outlook::ask(&client, order, checked).await?.print(output);
         }
         if let Some(at) = self.at {
             let wait = at
@@ -120,18 +129,11 @@ impl LeadArgs {
                 .context("the time of --at is over: leave it out to begin now")?;
             // What is wrong with the order is said while somebody is there.
             let _: Answer<GuideStatus> = client.get(PATH).await?;
-            first(&client, &picks).await?;
             complain(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
             tokio::time::sleep(wait).await;
+            // Nodes may have come and gone.
+            order.canary = first(&client, &picks).await?;
         }
-        let order = GuideOrder {
-            back,
-            reason: self.reason,
-            canary: first(&client, &picks).await?,
-            soak_ms: soak_ms.map(|soak| soak.as_millis() as u64),
-            overrides: self.overrides.into_iter().collect(),
-            ..GuideOrder::to(goal)
-        };
         let status = give(&client, &order).await?;
         if self.no_wait {
             output.print(&status, || text(&status))?;
@@ -304,7 +306,7 @@ fn text(status: &GuideStatus) -> String {
     }
     let mut text = table.into_text();
     if let Some(epoch) = &status.epoch {
-        text += &by_hand(status, epoch, epoch.stage);
+        text += &by_hand(status, (epoch.from, epoch.to), epoch.stage);
         if epoch.stage != epoch.goal || !epoch.reason.is_empty() {
             text += &format!("{}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
         }
@@ -313,26 +315,9 @@ fn text(status: &GuideStatus) -> String {
     text
 }
 
-/// What somebody has to change for members that follow no decisions.
-fn by_hand(status: &GuideStatus, epoch: &Epoch, stage: Stage) -> String {
-    if status.fleet.others.is_empty() {
-        return String::new();
-    }
-    let runtime = stage.runtime(epoch.from, epoch.to);
-    let others = status.fleet.others.iter().cloned().collect::<Vec<_>>().join(", ");
-    format!(
-        "by hand, in the runtime file of {}: multi_kv_config: {{ mirror_enabled: {}, primary: {} }}\n",
-        escape(&others),
-        runtime.mirror_enabled.unwrap_or_default(),
-        runtime.primary.unwrap_or(epoch.from),
-    )
-}
-
 /// What an order would do.
-pub(crate) async fn plan(client: &Client, goal: Stage, picks: &[Pick], output: Format) -> anyhow::Result<ExitCode> {
-    let by_hand =
-        |status: &GuideStatus| status.epoch.as_ref().map(|epoch| by_hand(status, epoch, goal)).unwrap_or_default();
-    let outlook = Outlook::ask(client, goal, first(client, picks).await?, by_hand).await?;
-    output.print(&outlook, || outlook.text())?;
-    Ok(ExitCode::SUCCESS)
+pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
+    let status: Answer<GuideStatus> = client.get(PATH).await?;
+    let order = GuideOrder { back: goal < reached(&status), ..GuideOrder::to(goal) };
+    Outlook::ask(client, order, Duration::ZERO).await?.print(output)
 }

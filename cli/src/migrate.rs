@@ -77,7 +77,7 @@ impl MigrateCommand {
                 output.print(&answer, || status(&answer))?;
                 Ok(ExitCode::SUCCESS)
             }
-            Self::Plan { goal } => guide::plan(&target.client()?, goal, &[], output).await,
+            Self::Plan { goal } => guide::plan(&target.client()?, goal, output).await,
             Self::Parity => {
                 let report: Answer<ParityReport> = target.client()?.get("/api/v1/migration/parity").await?;
                 output.print(&report, || parity(&report))?;

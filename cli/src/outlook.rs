@@ -1,21 +1,28 @@
 //! What a guided move would do, before anybody orders it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
 use std::time::Duration;
 
-use annulus::config::{format_duration, parse_duration};
-use annulus::http::types::{GuideStatus, Migration, Progress, Rings};
-use annulus::migration::{Objection, Stage};
+use annulus::config::{StoreKind, format_duration, parse_duration};
+use annulus::http::types::{GuideOrder, GuideStatus, Migration, Progress, Rings};
+use annulus::migration::{Ack, Objection, Stage};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Answer, Client};
-use crate::output::escape;
+use crate::output::{Format, escape};
 
 /// What a token takes in a message: a varint.
 const TOKEN_BYTES: u64 = 5;
 
 /// What else an instance has in a ring: names, address, dates.
 const INSTANCE_BYTES: u64 = 80;
+
+/// What the three decisions of a step take, each with the answers of all.
+const STEP: Duration = Duration::from_secs(3);
+
+/// For how long the stores must have been equal, before the new one counts as complete.
+const COMPARISON: Duration = Duration::from_secs(10);
 
 /// What is expected.
 #[derive(Debug, Serialize)]
@@ -43,6 +50,10 @@ pub(crate) struct Outlook {
     owners_moved: Option<f64>,
     /// What the runtime file of the others has to say at the end.
     by_hand: Option<String>,
+    /// Seconds until the command would end, about, with soak and check, where no gate holds it up.
+    takes_s: u64,
+    /// The commands that make sense now.
+    next_steps: Vec<String>,
 }
 
 /// Where the fleet is. Before anything was decided, and after a move was called off, its runtime file says that.
@@ -61,6 +72,44 @@ pub(crate) fn reached(status: &GuideStatus) -> Stage {
     }
 }
 
+/// What somebody has to change for members that follow no decisions.
+pub(crate) fn by_hand(status: &GuideStatus, (from, to): (StoreKind, StoreKind), stage: Stage) -> String {
+    if status.fleet.others.is_empty() {
+        return String::new();
+    }
+    let runtime = stage.runtime(from, to);
+    let others = status.fleet.others.iter().cloned().collect::<Vec<_>>().join(", ");
+    format!(
+        "by hand, in the runtime file of {}: multi_kv_config: {{ mirror_enabled: {}, primary: {} }}\n",
+        escape(&others),
+        runtime.mirror_enabled.unwrap_or_default(),
+        runtime.primary.unwrap_or(from),
+    )
+}
+
+/// What a node would hold against the first step of an order.
+fn objections(ack: &Ack, order: &GuideOrder) -> BTreeMap<String, Objection> {
+    let mut closed = match (order.back, ack.no_way_back) {
+        (false, _) => ack.closed.clone(),
+        (true, true) => [("rollback".to_owned(), Objection::NoWayBack { age_ms: None })].into(),
+        (true, false) => BTreeMap::new(),
+    };
+    closed.retain(|gate, _| !order.overrides.contains_key(gate));
+    closed
+}
+
+/// How long these steps take where no gate holds them up, about.
+fn duration(steps: &[Stage], order: &GuideOrder) -> Duration {
+    let waits = |stage: &Stage| match stage {
+        Stage::Shadow if !order.back => COMPARISON,
+        Stage::Flipped if !order.canary.is_empty() => {
+            Duration::from_millis(order.soak_ms.unwrap_or(GuideOrder::SOAK_MS))
+        }
+        _ => Duration::ZERO,
+    };
+    steps.iter().map(|stage| STEP + waits(stage)).sum()
+}
+
 /// Of the configuration of a node.
 #[derive(Deserialize)]
 struct Settings {
@@ -73,20 +122,16 @@ struct RingSettings {
 }
 
 impl Outlook {
-    /// Asks a node.
-    pub(crate) async fn ask(
-        client: &Client,
-        goal: Stage,
-        canary: BTreeSet<String>,
-        by_hand: impl FnOnce(&GuideStatus) -> String,
-    ) -> anyhow::Result<Self> {
+    /// Asks a node. `checked`: for how long a check would go on after the last step.
+    pub(crate) async fn ask(client: &Client, order: GuideOrder, checked: Duration) -> anyhow::Result<Self> {
+        let goal = order.goal;
         let guide: Answer<GuideStatus> = client.get("/api/v1/migration/guide").await?;
         let migration: Answer<Migration> = client.get("/api/v1/migration").await?;
         let rings: Answer<Rings> = client.get("/api/v1/rings").await?;
         let settings: Answer<Settings> = client.get("/config").await?;
         let mut at = reached(&guide);
         let mut way = vec![at];
-        while let Some(next) = at.toward(goal) {
+        while let Some(next) = at.toward(goal).filter(|next| order.back == (*next < at)) {
             way.push(next);
             at = next;
         }
@@ -96,12 +141,18 @@ impl Outlook {
         let period =
             |ring: &RingSettings| parse_duration(&ring.heartbeat_period).unwrap_or(Duration::ZERO).as_secs_f64();
         let rates = sizes.iter().zip(&settings.rings).map(|(size, ring)| *size as f64 / period(ring).max(1.0));
-        let by_hand = Some(by_hand(&guide)).filter(|text| !text.is_empty());
         let status = match &migration.progress {
             Progress::Multi(status) => Some(status),
             _ => None,
         };
+        let stores = guide.epoch.as_ref().map(|epoch| (epoch.from, epoch.to)).or(status.map(|status| match way[0] {
+            Stage::Wired | Stage::Dual | Stage::Shadow => (status.primary, status.secondary),
+            _ => (status.secondary, status.primary),
+        }));
+        let by_hand = stores.map(|stores| by_hand(&guide, stores, at)).filter(|text| !text.is_empty());
         Ok(Self {
+            takes_s: duration(&way[1..], &order).saturating_add(checked).as_secs_f64().round() as u64,
+            next_steps: guide.next_steps.clone(),
             possible: at == goal,
             nodes: guide.fleet.nodes.keys().cloned().collect(),
             others: guide.fleet.others.clone(),
@@ -109,20 +160,26 @@ impl Outlook {
                 .fleet
                 .nodes
                 .iter()
-                .filter_map(|(node, ack)| Some((node.clone(), ack.as_ref()?.closed.clone())))
-                .filter(|(_, closed)| !closed.is_empty())
+                .filter_map(|(node, ack)| Some((node.clone(), objections(ack.as_ref()?, &order))))
+                .filter(|(_, closed)| way.len() > 1 && !closed.is_empty())
                 .collect(),
             keys: status.map_or(0, |status| status.backfill.keys),
             bytes: sizes.iter().sum(),
             bytes_per_s: rates.sum::<f64>() as u64,
             owners_moved: status.and_then(|status| status.parity.as_ref()).map(|parity| parity.ownership_delta),
             way,
-            canary,
+            canary: order.canary,
             by_hand,
         })
     }
 
-    pub(crate) fn text(&self) -> String {
+    /// Exits with 1 where there is no way.
+    pub(crate) fn print(&self, output: Format) -> anyhow::Result<ExitCode> {
+        output.print(self, || self.text())?;
+        Ok(if self.possible { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    fn text(&self) -> String {
         let way = self.way.iter().map(|stage| stage.as_str()).collect::<Vec<_>>().join(" → ");
         let nodes = self.nodes.iter().cloned().collect::<Vec<_>>().join(", ");
         let mut text = format!("would go: {way}\nbefore each step every node is asked: {}\n", escape(&nodes));
@@ -148,7 +205,9 @@ impl Outlook {
         }
         let limits = annulus::migration::Patience::default();
         text + &format!(
-            "a step takes some seconds; one that not everybody agrees to within {}, or reaches within {}, is taken back\n",
+            "would take about {}, and as long as gates are closed\n\
+             a step that not everybody agrees to within {}, or reaches within {}, is taken back\n",
+            format_duration(Duration::from_secs(self.takes_s)),
             format_duration(limits.prepare),
             format_duration(limits.commit)
         )

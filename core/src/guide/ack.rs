@@ -26,6 +26,9 @@ pub struct Ack {
     pub fresh: bool,
     /// What keeps it from going to the next stage: gates that are closed, with the reasons.
     pub closed: BTreeMap<String, Objection>,
+    /// Whether it would object to a rollback. It says so while the fleet rests after a flip.
+    #[serde(default)]
+    pub no_way_back: bool,
     /// Whether it leads.
     pub leads: bool,
     /// The store that it reads.
@@ -87,7 +90,9 @@ impl Fleet {
 pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, clocks: &BTreeMap<String, i64>) {
     // Patch versions break nothing.
     let is_alike = |other: &str| other.split('.').take(2).eq(version.split('.').take(2));
-    let goal = latest.map_or(Stage::Flipped, |epoch| epoch.goal);
+    // At its goal, the next order may be tried out.
+    let on_its_way = latest.filter(|epoch| epoch.step != Step::Rest || epoch.stage != epoch.goal);
+    let goal = on_its_way.map_or(Stage::Clean, |epoch| epoch.goal);
     for (node, ack) in fleet.nodes.iter_mut().filter_map(|(node, ack)| Some((node, ack.as_mut()?))) {
         let Some(passage) = ack.stage.toward(goal).and_then(|next| Passage::between(ack.stage, next)) else { continue };
         if passage.waits_for(VERSIONS) && !is_alike(&ack.version) {
@@ -118,6 +123,7 @@ impl Ack {
             stage: reached(status, Stage::Wired, stores),
             fresh: false,
             closed: BTreeMap::new(),
+            no_way_back: false,
             leads: false,
             primary: status.primary,
             mirror: status.mirror_enabled,
@@ -125,10 +131,12 @@ impl Ack {
             unix_ms: 0,
         };
         let held = |passage: Option<Passage>| passage.map(|way| closed(status, besides, way)).unwrap_or_default();
+        let no_way_back = |stage| stage == Stage::Flipped && !held(Some(Passage::Back)).is_empty();
         let Some(memory) = follower.memory() else {
             // Who plans a move is told beforehand what is in its way.
-            let next = ack.stage.toward(Stage::Flipped);
+            let next = ack.stage.toward(Stage::Clean);
             ack.closed = held(next.and_then(|next| Passage::between(ack.stage, next)));
+            ack.no_way_back = no_way_back(ack.stage);
             return ack;
         };
         let epoch = &memory.epoch;
@@ -141,12 +149,13 @@ impl Ack {
         let next = match &epoch.step {
             Step::Prepare { next } | Step::Commit { next, .. } => Some(*next),
             // At its goal, likewise: the next order may be tried out first.
-            Step::Rest | Step::Return => ack.stage.toward(epoch.goal).or_else(|| ack.stage.toward(Stage::Flipped)),
+            Step::Rest | Step::Return => ack.stage.toward(epoch.goal).or_else(|| ack.stage.toward(Stage::Clean)),
         };
         ack.closed = held(match follower.goes_first(own) {
             true => Some(Passage::Soak),
             false => next.and_then(|next| Passage::between(ack.stage, next)),
         });
+        ack.no_way_back = epoch.step == Step::Rest && no_way_back(ack.stage);
         (ack.epoch, ack.fresh) = (memory.id.clone(), memory.fresh);
         ack
     }

@@ -12,9 +12,6 @@ use super::shared::{GuideShared, LOOK};
 use super::tell;
 use crate::config::format_duration;
 
-/// For how many milliseconds those who went first are watched, unless it is said.
-const SOAK_MS: u64 = 30_000;
-
 /// How often everybody's first answer is looked for, and the pause in between: ten seconds.
 const ANSWERS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(500);
@@ -47,7 +44,7 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
         all_are_at(&shared, &epoch, &overrides).await?;
     }
     let canary = Some(canary).filter(|canary| !canary.is_empty());
-    let soak_ms = soak_ms.unwrap_or(SOAK_MS);
+    let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
     let chain = issue(&shared, &id, Epoch { reason, canary, soak_ms, overrides, releases, ..epoch }).await?;
     let mut state = shared.state.lock();
     // Whoever gives the order again gives the fleet its time again.

@@ -32,6 +32,9 @@ pub struct GuideOrder {
 }
 
 impl GuideOrder {
+    /// For how many milliseconds those who go first are watched, unless it is said.
+    pub const SOAK_MS: u64 = 30_000;
+
     /// All nodes at once, for no reason. To [`Stage::Wired`] the move is called off.
     #[must_use]
     pub fn to(goal: Stage) -> Self {

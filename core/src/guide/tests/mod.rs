@@ -46,6 +46,7 @@ fn ack(follower: &Follower, stage: Stage) -> Ack {
         stage,
         fresh: memory.fresh,
         closed: BTreeMap::new(),
+        no_way_back: false,
         leads: false,
         primary: StoreKind::Consul,
         mirror: true,
