@@ -81,6 +81,10 @@ async function main() {
   for (const stage of ["dual", "shadow", "flipped", "shadow"]) {
     const form = guided.locator("form", { has: guided.locator(`input[name="goal"][value="${stage}"]`) });
     await form.locator("[name=typed]").fill(stage);
+    if (stage === "flipped") {
+      await form.locator("[name=canary]").fill("node-1");
+      await form.locator("[name=soak]").fill("2s");
+    }
     await form.getByRole("button", { name: "Begin" }).click();
     await shown(guided, `The fleet is led to ${stage}.`);
     for (let tries = 0; !(await guided.getByText(`The fleet is at ${stage}.`).count()); tries += 1) {
@@ -89,6 +93,8 @@ async function main() {
       await guided.reload();
     }
   }
+  await guided.getByText("Audit log").click();
+  await shown(guided, "first to flipped: node-1");
 
   const large = await open(context, `${given.large}/ring/${given.ring}`);
   await shown(large, "1000");

@@ -1,15 +1,19 @@
 //! The guided migration on its page: where every node is, and what makes sense next, with a word to be typed.
 
-use annulus_core::guide::{Epoch, Stage, Step};
+use std::collections::BTreeSet;
+
+use annulus_core::guide::{Epoch, Stage, Step, few};
 use maud::{Markup, html};
 
+use super::history::date;
 use super::layout::{mark, may_change, see};
-use super::words::{name, visible};
+use super::words::{name, span, visible};
+use crate::config::parse_duration;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::migration;
 use crate::http::response::Response;
-use crate::http::types::{GuideOrder, GuideStatus};
+use crate::http::types::{GuideLog, GuideOrder, GuideStatus};
 use crate::node::Node;
 
 /// Where the fleet is, and whether that was decided. Where nothing counts that was, every node goes by its runtime
@@ -49,6 +53,7 @@ pub(super) fn panel(call: &Call, status: &GuideStatus) -> Markup {
             (nodes(status))
             @if !may_change(call) { p { "To lead the fleet on, " a href="login" { "log in" } "." } }
             @else { @for (goal, about) in orders { (order(call, *goal, about)) } }
+            @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }
     }
 }
@@ -67,7 +72,10 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
                     },
                     Step::Prepare { next } => { "Every node is asked whether it could go to " strong { (next) } "." },
                     Step::Commit { next, only: None } => { "Every node goes to " strong { (next) } "." },
-                    Step::Commit { next, only: Some(_) } => { "The first ones are at " strong { (next) } ", and are watched." },
+                    Step::Commit { next, only: Some(only) } => {
+                        "First at " strong { (next) } ": " (canaries(only)) ", since " (decided(epoch))
+                        ". The others follow when those have been well for " (span(epoch.soak_ms)) "."
+                    },
                     Step::Return => { "Somebody did not come, so all go back to " strong { (epoch.stage) } "." },
                 }
                 " " (name(&epoch.issuer)) " leads" @if !epoch.reason.is_empty() { ": " (visible(&epoch.reason)) }
@@ -94,6 +102,7 @@ fn nodes(status: &GuideStatus) -> Markup {
                                         @for (gate, reason) in &ack.closed {
                                             strong.bad { "▲ " (visible(gate)) } ": " (visible(&reason.to_string())) " "
                                         }
+                                        @if ack.no_way_back { " " strong.bad { "▲ would object to going back" } }
                                     }
                                 }
                             }
@@ -114,6 +123,55 @@ fn nodes(status: &GuideStatus) -> Markup {
     }
 }
 
+fn canaries(nodes: &BTreeSet<String>) -> String {
+    visible(&few(&nodes.iter().cloned().collect::<Vec<_>>()))
+}
+
+fn decided(epoch: &Epoch) -> Markup {
+    date(u64::try_from(epoch.unix_ms).unwrap_or_default())
+}
+
+/// The decisions that are kept, the latest first.
+fn audit_log(log: &GuideLog) -> Markup {
+    let what = |epoch: &Epoch| match &epoch.step {
+        Step::Rest if epoch.stage == epoch.goal => format!("at {}", epoch.stage),
+        Step::Rest => format!("at {}, on the way to {}", epoch.stage, epoch.goal),
+        Step::Prepare { next } => format!("all are asked about {next}"),
+        Step::Commit { next, only: Some(only) } => format!("first to {next}: {}", canaries(only)),
+        Step::Commit { next, only: None } => format!("all go to {next}"),
+        Step::Return => format!("all go back to {}", epoch.stage),
+    };
+    html! {
+        @for one in &log.breaks {
+            p { strong.bad { "▲ The log breaks at decision " (one.at.number) } ": " (visible(&one.reason)) }
+        }
+        details id="audit-log" {
+            summary { "Audit log" }
+            div.wide {
+                table {
+                    thead { tr { @for head in ["No.", "When", "Who", "What", "Why"] { th scope="col" { (head) } } } }
+                    tbody {
+                        @for epoch in log.epochs.iter().rev() {
+                            tr {
+                                th scope="row" { (epoch.number) }
+                                td { (decided(epoch)) }
+                                td { (name(&epoch.issuer)) }
+                                td { (what(epoch)) }
+                                td {
+                                    (visible(&epoch.reason))
+                                    @for (gate, why) in &epoch.overrides {
+                                        " " strong { "without " (visible(gate)) } ": " (visible(why))
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
 fn order(call: &Call, goal: Stage, about: &str) -> Markup {
     html! {
         form method="post" action="?" {
@@ -123,6 +181,10 @@ fn order(call: &Call, goal: Stage, about: &str) -> Markup {
                 input name="typed" required pattern=(goal) autocomplete="off" size="8";
             } " "
             label { "why " input name="reason" autocomplete="off" maxlength="200"; } " "
+            @if goal == Stage::Flipped {
+                label { "first " input name="canary" autocomplete="off" placeholder="ids of nodes, or none"; } " "
+                label { "watched for " input name="soak" autocomplete="off" size="5" placeholder="30s"; } " "
+            }
             button { "Begin" }
         }
     }
@@ -138,7 +200,15 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let goal: Stage = goal.parse().map_err(|error| ApiError::bad_request(format!("{error}")))?;
     let reason = form.field("reason").unwrap_or_default().to_owned();
     let (stage, _) = stands(call.node());
-    let order = GuideOrder { back: goal < stage, reason, ..GuideOrder::to(goal) };
+    let canary = form.field("canary").unwrap_or_default().split([',', ' ']).filter(|id| !id.is_empty());
+    let canary: BTreeSet<String> = canary.map(str::to_owned).collect();
+    let soak = form.field("soak").map(str::trim).filter(|soak| !soak.is_empty()).map(parse_duration).transpose();
+    let soak = soak.map_err(|error| ApiError::bad_request(format!("nothing was decided: {error}")))?;
+    if soak.is_some() && canary.is_empty() {
+        return Err(ApiError::bad_request("nothing was decided: say who goes first, and is watched for that time"));
+    }
+    let soak_ms = soak.map(|soak| soak.as_millis() as u64);
+    let order = GuideOrder { back: goal < stage, reason, canary, soak_ms, ..GuideOrder::to(goal) };
     migration::guided(call.node(), order).await?;
     see(&format!("?done={}", encode(&format!("The fleet is led to {goal}."))))
 }
