@@ -138,7 +138,16 @@ fn every_alert_has_a_runbook_and_every_code_of_a_problem_has_an_alert_and_a_plac
     let told = told.map(str::to_owned);
     assert_eq!(of("AnnulusProblem"), others.chain(told).collect());
 
-    // `annulus problems` and the pages link to the table.
+    // `annulus problems` and the pages link to the runbook of a code that has an alert of its own.
+    for code in of("AnnulusProblem") {
+        let problem = serde_json::json!({ "code": code, "subject": "", "text": "", "severity": "warning", "for_ms": 0, "times": 1 });
+        let url = serde_json::from_value::<annulus::Problem>(problem).unwrap().url();
+        let linked = names.iter().find(|name| url == format!("{RUNBOOKS}#{}", name.to_lowercase()));
+        let has_none = ["alone", "seed_unreachable", "runtime_file_awaited"].contains(&&*code);
+        assert!(has_none || linked.is_some_and(|name| of(name).is_empty() || of(name).contains(&code)), "{url}");
+    }
+
+    // For the others they link to the table.
     let operations = page("operations.md");
     let table = operations.split("## Problems, by code").nth(1).unwrap().split("\n#").next().unwrap();
     let mut anchored = operations.clone();

@@ -1,6 +1,6 @@
 //! `annulus problems`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use annulus::Severity;
@@ -34,7 +34,7 @@ fn text(problems: &[Problem], view: &View) -> anyhow::Result<String> {
             ],
         );
     }
-    let codes: BTreeMap<_, _> = problems.iter().map(|problem| (&problem.code, problem.url())).collect();
-    let urls: String = codes.values().map(|url| format!("{}\n", escape(url))).collect();
+    let urls: BTreeSet<String> = problems.iter().map(Problem::url).collect();
+    let urls: String = urls.iter().map(|url| format!("{}\n", escape(url))).collect();
     Ok(format!("{}\n{urls}", table.arranged(view)?.into_text()))
 }

@@ -58,10 +58,26 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Where its code is explained, if it is not one of the application's own: a row of `docs/operations.md`.
+    /// Where to read on, if its code is not one of the application's own: the runbook of its alert, or else its row in
+    /// `docs/operations.md`.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("https://docs.rs/annulus/latest/annulus/operations/index.html#{}", self.code)
+        const DOCS: &str = "https://docs.rs/annulus/latest/annulus";
+        let alert = match &*self.code {
+            "actor_panicked" => "AnnulusActorRestarts",
+            "runtime_config_refused" => "AnnulusBadRuntimeConfig",
+            "clock_off" | "future_heartbeat" | "key_dated_ahead" => "AnnulusClockSkew",
+            "id_taken" | "entry_overwritten" | "name_taken" => "AnnulusDuplicateId",
+            "foreign_label" | "foreign_keys" => "AnnulusForeignLabel",
+            "owns_nothing" => "AnnulusInstanceOwnsNothing",
+            "too_few_instances" => "AnnulusLookupsFail",
+            "mirror_behind" => "AnnulusMirrorLag",
+            "fleet_on_other_store" => "AnnulusPhasesDisagree",
+            "store_lost" | "primary_refuses_writes" => "AnnulusStoreFailure",
+            "udp_blocked" | "direct_path_lost" | "broadcasts_lost" => "AnnulusUdpBlocked",
+            code => return format!("{DOCS}/operations/index.html#{code}"),
+        };
+        format!("{DOCS}/runbooks/index.html#{}", alert.to_lowercase())
     }
 }
 
