@@ -11,7 +11,6 @@ use annulus::http::types::GuideOrder;
 use annulus::migration::{Rollback, Stage};
 use annulus::testing::Cluster;
 use annulus::{JSON_PREFIX, Node, Severity};
-use annulus_testkit::fleet::RuntimeFile;
 use annulus_testkit::guided::{self, wait_for};
 
 const NODES: usize = 4;
@@ -160,32 +159,6 @@ fn who_leaves_takes_its_answer_along_and_who_lives_says_it_again_when_it_was_rem
     cluster.until("node-1 has answered again", || answers(&cluster) == NODES - 1);
     cluster.advance(5 * SECOND);
     assert_eq!(answers(&cluster), NODES - 1);
-}
-
-#[test]
-fn a_runtime_file_that_says_otherwise_is_named_and_not_obeyed_until_the_move_is_called_off() {
-    let plain = "multi_kv_config: { mirror_enabled: true, primary: inmemory }\n";
-    let file = RuntimeFile::new(plain);
-    let path = file.path();
-    let cluster = guided::fleet_with(NODES, 1, move |config| config.runtime_config.file = vec![path.clone()]);
-    let mirrors = |node: &Node| node.migration().unwrap().mirror_enabled;
-    let next_steps = || cluster.run(cluster.node(0).guide_status()).unwrap().next_steps;
-    cluster.until("the file counts", || cluster.nodes().all(mirrors));
-    assert_eq!(next_steps(), ["annulus migrate backfill"], "nothing was decided, and the fleet is not at wired");
-    cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
-    wait_for(&cluster, 0, Stage::Flipped);
-    let is_named = |node: &Node| node.problems().iter().any(|problem| problem.code == "runtime_file_overruled");
-    cluster.until("all say that the file is overruled", || cluster.nodes().all(is_named));
-    for text in ["", "multi_kv_config: { mirr", "multi_kv_config: { primary: redis }\n", "other: true\n", plain] {
-        file.write(text);
-        cluster.advance(30 * SECOND);
-        let stores = cluster.nodes().map(primary).collect::<Vec<_>>();
-        assert_eq!(stores, [StoreKind::Memberlist; NODES], "with the file {text:?}");
-    }
-    cluster.run(cluster.node(0).guide(order(Stage::Wired))).unwrap();
-    wait_for(&cluster, 0, Stage::Wired);
-    cluster.until("the file counts again", || cluster.nodes().all(|node| mirrors(node) && !is_named(node)));
-    assert_eq!(next_steps(), ["annulus migrate backfill"], "what was decided was called off");
 }
 
 #[test]

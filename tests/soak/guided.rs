@@ -10,6 +10,7 @@ use annulus::http::types::GuideOrder;
 use annulus::migration::{Stage, Step};
 use annulus::testing::{Cluster, RING};
 use annulus::{Fault, Node};
+use annulus_testkit::fleet::RuntimeFile;
 use annulus_testkit::guided;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
@@ -210,4 +211,37 @@ fn a_fleet_is_led_from_store_to_store_whatever_happens_on_the_way() {
          than a phase apart",
         begun.elapsed().as_secs()
     );
+}
+
+/// A fleet is led while its runtime file is empty, half-written, wrong and contrary.
+fn beside_a_runtime_file(seed: u64) {
+    let plain = "multi_kv_config: { mirror_enabled: true, primary: inmemory }\n";
+    let file = RuntimeFile::new(plain);
+    let path = file.path();
+    let cluster = guided::fleet_with(NODES, seed, move |config| config.runtime_config.file = vec![path.clone()]);
+    let mirrors = |node: &Node| node.migration().unwrap().mirror_enabled;
+    let next_steps = || cluster.run(cluster.node(0).guide_status()).unwrap().next_steps;
+    cluster.until("the file counts", || cluster.nodes().all(mirrors));
+    assert_eq!(next_steps(), ["annulus migrate backfill"], "nothing was decided, and the fleet is not at wired");
+    cluster.run(cluster.node(0).guide(GuideOrder::to(Stage::Flipped))).unwrap();
+    guided::wait_for(&cluster, 0, Stage::Flipped);
+    let is_named = |node: &Node| node.problems().iter().any(|problem| problem.code == "runtime_file_overruled");
+    cluster.until("all say that the file is overruled", || cluster.nodes().all(is_named));
+    for text in ["", "multi_kv_config: { mirr", "multi_kv_config: { primary: redis }\n", "other: true\n", plain] {
+        file.write(text);
+        cluster.advance(30 * SECOND);
+        let stores = cluster.nodes().map(|node| node.migration().unwrap().primary).collect::<Vec<_>>();
+        assert_eq!(stores, [StoreKind::Memberlist; NODES], "with the file {text:?}");
+    }
+    cluster.run(cluster.node(0).guide(GuideOrder::to(Stage::Wired))).unwrap();
+    guided::wait_for(&cluster, 0, Stage::Wired);
+    cluster.until("the file counts again", || cluster.nodes().all(|node| mirrors(node) && !is_named(node)));
+    assert_eq!(next_steps(), ["annulus migrate backfill"], "what was decided was called off");
+}
+
+#[test]
+fn a_runtime_file_that_says_otherwise_is_named_and_not_obeyed_until_the_move_is_called_off() {
+    let seeds = sized(1, 200);
+    (0..seeds).for_each(beside_a_runtime_file);
+    println!("SOAK guided: {seeds} fleets did not obey their runtime file");
 }

@@ -1,5 +1,6 @@
 //! A fleet of processes on a real Consul, and one on a real etcd, is led to gossip and back by `annulus migrate`. Each
-//! time whoever leads is killed on the way, and somebody gives the order again, to another node.
+//! time whoever leads is killed on the way, with a quarter of the others, and somebody gives the order again, to
+//! another node. The last move goes on to the end.
 
 use std::collections::BTreeSet;
 use std::process::Output;
@@ -48,8 +49,8 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
         at.is_some_and(|(number, primary)| number >= deadly || primary == store)
     });
     assert!(moves.await, "nothing is decided after {order}");
-    let leader = agents.list[0].id.clone();
-    agents.kill(std::slice::from_ref(&leader));
+    let dead = agents.ids()[..=last / 4].to_vec();
+    agents.kill(&dead);
     let mut said = None;
     let arrives = wait_until(PATIENCE, async || {
         // It may be refused while the dead one still counts.
@@ -59,8 +60,10 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
         is_there
     });
     assert!(arrives.await, "{order}: {said:?}");
-    agents.spawn(&leader, "");
-    agents.listening().await;
+    for id in &dead {
+        agents.spawn(id, "");
+        agents.listening().await;
+    }
     for agent in &agents.list {
         let mut at = None;
         let reads = wait_until(PATIENCE, async || {
@@ -74,7 +77,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
 
 /// There and back, over and over.
 async fn led(name: &str, settings: String) {
-    let (count, turns) = sized((3, 1), (12, 10));
+    let (count, turns) = sized((5, 1), (12, 11));
     let mut agents = Agents::new(Duration::from_secs(2));
     agents.more = format!(
         "kv: {{ store: multi, multi: {{ primary: {name}, secondary: memberlist }}, {settings} }}\n\
@@ -86,9 +89,13 @@ async fn led(name: &str, settings: String) {
         let (order, store) = if turn % 2 == 0 { ("flip", "memberlist") } else { ("abort", name) };
         move_once(&mut agents, &writer, turn, order, store).await;
     }
+    for order in ["seal", "finish"] {
+        let done = migrate(&agents.list[0], &[order]).await;
+        assert!(done.status.success(), "{order}: {done:?}");
+    }
     let (written, refused) = writer.all_arrived(&agents).await;
     println!(
-        "SOAK led: {count} processes on a real {name} led {turns} times, {turns} leaders killed on the way; {written} writes \
+        "SOAK led: {count} processes on a real {name} led {turns} times, and finished; {written} writes \
          acknowledged meanwhile, none lost, {refused} refused"
     );
 }

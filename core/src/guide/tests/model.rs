@@ -14,6 +14,8 @@ use super::{ack, rest};
 
 /// What is tried out.
 struct Fleets {
+    /// Where the fleet rests. It is to go one stage on; in a flip one node goes first.
+    from: Stage,
     nodes: usize,
     /// Whether there is a store that keeps two from deciding differently.
     server: bool,
@@ -144,10 +146,11 @@ impl Model for Fleets {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let first = rest(Stage::Dual, Stage::Shadow);
+        let canary = Some(BTreeSet::from(["0".to_owned()]));
+        let first = Epoch { canary, ..rest(self.from, self.from.toward(Stage::Clean).unwrap()) };
         let (mut follower, id) = (Follower::default(), first.id());
         follower.see(&id, &first);
-        let node = Node { at: Some(Stage::Dual), said: Some(ack(&follower, Stage::Dual)), follower };
+        let node = Node { at: Some(self.from), said: Some(ack(&follower, self.from)), follower };
         vec![State {
             nodes: vec![node; self.nodes],
             leaders: [id.clone(), id.clone()],
@@ -238,8 +241,8 @@ impl Model for Fleets {
                 }
                 rests
             }),
-            Property::sometimes("the fleet gets there", |_, state: &State| {
-                state.nodes.iter().all(|node| node.at == Some(Stage::Shadow))
+            Property::sometimes("the fleet gets there", |model: &Self, state: &State| {
+                state.nodes.iter().all(|node| node.at > Some(model.from))
             }),
         ]
     }
@@ -250,34 +253,45 @@ fn check(model: Fleets) -> impl Checker<Fleets> {
 }
 
 /// Tries out all states of fleets of so many nodes, and says how many there were.
-fn holds(nodes: usize, server: bool, numbers: u64, crashes: u8) {
-    let model = Fleets { nodes, server, numbers, crashes, follows_the_greater: false, come_to_rest: Mutex::default() };
+fn holds(from: Stage, nodes: usize, server: bool, numbers: u64, crashes: u8) {
+    let model =
+        Fleets { from, nodes, server, numbers, crashes, follows_the_greater: false, come_to_rest: Mutex::default() };
     let begun = std::time::Instant::now();
     let checked = check(model);
     let states = checked.unique_state_count();
-    println!("SOAK model: {nodes} nodes, with a server: {server}; {states} states in {} s", begun.elapsed().as_secs());
+    println!(
+        "SOAK model: from {from}, {nodes} nodes, {crashes} crashes, with a server: {server}; {states} states in {} s",
+        begun.elapsed().as_secs()
+    );
     checked.assert_properties();
 }
 
 #[test]
 fn nothing_that_can_happen_takes_live_nodes_further_apart_or_stops_them_for_good() {
-    holds(2, true, 3, 1);
-    holds(3, true, 3, 0);
-    holds(2, false, 3, 0);
+    holds(Stage::Dual, 2, true, 3, 1);
+    holds(Stage::Dual, 3, true, 3, 0);
+    holds(Stage::Dual, 2, false, 3, 0);
+    holds(Stage::Shadow, 2, true, 3, 1);
+    holds(Stage::Flipped, 2, true, 3, 1);
 }
 
 #[test]
 #[ignore = "takes minutes and gigabytes: scripts/soak model"]
 fn the_same_holds_for_four_nodes_and_longer_moves() {
-    holds(2, true, 4, 1);
-    holds(2, false, 3, 1);
-    holds(4, true, 3, 0);
-    holds(3, true, 3, 1);
+    holds(Stage::Dual, 2, true, 4, 1);
+    holds(Stage::Dual, 2, false, 3, 1);
+    holds(Stage::Dual, 4, true, 3, 0);
+    holds(Stage::Dual, 3, true, 3, 1);
+    for from in [Stage::Shadow, Stage::Flipped] {
+        holds(from, 3, true, 3, 1);
+        holds(from, 2, false, 3, 1);
+    }
 }
 
 #[test]
 fn a_node_that_takes_the_greater_of_two_decisions_is_noticed() {
     let model = Fleets {
+        from: Stage::Dual,
         nodes: 2,
         server: false,
         numbers: 3,
