@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// What is shown in place of a secret, the same mark as in the Grafana databases.
@@ -15,27 +16,35 @@ pub const SECRET_MASK: &str = "********";
 /// A text that is never printed: a token, a password, a key.
 ///
 /// `Debug`, `Display` and `Serialize` all show `********` (an empty secret shows as empty, so that an operator can see
-/// whether one is set). Only [`Secret::expose`] gives the text.
-#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
+/// whether one is set). Only [`Secret::expose`] gives the text. This copy of it is overwritten when it is dropped.
+#[derive(Clone, Default, Deserialize)]
 #[serde(transparent)]
-pub struct Secret(String);
+pub struct Secret(SecretString);
+
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        self.expose() == other.expose()
+    }
+}
+
+impl Eq for Secret {}
 
 impl Secret {
     /// Wraps a text.
     pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
+        Self(text.into().into())
     }
 
     /// The text itself, for the code that sends it.
     #[must_use]
     pub fn expose(&self) -> &str {
-        &self.0
+        self.0.expose_secret()
     }
 
     /// True when none is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.expose().is_empty()
     }
 }
 
