@@ -179,3 +179,16 @@ fn an_import_upwards_is_found_in_every_form_it_can_take() {
     }
     assert!(check(core, "cellar/mod.rs", "").1[0].contains("`cellar` is not in the table"));
 }
+
+/// The root package has `autotests = false`, so a file that no manifest names would never run.
+#[test]
+fn every_file_of_tests_belongs_to_a_package() {
+    let root = annulus_testkit::root();
+    let manifests = ["testkit", "cli"].map(|name| std::fs::read_to_string(root.join(name).join("Cargo.toml")).unwrap());
+    for entry in std::fs::read_dir(root.join("tests")).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        let is_test = name.ends_with(".rs") || entry.path().join("main.rs").exists();
+        let is_named = manifests.iter().any(|manifest| manifest.contains(&format!("\"../tests/{name}")));
+        assert!(is_named || !is_test, "tests/{name} needs a [[test]] in testkit/Cargo.toml");
+    }
+}
