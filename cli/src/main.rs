@@ -8,7 +8,7 @@
 //! | `systemd.rs` | what the service manager is told of the agent |
 //! | `members.rs`, `problems.rs`, `ring.rs`, `kv.rs`, `migrate.rs`, `label.rs` | ask a running node over HTTP |
 //! | `partitions.rs` | rings of partitions |
-//! | `guide.rs`, `outlook.rs`, `canary.rs`, `check.rs` | lead a fleet from store to store: what it would do, who goes first, who watches |
+//! | `guide.rs`, `outlook.rs`, `canary.rs`, `check.rs` | lead a fleet: the plan, who goes first, who watches |
 //! | `plan.rs` | what a change of a ring would move |
 //! | `status.rs` | asks all nodes how they are |
 //! | `preflight.rs` | asks all nodes whether a flip is safe |

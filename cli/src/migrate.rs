@@ -243,7 +243,7 @@ fn parity(report: &ParityReport) -> String {
         ring_parity(&mut rows, key, ring);
     }
     for (key, value) in &report.values {
-        let lacks = format!("secondary lacks {}, primary {}", value.secondary_lacks, value.primary_lacks);
+        let lacks = format!("secondary lacks {}, primary {}", value.missing_in_secondary, value.missing_in_primary);
         rows.add(key, format!("{lacks} entries"));
     }
     rows.0.into_text()

@@ -45,11 +45,11 @@ impl Certificates {
         let work = async {
             let (mut failed, mut judged, reading) = (0, env.instant(), Reread::default());
             loop {
-                self.tell_ends(env.now().unix);
+                self.report_ends(env.now().unix);
                 tokio::time::sleep(LOOK).await;
                 let tls = self.tls.clone();
                 // A network file system may hang, and the end of a certificate is told all the same.
-                self.tell_files(&mut failed, reading.run(move || tls.renew()).await.unwrap_or_else(Err));
+                self.report_files(&mut failed, reading.run(move || tls.renew()).await.unwrap_or_else(Err));
                 if env.instant().saturating_duration_since(judged) >= SESSION {
                     self.tls.forget_sessions();
                     judged = env.instant();
@@ -62,7 +62,7 @@ impl Certificates {
         }
     }
 
-    fn tell_files(&self, failed: &mut u32, read: Result<bool, String>) {
+    fn report_files(&self, failed: &mut u32, read: Result<bool, String>) {
         let (code, subject) = ("certificate_not_used", self.config.tls_cert_path.as_str());
         match read {
             Ok(_) => {
@@ -82,7 +82,7 @@ impl Certificates {
         }
     }
 
-    fn tell_ends(&self, now: Duration) {
+    fn report_ends(&self, now: Duration) {
         let validity = self.tls.validity();
         let certificates = [
             ("own", &self.config.tls_cert_path, validity.own, "the others let this node in no more"),

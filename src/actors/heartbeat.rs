@@ -164,7 +164,7 @@ impl Heartbeat {
     /// A write was taken, or not: heartbeats are judged by a time that knows it.
     fn written(&mut self, taken: bool) {
         let now = self.shared.env.now();
-        self.shared.view.freshness().own_heartbeat(taken, now);
+        self.shared.view.health_clock().own_heartbeat(taken, now);
         if taken {
             self.refused = None;
         } else {
@@ -183,8 +183,8 @@ impl Heartbeat {
             self.written(false);
         }
         let (lost, stopped, judged) = {
-            let freshness = self.shared.view.freshness();
-            (freshness.is_lost(), freshness.takes_no_writes(now), freshness.health_at(now))
+            let health_clock = self.shared.view.health_clock();
+            (health_clock.is_lost(), health_clock.takes_no_writes(now), health_clock.health_at(now))
         };
         if std::mem::replace(&mut self.stopped, stopped) != stopped
             && let Some(watcher) = self.shared.view.watcher.get()

@@ -68,7 +68,7 @@ impl RingWatcher {
 
     /// The time by which heartbeats are judged: the store's silence must not make instances unhealthy.
     fn health_at(&self) -> Duration {
-        self.shared.freshness().health_at(self.shared.env.now())
+        self.shared.health_clock().health_at(self.shared.env.now())
     }
 
     /// A ring whose store is out of reach looks as it looked last: somebody should know.
@@ -112,13 +112,13 @@ impl RingWatcher {
         let before = self.shared.snapshot.load_full();
         let now = self.shared.env.now();
         let health_at = {
-            let mut freshness = self.shared.freshness();
-            if let Some(pause) = freshness.look(now) {
+            let mut health_clock = self.shared.health_clock();
+            if let Some(pause) = health_clock.look(now) {
                 let pause = humantime::format_duration(Duration::from_secs(pause.as_secs()));
                 tracing::warn!(ring = %self.shared.name, %pause,
                     "this process did not run for a while, or its clock was set: heartbeats are judged leniently for now");
             }
-            freshness.health_at(now)
+            health_clock.health_at(now)
         };
         let sightings = {
             let mut sightings = self.shared.sightings.lock();
@@ -169,7 +169,7 @@ impl RingWatcher {
         self.dates.report(snapshot, now);
         self.reports.look(&self.shared.name, snapshot, &self.shared.events);
         let ring = (self.shared.name.as_str(), self.shared.key.as_str());
-        let lost = self.shared.freshness().is_lost();
+        let lost = self.shared.health_clock().is_lost();
         self.few.look(ring, snapshot, lost, &self.shared.events);
     }
 
@@ -226,9 +226,9 @@ impl StreamHandler<KeyChange> for RingWatcher {
     fn handle(&mut self, change: KeyChange, ctx: &mut Self::Context) {
         let now = self.shared.env.now();
         if change.fresh {
-            self.shared.freshness().store_seen(now);
+            self.shared.health_clock().store_seen(now);
         } else {
-            self.shared.freshness().store_lost(now);
+            self.shared.health_clock().store_lost(now);
         }
         self.report_outage(change.fresh, ctx);
         let desc = match change.entry {
@@ -248,7 +248,7 @@ impl StreamHandler<KeyChange> for RingWatcher {
             None => Desc::default(),
         };
         if change.fresh && somebody_wrote(self.shared.snapshot.load().desc(), &desc) {
-            self.shared.freshness().heartbeat_seen(now);
+            self.shared.health_clock().heartbeat_seen(now);
         }
         if let (true, Some(heartbeat)) = (change.fresh, self.shared.heartbeat.get()) {
             heartbeat.do_send(Observed(desc.clone()));

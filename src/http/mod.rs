@@ -38,7 +38,7 @@
 //! | `hosts.rs` | by which names the node may be asked |
 //! | `stream.rs` | server-sent events |
 //! | `axum.rs`, `actix.rs`, `until_ready.rs` | the same in a host's own server |
-//! | `server.rs`, `connection.rs`, `places.rs`, `security.rs` | the server of the agent, its connections, who gives up its own, TLS |
+//! | `server.rs`, `connection.rs`, `places.rs`, `security.rs` | the agent's server, its connections, limits, TLS |
 //! | `serve_node.rs` | a node in a host's process with that server |
 
 #[cfg(feature = "actix-web")]

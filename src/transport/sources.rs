@@ -65,7 +65,8 @@ impl Rates {
 ///
 /// ```
 /// # use annulus::transport::MemberAddresses;
-/// let members: MemberAddresses = ["10.0.0.1", "10.0.0.2", "::ffff:10.0.0.1"].map(|ip| ip.parse().unwrap()).into_iter().collect();
+/// let members: MemberAddresses =
+///     ["10.0.0.1", "10.0.0.2", "::ffff:10.0.0.1"].map(|ip| ip.parse().unwrap()).into_iter().collect();
 /// assert_eq!(members.count("10.0.0.1".parse().unwrap()), 2);
 /// assert_eq!(members.count("10.0.0.3".parse().unwrap()), 0);
 /// ```

@@ -6,7 +6,7 @@
 //! decision is. All that it needs is in the stores, so who leads may die at any moment, and anybody can go on.
 //!
 //! ```text
-//! Rest(dual) ─► Prepare(shadow) ─► every live node says that it could ─► Commit(shadow) ─► all are there ─► Rest(shadow)
+//! Rest(dual) ─► Prepare(shadow) ─► every live node says it could ─► Commit(shadow) ─► all are there ─► Rest(shadow)
 //!                     │ a gate stays closed                                   │ one does not come
 //!                     ▼                                                       ▼
 //!                Rest(dual)                                      Return ─► all are back ─► Rest(dual)

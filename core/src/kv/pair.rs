@@ -7,7 +7,8 @@
 //! ```
 //! use annulus_core::kv::pair::{KeyValuePair, append_state, read_state};
 //!
-//! let pair = KeyValuePair { key: "ring".into(), value: vec![0].into(), codec: "ringDesc".into(), ..Default::default() };
+//! let pair =
+//!     KeyValuePair { key: "ring".into(), value: vec![0].into(), codec: "ringDesc".into(), ..Default::default() };
 //! let mut state = bytes::BytesMut::new();
 //! append_state(&mut state, &pair.to_bytes());
 //! let back: Vec<_> = read_state(state.freeze(), 10).collect::<Result<_, _>>().unwrap();

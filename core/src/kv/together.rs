@@ -33,6 +33,7 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
         numbered(first, second)
     }
 
+    /// What each part names. One that has no names inside adds none, as when it stands alone.
     fn changed_since(&self, earlier: &Self) -> Vec<String> {
         numbered(self.0.changed_since(&earlier.0), self.1.changed_since(&earlier.1))
     }

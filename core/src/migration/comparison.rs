@@ -49,7 +49,7 @@ pub struct ParityReport {
 pub struct ValueParity {
     /// Entries of the primary's value that the secondary lacks, or has older. Tombstones count where they hide
     /// something.
-    pub secondary_lacks: usize,
+    pub missing_in_secondary: usize,
     /// Entries of the secondary's value that the primary lacks, or has older.
-    pub primary_lacks: usize,
+    pub missing_in_primary: usize,
 }

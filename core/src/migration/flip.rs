@@ -39,14 +39,14 @@ struct Pending {
     since: Instant,
     /// Why it does not go on.
     reason: Option<String>,
-    stage: RestoreStage,
+    stage: FlipStage,
     delay_reported: bool,
     /// The gates that were closed when that was reported last.
     closed: Vec<Cow<'static, str>>,
 }
 
 #[derive(Debug)]
-enum RestoreStage {
+enum FlipStage {
     /// It waits for the gates, if it has to.
     Waits,
     /// The old primary is asked which keys it has.
@@ -106,7 +106,7 @@ impl Flip {
     /// Whether the gates decide if it goes on.
     pub(super) fn waits_for_gates(&self, shared: &Shared) -> bool {
         let waits =
-            |pending: &Pending| matches!(pending.stage, RestoreStage::Waits) && shared.keeps_from(pending.to).is_none();
+            |pending: &Pending| matches!(pending.stage, FlipStage::Waits) && shared.keeps_from(pending.to).is_none();
         shared.config.require_parity && !shared.guided && self.0.as_ref().is_some_and(waits)
     }
 
@@ -119,18 +119,18 @@ impl Flip {
             return None;
         }
         match pending.stage {
-            RestoreStage::Waits => {
+            FlipStage::Waits => {
                 if pending.may_leave(shared, closed) {
                     pending.survey(shared, now);
                 }
             }
-            RestoreStage::Surveys { .. } => {
+            FlipStage::Surveys { .. } => {
                 if shared.requests.all_answered(Asker::Flip) {
                     pending.forget_gone(shared);
                     pending.carry_over(shared, now);
                 }
             }
-            RestoreStage::CarriesOver { .. } => {}
+            FlipStage::CarriesOver { .. } => {}
         }
         if pending.is_through(shared) { self.swap(shared, now) } else { None }
     }
@@ -144,14 +144,14 @@ impl Flip {
 
     /// Something new was heard of a key: it is not one that went away before the flip.
     pub(super) fn heard(&mut self, key: &str) {
-        if let Some(Pending { stage: RestoreStage::Surveys { doubtful, .. }, .. }) = &mut self.0 {
+        if let Some(Pending { stage: FlipStage::Surveys { doubtful, .. }, .. }) = &mut self.0 {
             doubtful.remove(key);
         }
     }
 
     /// The old primary answered with its keys, or failed to.
     pub(super) fn answered(&mut self, result: Result<TaskResult, StoreError>) {
-        let Some(Pending { stage: RestoreStage::Surveys { doubtful, failed }, .. }) = &mut self.0 else { return };
+        let Some(Pending { stage: FlipStage::Surveys { doubtful, failed }, .. }) = &mut self.0 else { return };
         match result {
             Ok(TaskResult::Keys(keys)) => {
                 for key in keys {
@@ -183,7 +183,7 @@ impl Flip {
 
 impl Pending {
     const fn new(to: Side, since: Instant) -> Self {
-        Self { to, since, reason: None, stage: RestoreStage::Waits, delay_reported: false, closed: Vec::new() }
+        Self { to, since, reason: None, stage: FlipStage::Waits, delay_reported: false, closed: Vec::new() }
     }
 
     /// Whether this node may leave its primary. If not, the flip says why, and reports it once for each set of reasons:
@@ -216,13 +216,13 @@ impl Pending {
             shared.requests.ask(Job::Flip(prefix.clone()), self.to.other(), Task::List { prefix });
         }
         self.reason = None;
-        self.stage = RestoreStage::Surveys { doubtful, failed: false };
+        self.stage = FlipStage::Surveys { doubtful, failed: false };
         shared.publish();
     }
 
     /// What the old primary does not have any more is not carried over.
     fn forget_gone(&self, shared: &mut Shared) {
-        if let RestoreStage::Surveys { doubtful, failed: false } = &self.stage {
+        if let FlipStage::Surveys { doubtful, failed: false } = &self.stage {
             for key in doubtful {
                 shared.durable.known.remove(key);
             }
@@ -236,7 +236,7 @@ impl Pending {
             }
         }
         self.reason = None;
-        self.stage = RestoreStage::CarriesOver { round: 1, up_to: shared.durable.seq };
+        self.stage = FlipStage::CarriesOver { round: 1, up_to: shared.durable.seq };
         shared.carrying = Some(self.to);
         shared.publish();
     }
@@ -244,7 +244,7 @@ impl Pending {
     /// Whether what had to go to the new primary is there. A busy node goes round a few times, and then swaps all the
     /// same.
     fn is_through(&mut self, shared: &Shared) -> bool {
-        let RestoreStage::CarriesOver { round, up_to } = &mut self.stage else { return false };
+        let FlipStage::CarriesOver { round, up_to } = &mut self.stage else { return false };
         let outbox = &shared.durable.outbox[self.to.index()];
         if !shared.policy.carries_over() {
             return true;

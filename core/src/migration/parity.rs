@@ -220,7 +220,7 @@ fn copy_what_is_missing(shared: &mut Shared, run: &Run, report: &ParityReport) {
         let there = lives(readings.first.as_ref()) && lives(readings.last_now.as_ref());
         let absent = there && readings.secondary_now.is_none();
         let ring = report.rings.get(&**key).is_some_and(|ring: &RingParity| !ring.secondary_has_all());
-        let value = report.values.get(&**key).is_some_and(|value| value.secondary_lacks > 0);
+        let value = report.values.get(&**key).is_some_and(|value| value.missing_in_secondary > 0);
         if absent || ring || value {
             shared.signal(Signal::Recheck(key.clone()));
         }

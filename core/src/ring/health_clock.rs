@@ -22,7 +22,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 
 /// The core that keeps this time. One for each store.
 #[derive(Clone, Debug)]
-pub struct Freshness {
+pub struct HealthClock {
     grace: Duration,
     /// When the store was last in reach.
     contact: Option<Now>,
@@ -36,7 +36,7 @@ pub struct Freshness {
     looked: Option<Now>,
 }
 
-impl Freshness {
+impl HealthClock {
     /// `grace` is how long after an outage heartbeats are judged leniently. It must be at least the heartbeat timeout,
     /// or living instances turn unhealthy when it ends.
     #[must_use]
@@ -133,7 +133,7 @@ impl Freshness {
         self.frozen.is_some()
     }
 
-    /// When the grace ends and [`Freshness::health_at`] jumps to the wall clock.
+    /// When the grace ends and [`HealthClock::health_at`] jumps to the wall clock.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let (_, until) = self.lag.filter(|_| self.frozen.is_none())?;
@@ -159,41 +159,41 @@ mod tests {
     #[test]
     fn time_is_the_wall_clock_while_the_store_is_in_reach() {
         let start = Now::read();
-        let mut freshness = Freshness::new(MINUTE);
-        assert_eq!(freshness.health_at(start), start.unix);
-        freshness.store_seen(start);
-        assert_eq!(freshness.health_at(start + MINUTE * 9), start.unix + MINUTE * 9);
-        assert_eq!(freshness.next_deadline(), None);
+        let mut health_clock = HealthClock::new(MINUTE);
+        assert_eq!(health_clock.health_at(start), start.unix);
+        health_clock.store_seen(start);
+        assert_eq!(health_clock.health_at(start + MINUTE * 9), start.unix + MINUTE * 9);
+        assert_eq!(health_clock.next_deadline(), None);
     }
 
     #[test]
     fn time_stands_at_the_last_contact_while_the_store_is_lost() {
         let start = Now::read();
-        let mut freshness = Freshness::new(MINUTE);
-        freshness.store_seen(start);
-        freshness.store_lost(start + SECOND * 5);
-        freshness.store_lost(start + SECOND * 9);
-        assert!(freshness.is_lost());
+        let mut health_clock = HealthClock::new(MINUTE);
+        health_clock.store_seen(start);
+        health_clock.store_lost(start + SECOND * 5);
+        health_clock.store_lost(start + SECOND * 9);
+        assert!(health_clock.is_lost());
         for minutes in [1, 10, 1000] {
-            assert_eq!(freshness.health_at(start + MINUTE * minutes), start.unix);
+            assert_eq!(health_clock.health_at(start + MINUTE * minutes), start.unix);
         }
     }
 
     #[test]
     fn after_an_outage_time_goes_on_from_where_it_stood_until_the_grace_is_over() {
         let start = Now::read();
-        let mut freshness = Freshness::new(MINUTE);
-        freshness.store_seen(start);
-        freshness.store_lost(start + SECOND);
+        let mut health_clock = HealthClock::new(MINUTE);
+        health_clock.store_seen(start);
+        health_clock.store_lost(start + SECOND);
         let back = start + MINUTE * 10;
-        freshness.store_seen(back);
-        assert!(!freshness.is_lost());
-        assert_eq!(freshness.health_at(back), start.unix);
+        health_clock.store_seen(back);
+        assert!(!health_clock.is_lost());
+        assert_eq!(health_clock.health_at(back), start.unix);
         // Contact goes on; it does not shorten or lengthen the grace.
-        freshness.store_seen(back + SECOND * 30);
-        assert_eq!(freshness.health_at(back + SECOND * 59), start.unix + SECOND * 59);
-        assert_eq!(freshness.next_deadline(), Some((back + MINUTE).mono));
-        assert_eq!(freshness.health_at(back + MINUTE), (back + MINUTE).unix);
+        health_clock.store_seen(back + SECOND * 30);
+        assert_eq!(health_clock.health_at(back + SECOND * 59), start.unix + SECOND * 59);
+        assert_eq!(health_clock.next_deadline(), Some((back + MINUTE).mono));
+        assert_eq!(health_clock.health_at(back + MINUTE), (back + MINUTE).unix);
     }
 
     #[test]
@@ -203,58 +203,58 @@ mod tests {
         // A stopped process: both clocks went on. A suspended machine, or a clock that was set: only one did.
         let set = Now { unix: suspended.unix, ..start + SECOND };
         for back in [suspended, set] {
-            let mut freshness = Freshness::new(MINUTE);
-            freshness.store_seen(start);
-            assert_eq!(freshness.look(start), None);
-            assert_eq!(freshness.look(back), Some(MINUTE));
-            assert_eq!(freshness.health_at(back), start.unix);
-            freshness.store_seen(back);
-            assert_eq!(freshness.look(back + SECOND * 3), None);
-            assert_eq!(freshness.health_at(back + SECOND * 3), start.unix + SECOND * 3);
-            assert_eq!(freshness.health_at(back + MINUTE), (back + MINUTE).unix);
+            let mut health_clock = HealthClock::new(MINUTE);
+            health_clock.store_seen(start);
+            assert_eq!(health_clock.look(start), None);
+            assert_eq!(health_clock.look(back), Some(MINUTE));
+            assert_eq!(health_clock.health_at(back), start.unix);
+            health_clock.store_seen(back);
+            assert_eq!(health_clock.look(back + SECOND * 3), None);
+            assert_eq!(health_clock.health_at(back + SECOND * 3), start.unix + SECOND * 3);
+            assert_eq!(health_clock.health_at(back + MINUTE), (back + MINUTE).unix);
         }
         // One that is set back makes nobody older.
-        let mut freshness = Freshness::new(MINUTE);
-        freshness.look(suspended);
+        let mut health_clock = HealthClock::new(MINUTE);
+        health_clock.look(suspended);
         let back = Now { unix: start.unix, ..suspended + SECOND };
-        assert_eq!((freshness.look(back), freshness.health_at(back)), (None, start.unix));
+        assert_eq!((health_clock.look(back), health_clock.health_at(back)), (None, start.unix));
     }
 
     #[test]
     fn a_second_outage_in_the_grace_adds_to_the_first() {
         let start = Now::read();
-        let mut freshness = Freshness::new(MINUTE);
-        freshness.store_seen(start);
-        freshness.store_lost(start + SECOND);
+        let mut health_clock = HealthClock::new(MINUTE);
+        health_clock.store_seen(start);
+        health_clock.store_lost(start + SECOND);
         let back = start + MINUTE * 10;
-        freshness.store_seen(back);
-        freshness.store_lost(back + SECOND * 20);
-        assert_eq!(freshness.health_at(back + MINUTE * 5), start.unix);
+        health_clock.store_seen(back);
+        health_clock.store_lost(back + SECOND * 20);
+        assert_eq!(health_clock.health_at(back + MINUTE * 5), start.unix);
         let again = back + MINUTE * 6;
-        freshness.store_seen(again);
+        health_clock.store_seen(again);
         // Sixteen minutes of outage in all: nobody who wrote just before the first one looks older than that.
-        assert_eq!(freshness.health_at(again + SECOND * 30), start.unix + SECOND * 30);
-        assert_eq!(freshness.health_at(again + MINUTE), (again + MINUTE).unix);
+        assert_eq!(health_clock.health_at(again + SECOND * 30), start.unix + SECOND * 30);
+        assert_eq!(health_clock.health_at(again + MINUTE), (again + MINUTE).unix);
     }
 
     #[test]
     fn an_instance_that_kept_beating_is_fresh_at_every_moment_of_an_outage_and_after() {
         // It writes every 15 s, but nothing gets through between 100 s and 700 s.
         let start = Now::read();
-        let mut freshness = Freshness::new(MINUTE);
+        let mut health_clock = HealthClock::new(MINUTE);
         let mut heartbeat = start.unix;
         for second in 0..1000 {
             let now = start + SECOND * second;
             let reachable = !(100..700).contains(&second);
             if reachable {
-                freshness.store_seen(now);
+                health_clock.store_seen(now);
                 if second % 15 == 0 {
                     heartbeat = now.unix;
                 }
             } else {
-                freshness.store_lost(now);
+                health_clock.store_lost(now);
             }
-            let age = freshness.health_at(now).saturating_sub(heartbeat);
+            let age = health_clock.health_at(now).saturating_sub(heartbeat);
             assert!(age <= MINUTE, "{age:?} old at {second} s");
         }
     }
@@ -262,11 +262,11 @@ mod tests {
     /// Three instances, ours first, that write every 15 s, when the store takes it; `check` is shown how old they look.
     fn run(taken: impl Fn(usize, u64) -> bool, check: impl Fn(u64, [Duration; 3], bool)) {
         let start = Now::read();
-        let mut freshness = Freshness::new(MINUTE + SECOND * 15).with_write_patience(SECOND * 30);
+        let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_patience(SECOND * 30);
         let mut last = [start.unix; 3];
         for (second, number) in (0_u64..2000).zip(0_u32..) {
             let now = start + SECOND * number;
-            freshness.store_seen(now);
+            health_clock.store_seen(now);
             for (n, last) in last.iter_mut().enumerate() {
                 if !(second + 4 * n as u64).is_multiple_of(15) {
                     continue;
@@ -276,13 +276,13 @@ mod tests {
                     *last = now.unix;
                 }
                 if n == 0 {
-                    freshness.own_heartbeat(taken, now);
+                    health_clock.own_heartbeat(taken, now);
                 } else if taken {
-                    freshness.heartbeat_seen(now);
+                    health_clock.heartbeat_seen(now);
                 }
             }
-            let ages = last.map(|at| freshness.health_at(now).saturating_sub(at));
-            check(second, ages, freshness.takes_no_writes(now));
+            let ages = last.map(|at| health_clock.health_at(now).saturating_sub(at));
+            check(second, ages, health_clock.takes_no_writes(now));
         }
     }
 
@@ -315,17 +315,17 @@ mod tests {
     #[test]
     fn a_store_that_goes_away_after_it_refused_and_comes_back_refusing_ages_nobody() {
         let start = Now::read();
-        let mut freshness = Freshness::new(MINUTE + SECOND * 15).with_write_patience(SECOND * 30);
-        freshness.store_seen(start);
-        freshness.own_heartbeat(true, start);
+        let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_patience(SECOND * 30);
+        health_clock.store_seen(start);
+        health_clock.own_heartbeat(true, start);
         for second in 1..3000_u32 {
             let now = start + SECOND * second;
             match second {
-                0..500 | 900.. => freshness.store_seen(now),
-                _ => freshness.store_lost(now),
+                0..500 | 900.. => health_clock.store_seen(now),
+                _ => health_clock.store_lost(now),
             }
-            freshness.own_heartbeat(false, now);
-            let age = freshness.health_at(now).saturating_sub(start.unix);
+            health_clock.own_heartbeat(false, now);
+            let age = health_clock.health_at(now).saturating_sub(start.unix);
             assert!(age <= MINUTE, "{age:?} old at {second} s");
         }
     }

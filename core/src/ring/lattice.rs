@@ -4,6 +4,8 @@
 //! associative: whatever order, repetition or grouping of updates a replica sees, it ends with the same ring. Nothing
 //! in here resolves tokens that are claimed twice; that is a reader's projection ([`super::tokens`]), because
 //! a join that edits token lists depends on the order of joins.
+//!
+//! Source: dskit de1ec7541c44, ring/model.go, `mergeWithTime`.
 
 mod differing;
 
@@ -86,23 +88,23 @@ impl Mergeable for Desc {
 
     fn forgotten(&self, earlier: Option<&Self>, before_unix_secs: Option<i64>) -> Option<Self> {
         let expired = |entry: &Instance| before_unix_secs.is_none_or(|before| entry.timestamp < before);
-        let mut graves = earlier.cloned().unwrap_or_default();
+        let mut removed = earlier.cloned().unwrap_or_default();
         let tombstones = self.instances.tombstones().filter_map(|(id, ())| Some((id, self.instances.get(&**id)?)));
         for (id, entry) in tombstones.filter(|(_, entry)| expired(entry)) {
-            let known = graves.instances.get(id).map_or(i64::MIN, |grave| grave.timestamp);
+            let known = removed.instances.get(id).map_or(i64::MIN, |tombstone| tombstone.timestamp);
             let timestamp = entry.timestamp.max(known);
-            graves.instances.insert(id.clone(), Instance { state: entry.state, timestamp, ..Instance::default() });
+            removed.instances.insert(id.clone(), Instance { state: entry.state, timestamp, ..Instance::default() });
         }
-        let excess = graves.instances.len().saturating_sub(MAX_FORGOTTEN);
+        let excess = removed.instances.len().saturating_sub(MAX_FORGOTTEN);
         if excess > 0 {
             let mut dates: Vec<(i64, Arc<str>)> =
-                graves.instances.iter().map(|(id, grave)| (grave.timestamp, id.clone())).collect();
+                removed.instances.iter().map(|(id, tombstone)| (tombstone.timestamp, id.clone())).collect();
             dates.sort_unstable();
             for (_, id) in dates.into_iter().take(excess) {
-                graves.instances.remove(&id);
+                removed.instances.remove(&id);
             }
         }
-        (!graves.instances.is_empty()).then_some(graves)
+        (!removed.instances.is_empty()).then_some(removed)
     }
 
     fn is_empty(&self) -> bool {

@@ -12,7 +12,7 @@
 //! - [`fan_out`]: asking those who have some keys, or all, until enough have answered.
 //! - `shuffle`: which part of the ring a tenant gets.
 //! - [`ranges`]: the keys of an instance, and which change hands; [`plan`]: what a change would move.
-//! - [`freshness`]: why a lost store does not make instances look dead, nor one that takes no writes (`writes`);
+//! - [`health_clock`]: why a lost store does not make instances look dead, nor one that takes no writes (`writes`);
 //!   [`offset`]: how far our own clock is off.
 //! - `roll`: heartbeats in few bytes.
 //! - [`partition`]: parts of a data set that instances own together.
@@ -38,7 +38,7 @@ pub mod compat;
 pub mod desc;
 pub mod fan_out;
 mod fields;
-pub mod freshness;
+pub mod health_clock;
 pub mod lattice;
 pub mod lifecycle;
 pub mod offset;
@@ -68,7 +68,7 @@ pub use compat::merge_dskit;
 pub use desc::{Desc, Instance, InstanceState, digest};
 pub use fan_out::{Batch, CallError, Quorum, Rest};
 pub use fields::UnknownFields;
-pub use freshness::Freshness;
+pub use health_clock::HealthClock;
 pub use lifecycle::{Edit, Input, Lifecycle, LifecycleConfig, LifecycleDurable, Output};
 pub use offset::{ClockEstimate, ClockOffset, Offsets};
 pub use operation::{Operation, UnknownOperation};

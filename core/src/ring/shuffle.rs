@@ -4,6 +4,8 @@
 //! [`select`]: who is in a shard; `go_random`: the numbers that it is drawn by. What was chosen is kept with the circle
 //! that it was chosen of, so it is never out of date: whoever comes, goes or changes makes another circle, and
 //! heartbeats make none.
+//!
+//! Source: dskit de1ec7541c44, ring/ring.go, `shuffleShard`.
 
 use std::fmt;
 use std::mem;

@@ -4,6 +4,8 @@
 //! runs out ([`Snapshot::next_health_change`]). The two share what did not change: the tokens and their replicas unless
 //! something other than heartbeats arrived, the bits of the healthy unless one flipped, and of the ring value all but
 //! the entries that are new.
+//!
+//! Source: dskit de1ec7541c44, ring/ring.go, `findInstancesForKey`; ring/replication_strategy.go, `Filter`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -6,7 +6,8 @@
 //! ```
 //! use annulus_core::wire::{PacketOptions, Stage, inspect};
 //!
-//! let seen = inspect::packet(&b"\x0c\xd9\x93\x26\x62\x00\x82\xa4Node\xa2n1\xa5SeqNo\x2a"[..].into(), &PacketOptions::default());
+//! let bytes = b"\x0c\xd9\x93\x26\x62\x00\x82\xa4Node\xa2n1\xa5SeqNo\x2a";
+//! let seen = inspect::packet(&bytes[..].into(), &PacketOptions::default());
 //! assert!(seen.is_ok());
 //! assert!(matches!(seen.layers[..], [inspect::Layer::Crc { value: 0xd9932662 }]));
 //!

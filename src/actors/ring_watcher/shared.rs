@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use actix::Recipient;
 use annulus_core::kv::{SharedStore, StoreKind, Watch};
-use annulus_core::ring::{ClockOffset, Desc, Freshness, LookupStrategy, RingOptions, Sightings, Snapshot};
+use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, RingOptions, Sightings, Snapshot};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -45,7 +45,7 @@ pub(crate) struct RingShared {
     /// Counts the snapshots, for those who wait for the next one.
     pub(crate) published: watch::Sender<u64>,
     pub(crate) events: EventHub,
-    freshness: Mutex<Freshness>,
+    health_clock: Mutex<HealthClock>,
     /// When heartbeats that are dated ahead were first seen.
     pub(crate) sightings: Mutex<Sightings>,
     /// The id of our own instance; `None` when we only read this ring.
@@ -67,7 +67,7 @@ impl RingShared {
         name: String,
         key: String,
         options: &RingOptions,
-        freshness: Freshness,
+        health_clock: HealthClock,
         source: RingSource,
         events: EventHub,
         (own, clock): (Option<String>, ClockOffset),
@@ -84,7 +84,7 @@ impl RingShared {
             snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
             published: watch::Sender::new(0),
             events,
-            freshness: Mutex::new(freshness),
+            health_clock: Mutex::new(health_clock),
             sightings: Mutex::new(if heeds_deaths { Sightings::heeding_deaths() } else { Sightings::default() }),
             own,
             routed: RoutedCounts::default(),
@@ -96,7 +96,7 @@ impl RingShared {
     }
 
     /// What is known of the store's health, to ask or to add to.
-    pub(crate) fn freshness(&self) -> MutexGuard<'_, Freshness> {
-        self.freshness.lock()
+    pub(crate) fn health_clock(&self) -> MutexGuard<'_, HealthClock> {
+        self.health_clock.lock()
     }
 }

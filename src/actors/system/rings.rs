@@ -8,7 +8,7 @@ use std::time::Duration;
 use actix::Addr;
 use annulus_core::kv::Codecs;
 use annulus_core::ring::lifecycle::LifecycleConfig;
-use annulus_core::ring::{ClockOffset, Freshness, InstanceState, RingOptions, RingRules, TokenGenerator};
+use annulus_core::ring::{ClockOffset, HealthClock, InstanceState, RingOptions, RingRules, TokenGenerator};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -78,7 +78,7 @@ pub(super) fn start_ring(
 ) -> RingEntry {
     let key = config.kv.full_key(&ring.key);
     let options = options(ring);
-    let grace = freshness(ring);
+    let grace = health_clock(ring);
     let shadow = shadow.map(|shadow| start_shadow(spawner, config, ring, &options, shadow, members, events));
     let source = RingSource::Store(store.used_by(format!("{}-ring", ring.name)));
     let own = ring.join.then(|| config.node.id.clone());
@@ -122,10 +122,10 @@ fn news_delay(config: &Config) -> Duration {
 
 /// By which time a ring's heartbeats are judged. Of writes that do not arrive something is concluded after two periods,
 /// and before anybody can have turned unhealthy for them.
-fn freshness(ring: &RingConfig) -> Freshness {
+fn health_clock(ring: &RingConfig) -> HealthClock {
     let (timeout, period) = (ring.heartbeat_timeout, ring.heartbeat_period);
     let patience = (timeout / 2).min(timeout.saturating_sub(period)).max(period.mul_f64(1.5));
-    Freshness::new(timeout + period).with_write_patience(patience)
+    HealthClock::new(timeout + period).with_write_patience(patience)
 }
 
 /// Follows the same ring in the other store of a migration.
@@ -138,7 +138,7 @@ fn start_shadow(
     members: Option<&Arc<ArcSwap<Members>>>,
     events: &EventHub,
 ) -> Arc<ShadowRing> {
-    let grace = freshness(ring);
+    let grace = health_clock(ring);
     let source = RingSource::Shadow(shadow.clone());
     let nobody = (None, ClockOffset::default());
     let key = config.kv.full_key(&ring.key);

@@ -10,7 +10,7 @@
 //! | `layout.rs`, `assets.rs`, `style.css`, `script.js` | what all pages have |
 //! | `words.rs` | times, shares and names as people read them |
 //! | `overview.rs` | everything on one screen, what is wrong first |
-//! | `rings.rs`, `ring.rs`, `circle.rs`, `instances.rs`, `forget.rs` | rings: all, one, its drawing, its table, its dead |
+//! | `rings.rs`, `ring.rs`, `circle.rs`, `instances.rs`, `forget.rs` | rings: all, one, drawing, table, the dead |
 //! | `history.rs` | how a move went, over time |
 //! | `guide.rs` | a move that one node leads, on the page of the migration |
 //! | `members.rs`, `migration.rs`, `store.rs`, `actors.rs`, `settings.rs` | one page each |

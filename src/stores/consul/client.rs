@@ -135,11 +135,11 @@ impl Client {
         let response = self.send(Method::GET, &url).await?;
         let index = index_of(&response);
         if response.status() == StatusCode::NOT_FOUND {
-            self.tell_hidden(prefix, &response);
+            self.report_hidden(prefix, &response);
             return self.nothing_there(response, index).await.map(|index| (Vec::new(), Some(index)));
         }
         let response = self.check("list", prefix, response).await?;
-        self.tell_hidden(prefix, &response);
+        self.report_hidden(prefix, &response);
         let body = self.body(response, PREFIX_BODY_LIMIT).await?;
         let keys = serde_json::from_slice(&body).map_err(|error| malformed(&error.to_string()))?;
         Ok((keys, index))
@@ -244,7 +244,7 @@ impl Client {
 
     /// Says in the log, once a minute, that Consul left keys out which the token may not read: to whoever compares two
     /// stores they look as if they were not there.
-    fn tell_hidden(&self, prefix: &str, response: &Answer) {
+    fn report_hidden(&self, prefix: &str, response: &Answer) {
         let hidden = response.headers().get(HIDDEN).is_some_and(|value| value.as_bytes() == b"true");
         let mut logged = self.hidden_logged.lock();
         if hidden && logged.is_none_or(|logged| logged.elapsed() >= LOG_EVERY) {

@@ -1,4 +1,6 @@
 //! What other nodes send of a key: whether it is taken, how much of it, and how it is joined into what is stored.
+//!
+//! Source: dskit de1ec7541c44, kv/memberlist/memberlist_client.go, `NotifyMsg`, `mergeValueForKey`.
 
 use std::sync::Arc;
 

@@ -52,16 +52,16 @@ impl Readings {
         let lacks = |of: &Value, than: &Value| -> BTreeSet<String> {
             missing(Some(of), than, now).map(|missing| missing.seen).unwrap_or_default()
         };
-        let (mut secondary_lacks, mut primary_lacks) = (0, 0);
+        let (mut missing_in_secondary, mut missing_in_primary) = (0, 0);
         if let (Some(first), Some(last), Some(secondary)) = (&self.first, &self.last, &self.secondary_now) {
-            secondary_lacks = lacks(secondary, first).intersection(&lacks(secondary, last)).count();
+            missing_in_secondary = lacks(secondary, first).intersection(&lacks(secondary, last)).count();
         }
         if let (Some(first), Some(last), Some(secondary)) = (&self.first, &self.last_now, &self.secondary) {
-            primary_lacks = lacks(first, secondary).intersection(&lacks(last, secondary)).count();
+            missing_in_primary = lacks(first, secondary).intersection(&lacks(last, secondary)).count();
         }
-        match secondary_lacks + primary_lacks {
+        match missing_in_secondary + missing_in_primary {
             0 => Difference::None,
-            _ => Difference::Entries(ValueParity { secondary_lacks, primary_lacks }),
+            _ => Difference::Entries(ValueParity { missing_in_secondary, missing_in_primary }),
         }
     }
 }

@@ -71,7 +71,7 @@ fn add_up(report: &mut ParityReport) {
         && rings.clone().all(RingParity::is_equal);
     report.secondary_has_all = report.only_primary.count == 0
         && report.unreadable.count == 0
-        && report.values.values().all(|value| value.secondary_lacks == 0)
+        && report.values.values().all(|value| value.missing_in_secondary == 0)
         && rings.clone().all(RingParity::secondary_has_all);
     report.ownership_delta = rings.clone().map(|ring| ring.ownership_delta).fold(0.0, f64::max);
     report.replica_set_delta = rings.map(|ring| ring.replica_set_delta).fold(0.0, f64::max);

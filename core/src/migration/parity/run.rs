@@ -212,7 +212,7 @@ impl Run {
         let thorough = self.thorough.is_some();
         let unsettled = move |readings: &Readings| match readings.compare(now) {
             Difference::None => false,
-            Difference::Entries(entries) if !thorough => entries.secondary_lacks > 0,
+            Difference::Entries(entries) if !thorough => entries.missing_in_secondary > 0,
             // Dated from one comparison to the next.
             Difference::OnlySecondary if !thorough => false,
             _ => !readings.ring(),

@@ -32,7 +32,7 @@ fn the_stores_are_read_primary_secondary_primary_and_compared() {
     );
     assert_eq!(report.rings["ring"].only_primary.ids, ["x"]);
     assert!(report.ownership_delta > 0.01, "{}", report.ownership_delta);
-    assert_eq!((report.values["map"].secondary_lacks, report.values["map"].primary_lacks), (1, 0));
+    assert_eq!((report.values["map"].missing_in_secondary, report.values["map"].missing_in_primary), (1, 0));
     let reads = said.iter().filter_map(task).filter(|(_, _, task)| matches!(task, Task::Get { .. }));
     let sides: Vec<Side> = reads
         .filter(|(_, _, task)| matches!(task, Task::Get { key } if &**key == "ring"))
@@ -161,7 +161,7 @@ fn values_that_do_not_arrive_are_reported_after_a_while() {
     }
     let report = report(&said);
     assert!(!report.equal && !report.secondary_has_all);
-    assert_eq!((report.values["map"].secondary_lacks, report.values["map"].primary_lacks), (1, 1));
+    assert_eq!((report.values["map"].missing_in_secondary, report.values["map"].missing_in_primary), (1, 1));
 }
 
 #[test]

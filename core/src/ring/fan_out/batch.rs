@@ -1,4 +1,6 @@
 //! Many keys at once.
+//!
+//! Source: dskit de1ec7541c44, ring/batch.go, `DoBatchWithOptions`.
 
 use std::fmt;
 use std::pin::Pin;
@@ -10,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::CallError;
 use super::group::Groups;
-use super::tally::{Fault, Tally, Verdict};
+use super::tally::{Fault, KeyVerdict, Tally};
 use crate::ring::operation::Operation;
 use crate::ring::replication::{Chosen, RingError};
 use crate::ring::ring_instance::RingInstance;
@@ -181,7 +183,7 @@ impl<F: Future<Output = Result<(), E>>, E> Future for Batch<F, E> {
                 false => Fault::Instance,
             });
             this.errors[call] = result.err();
-            if let Verdict::Failed { call } = this.tally.note(call, this.groups.keys(call), fault)
+            if let KeyVerdict::Failed { call } = this.tally.note(call, this.groups.keys(call), fault)
                 && let Some(error) = this.errors[call].take()
             {
                 let failed = CallError::Instance { id: this.ids[call].clone(), error };

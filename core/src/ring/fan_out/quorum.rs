@@ -1,4 +1,6 @@
 //! One question to a set of instances.
+//!
+//! Source: dskit de1ec7541c44, ring/replication_set.go, `DoUntilQuorum`.
 
 use std::fmt;
 use std::pin::Pin;

@@ -13,7 +13,7 @@ pub(super) enum Fault {
 
 /// What is known of a batch after an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum KeyVerdict {
     Open,
     /// Every key has its quorum.
     Done,
@@ -61,7 +61,7 @@ impl Tally {
     }
 
     /// Notes how a call for these keys ended.
-    pub(super) fn note(&mut self, call: usize, keys: &[usize], fault: Option<Fault>) -> Verdict {
+    pub(super) fn note(&mut self, call: usize, keys: &[usize], fault: Option<Fault>) -> KeyVerdict {
         for place in keys {
             let key = &mut self.keys[*place];
             if key.missing == 0 {
@@ -79,10 +79,10 @@ impl Tally {
                 }
             }
             if key.missing > 0 && key.has_failed() {
-                return Verdict::Failed { call: key.last_error as usize };
+                return KeyVerdict::Failed { call: key.last_error as usize };
             }
         }
-        if self.is_done() { Verdict::Done } else { Verdict::Open }
+        if self.is_done() { KeyVerdict::Done } else { KeyVerdict::Open }
     }
 }
 

@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::tally::{Fault, Tally, Verdict};
+use super::tally::{Fault, KeyVerdict, Tally};
 use super::*;
 use crate::ring::{Desc, Instance, Operation, ReplicationSet, RingInstance, RingOptions, Snapshot};
 
@@ -72,9 +72,9 @@ fn a_key_is_decided_as_dskit_decides_it_and_never_later() {
         let (theirs, expected) = dskit(count, spare, &answers);
         let mut tally = Tally::new(&[(count, spare)]);
         let decided = answers.iter().enumerate().find_map(|(call, answer)| match tally.note(call, &[0], *answer) {
-            Verdict::Open => None,
-            Verdict::Done => Some((call + 1, None)),
-            Verdict::Failed { call: error } => Some((call + 1, answers[error])),
+            KeyVerdict::Open => None,
+            KeyVerdict::Done => Some((call + 1, None)),
+            KeyVerdict::Failed { call: error } => Some((call + 1, answers[error])),
         });
         let (ours, outcome) = decided.unwrap();
         assert!(ours <= theirs, "{count} {spare} {answers:?}: {ours} {theirs}");

@@ -6,6 +6,8 @@
 //!
 //! The instance alone is the authority on its entry. What somebody else did to it, up to removing it, the next
 //! heartbeat writes back, with the tokens and the registration time that it remembers.
+//!
+//! Source: dskit de1ec7541c44, ring/basic_lifecycler.go, `registerInstance`, `unregisterInstance`.
 
 mod claims;
 mod config;

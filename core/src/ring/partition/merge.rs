@@ -4,6 +4,8 @@
 //! write counts. dskit keeps what it has when both are of the same second, unless the other one is a removal; then two
 //! nodes can differ until somebody writes again. We go on to compare what was written, which means nothing, but is the
 //! same for everybody.
+//!
+//! Source: dskit de1ec7541c44, ring/partition_ring_model.go, `mergeWithTime`.
 
 use std::sync::Arc;
 

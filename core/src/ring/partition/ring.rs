@@ -2,6 +2,8 @@
 //!
 //! To a [`Snapshot`] a partition is an instance that never misses a heartbeat, and each key has one replica. So all
 //! that makes look-ups and shards of instances fast is there for partitions, too.
+//!
+//! Source: dskit de1ec7541c44, ring/partition_ring.go, `ActivePartitionForKey`, `shuffleShard`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,7 +126,8 @@ impl PartitionRing {
     /// let series = ["up", "go_goroutines"];
     /// let keys = series.map(key_hash);
     /// let (written, _) =
-    ///     ring.batch(&keys, |partition, places| produce(partition, places.iter().map(|place| series[*place]).collect())).await;
+    ///     ring.batch(&keys, |partition, places| produce(partition, places.iter().map(|at| series[*at]).collect()))
+    ///         .await;
     /// written
     /// # }
     /// ```

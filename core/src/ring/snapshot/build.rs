@@ -58,7 +58,7 @@ impl Snapshot {
     }
 
     /// [`Snapshot::with_health`] where heartbeats are judged leniently, `health_at` being behind the `clock` (see
-    /// [`Freshness`](crate::ring::Freshness)): what is dated ahead is so by the clock, and is no younger than when it
+    /// [`HealthClock`](crate::ring::HealthClock)): what is dated ahead is so by the clock, and is no younger than when it
     /// was seen first.
     #[must_use]
     pub fn with_times(&self, ring: &Desc, health_at: Duration, clock: Duration, sightings: &Sightings) -> Self {

@@ -1,4 +1,6 @@
 //! Replication sets where something is wrong or moving, and those of the whole ring.
+//!
+//! Source: dskit de1ec7541c44, ring/ring.go, `GetReplicationSetForOperation`.
 
 use std::sync::Arc;
 

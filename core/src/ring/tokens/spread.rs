@@ -5,6 +5,8 @@
 //! pieces, always from the widest range of whoever has most. In the second zone all tokens are one higher than in the
 //! first, and so on, which is why they are multiples of eight to begin with.
 //! (`ring/spread_minimizing_token_generator.go` of dskit.)
+//!
+//! Source: dskit de1ec7541c44, ring/spread_minimizing_token_generator.go, `GenerateTokens`.
 
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
