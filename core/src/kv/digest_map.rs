@@ -108,10 +108,7 @@ impl<V> DigestMap<V> {
     /// [`SharedMap::changes_since`]. An entry that was written as it was is among them; one that was not touched is
     /// not.
     pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Change<'a, Arc<str>, Arc<V>>> {
-        self.entries.changes_since_but(&earlier.entries, |(key, value), (other, its)| {
-            // The texts are compared where the same entry is under two copies of its name, which is rare.
-            Arc::ptr_eq(value, its) && (Arc::ptr_eq(key, other) || key == other)
-        })
+        self.entries.changes_since_but(&earlier.entries, is_shared)
     }
 
     /// The entries that `other` has and this map has not, or not that very one, each with ours: all that a join has to
@@ -120,14 +117,31 @@ impl<V> DigestMap<V> {
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Arc<V>>, &'a Arc<V>)> {
+        self.news_of_but(other, is_shared)
+    }
+
+    /// The same, and on a walk through both maps it passes over entries that are known to be the `same`.
+    pub(crate) fn news_of_but<'a>(
+        &'a self,
+        other: &'a Self,
+        same: fn(&Named<V>, &Named<V>) -> bool,
+    ) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Arc<V>>, &'a Arc<V>)> {
         // To look a few up is less than to pass over all that are here.
         let few = other.len() < self.len() / 8;
         let found = few.then(|| other.entries.iter().map(|(key, theirs)| (key, self.entries.get(key), theirs)));
         let found =
             found.into_iter().flatten().filter(|(_, ours, theirs)| !ours.is_some_and(|it| Arc::ptr_eq(it, theirs)));
-        let changes = (!few).then(|| other.changes_since(self));
+        let changes = (!few).then(|| other.entries.changes_since_but(&self.entries, same));
         found.chain(changes.into_iter().flatten().filter_map(|one| Some((one.key, one.before, one.after?))))
     }
+}
+
+/// An entry behind its name.
+pub(crate) type Named<V> = (Arc<str>, Arc<V>);
+
+fn is_shared<V>((key, value): &Named<V>, (other, its): &Named<V>) -> bool {
+    // The texts are compared where the same entry is under two copies of its name, which is rare.
+    Arc::ptr_eq(value, its) && (Arc::ptr_eq(key, other) || key == other)
 }
 
 impl<V: MapEntry> DigestMap<V> {

@@ -7,11 +7,11 @@
 //!
 //! Source: dskit de1ec7541c44, ring/model.go, `mergeWithTime`.
 
-mod differing;
+mod equal;
 
 use std::sync::Arc;
 
-use self::differing::differing;
+use self::equal::is_equal;
 use super::desc::{Desc, Instance};
 use crate::clock::Now;
 use crate::kv::Mergeable;
@@ -27,7 +27,7 @@ impl Mergeable for Desc {
         }
         let unknown = self.unknown.join(&other.unknown);
         let mut change = Vec::new();
-        for (id, ours, theirs) in differing(self.instances.news_of(&other.instances)) {
+        for (id, ours, theirs) in self.instances.news_of_but(&other.instances, is_equal) {
             // Many are older, which costs less to see than whether they are normal.
             if ours.is_some_and(|ours| theirs.timestamp < ours.timestamp) {
                 continue;
