@@ -114,7 +114,7 @@ fn first(shared: &GuideShared, follows: &EpochId, goal: Stage) -> Epoch {
         step: Step::Rest,
         goal,
         canary: None,
-        soak_ms: SOAK_MS,
+        soak_ms: GuideOrder::SOAK_MS,
         overrides: BTreeMap::new(),
         issuer: String::new(),
         reason: String::new(),
