@@ -160,12 +160,14 @@ pub(super) struct Broadcasts {
     to_ours: Updates,
     /// Heartbeats for those who understand few bytes ...
     pub(super) beats: BeatQueue,
-    /// ... and the same for all others.
+    /// ... and for all others, who get them as often as memberlist would send them: who misses one hears the next.
     at_length: TransmitQueue<AboutKey>,
     /// Whose turn it is when both kinds wait.
     user_first: bool,
     /// Whether the last round was left out.
     waited: bool,
+    /// Whether all that this node wrote since it was asked last are heartbeats; `None` when it wrote nothing.
+    wrote_beats: Option<bool>,
 }
 
 impl Broadcasts {
@@ -178,6 +180,7 @@ impl Broadcasts {
             at_length: TransmitQueue::new(),
             user_first: false,
             waited: false,
+            wrote_beats: None,
         }
     }
 
@@ -188,6 +191,11 @@ impl Broadcasts {
     /// Whether nothing waits but heartbeats for those who understand few bytes.
     pub(super) fn are_beats(&self) -> bool {
         self.beats.len() == self.len()
+    }
+
+    /// Whether this node has written heartbeats, and nothing else, since this was asked last.
+    pub(super) fn take_wrote_beats(&mut self) -> bool {
+        self.wrote_beats.take() == Some(true)
     }
 
     /// Whether this round may be left out: every other one, while there is nothing but heartbeats.
@@ -235,7 +243,11 @@ impl Broadcasts {
     pub(super) fn push_user(&mut self, broadcast: UserBroadcast, audience: Audience) -> usize {
         let UserBroadcast { key, content, version, local, only_ours, payload, beats, retires } = broadcast;
         retires.into_iter().for_each(|print| self.beats.retire(print));
-        let in_short = !beats.is_empty() && audience.compact;
+        let is_beat = !beats.is_empty();
+        if local {
+            self.wrote_beats = Some(is_beat && self.wrote_beats != Some(false));
+        }
+        let in_short = is_beat && audience.compact;
         if in_short {
             beats.into_iter().for_each(|beat| self.beats.push(beat));
         }
@@ -249,6 +261,7 @@ impl Broadcasts {
         let queue = match local {
             _ if in_short && !only_ours => &mut self.at_length,
             true => &mut updates.local,
+            false if is_beat && !only_ours => &mut self.at_length,
             false => &mut updates.relayed,
         };
         queue.push(AboutKey::new(&key, &content, version, message));
@@ -297,6 +310,11 @@ impl Broadcasts {
     /// Fills `budget` bytes with what those who understand few bytes are told otherwise.
     pub(super) fn fetch_at_length(&mut self, budget: usize, limit: u32) -> Vec<Bytes> {
         self.at_length.fetch(budget, COMPOUND_PART, limit)
+    }
+
+    /// Takes up to `count` of those whose message is longer than `size`, as with some hundred tokens over UDP.
+    pub(super) fn fetch_oversized_at_length(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
+        self.at_length.fetch_longer_than(size, count, limit)
     }
 
     /// Fills `budget` bytes with what the application says.

@@ -98,7 +98,7 @@ impl Hurry {
     /// [`Timer::GossipSoon`].
     pub(super) fn due(&mut self, now: Instant, shared: &mut Shared) {
         *self = Self { at: None, last: Some(now) };
-        tell(now, What::News, shared.config.gossip_nodes, shared);
+        round(now, What::News, shared.config.gossip_nodes, shared);
     }
 }
 
@@ -107,23 +107,27 @@ impl Hurry {
 enum What {
     /// Whatever waits.
     Everything,
-    /// What the application says, but for heartbeats. What is said of members keeps its pace: sent all at once, it
-    /// would be lost all at once.
+    /// What the application says, but for heartbeats that have queues of their own. What is said of members keeps its
+    /// pace: sent all at once, it would be lost all at once.
     News,
 }
 
 /// One round.
 pub(super) fn gossip(now: Instant, shared: &mut Shared) {
-    tell(now, What::Everything, shared.config.gossip_nodes, shared);
+    round(now, What::Everything, shared.config.gossip_nodes, shared);
 }
 
 /// One round at once. A heartbeat of this node's own is told to one member, and goes on with the rounds.
 pub(super) fn gossip_now(now: Instant, shared: &mut Shared) {
+    if shared.broadcasts.take_wrote_beats() && !shared.audience().compact {
+        // Its writer waits, so the whole entries of others stay for their round.
+        return round(now, What::News, 1, shared);
+    }
     let nodes = if shared.broadcasts.are_beats() { 1 } else { shared.config.gossip_nodes };
-    tell(now, What::Everything, nodes, shared);
+    round(now, What::Everything, nodes, shared);
 }
 
-fn tell(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
+fn round(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
     let audience = shared.audience();
     shared.broadcasts.forget_unheard(audience);
     if shared.broadcasts.len() == 0 {
@@ -144,7 +148,13 @@ fn tell(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
     for target in targets {
         let Some(to) = target.socket_addr() else { continue };
         let (fits, ours) = (room.saturating_sub(COMPOUND_PART), target.reads_own_types());
-        for message in shared.broadcasts.fetch_oversized(fits, STREAMED_PER_TARGET, limits[0], ours) {
+        let at_length = what == What::Everything && !target.reads_compact();
+        let mut oversized = shared.broadcasts.fetch_oversized(fits, STREAMED_PER_TARGET, limits[0], ours);
+        if at_length {
+            let left = STREAMED_PER_TARGET - oversized.len();
+            oversized.extend(shared.broadcasts.fetch_oversized_at_length(fits, left, limits[0]));
+        }
+        for message in oversized {
             shared.effects.stats.broadcasts_streamed += 1;
             // The queue holds packet messages, whose type byte a stream writes for itself.
             shared.stream_user(to, message.slice(1..));
@@ -160,7 +170,7 @@ fn tell(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
         } else {
             parts.extend(shared.broadcasts.fetch(left, limits, ours));
         }
-        if what == What::Everything && !target.reads_compact() {
+        if at_length {
             let taken: usize = parts.iter().map(|part| part.len() + COMPOUND_PART).sum();
             parts.extend(shared.broadcasts.fetch_at_length(room.saturating_sub(taken), limits[0]));
         }

@@ -6,9 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::fixture;
+use crate::clock::Now;
 use crate::swim::broadcasts::{Audience, Broadcasts};
+use crate::swim::gossip::{gossip, gossip_now};
 use crate::swim::{MAX_USER_QUEUE, UserBroadcast, push_pull_interval, retransmit_limit};
 use crate::wire::COMPOUND_PART;
+use crate::wire::compact::Beat;
 
 /// Members of other programs, and none of ours.
 const ALL: Audience = Audience { compact: false, others: true, ours: false };
@@ -184,4 +188,35 @@ fn what_only_annulus_has_goes_to_those_who_know_it_and_to_nobody_else() {
 
     broadcasts.forget_unheard(others);
     assert_eq!(broadcasts.len(), 1, "the last of them has gone");
+}
+
+/// A heartbeat of so many bytes.
+fn heartbeat(local: bool, len: usize) -> UserBroadcast {
+    UserBroadcast { local, beats: vec![Beat { print: 1, date: 1 }], ..user("ring", &["a"], 1, len) }
+}
+
+#[test]
+fn whole_heartbeats_are_passed_on_as_often_as_memberlist_does_also_those_that_fit_no_packet() {
+    for (len, streamed) in [(700, 0), (2800, 8)] {
+        let now = Now::read();
+        let mut shared = fixture::shared(now, 20);
+        shared.broadcasts = Broadcasts::new();
+        fixture::outputs(&mut shared);
+        shared.broadcast_user(heartbeat(false, len));
+        (0..10).for_each(|_| gossip(now.mono, &mut shared));
+        assert_eq!((fixture::outputs(&mut shared).len(), shared.effects.stats.broadcasts_streamed), (8, streamed));
+    }
+}
+
+#[test]
+fn an_own_heartbeat_goes_to_one_member_at_once_and_news_to_three() {
+    let (beat, news) = (heartbeat(true, 100), user("other", &["a"], 1, 100));
+    for (written, members) in [(vec![beat.clone()], 1), (vec![news.clone()], 3), (vec![news, beat], 3)] {
+        let now = Now::read();
+        let mut shared = fixture::shared(now, 20);
+        fixture::outputs(&mut shared);
+        written.into_iter().for_each(|broadcast| shared.broadcast_user(broadcast));
+        gossip_now(now.mono, &mut shared);
+        assert_eq!(fixture::outputs(&mut shared).len(), members);
+    }
 }
