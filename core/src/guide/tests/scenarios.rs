@@ -5,7 +5,7 @@
 //! must be a phase apart at most, no acknowledged write may be nowhere, no live instance may be marked as left, and no
 //! reader may see less than before. In the end the fleet must be where it was to go, whoever died on the way.
 //!
-//! What is not here: the runtime file, which a guided node does not follow (`tests/guided_migration.rs`), and two
+//! What is not here: the runtime file, which a guided node does not follow (`tests/soak/guided.rs`), and two
 //! clusters that meet at one address, which labels keep apart (`tests/soak/neighbours.rs`).
 
 use std::sync::LazyLock;
@@ -294,22 +294,41 @@ fn a_node_that_follows_no_decisions_is_changed_by_hand() {
     });
 }
 
+/// A fleet that writes what nobody writes again, all along its way; for every other one Consul is down meanwhile.
+fn busy(seed: u64, fault: Fault) -> World {
+    led(seed, Stage::Flipped, fault, |world, _| {
+        for turn in 12..72 {
+            let (n, key) = (any(world), if turn % 2 == 0 { STATIC } else { RING });
+            world.plan(millis(500 * turn), move |world| _ = world.put(n, key, &format!("new-{turn}")));
+        }
+        if seed % 2 == 1 {
+            let at = on_the_way(world);
+            world.consul_down(at, secs(25));
+        }
+    })
+}
+
 #[test]
-fn a_mirror_that_overwrites_is_noticed_in_led_fleets_too() {
-    let noticed = |fault: Fault| {
-        let run = |seed: u64| {
-            led(seed, Stage::Flipped, fault, |world, _| {
-                for second in 6..36 {
-                    let n = any(world);
-                    world.plan(secs(second), move |world| {
-                        world.put(n, RING, &format!("new-{second}"));
-                    });
-                }
-            })
-        };
-        (0..20).filter(|seed| !run(*seed).violations.is_empty()).count()
+fn the_known_faults_are_noticed_in_led_fleets_too() {
+    for fault in [Fault::BlindOverwrite, Fault::NoCarryOver, Fault::RemovalByAbsence, Fault::NoFirstValue] {
+        let seed = (0..200).find(|seed| !busy(*seed, fault).violations.is_empty());
+        let seed = seed.unwrap_or_else(|| panic!("{fault:?} is not noticed"));
+        assert_eq!(busy(seed, Fault::None).violations, [""; 0], "seed {seed}, without {fault:?}");
+    }
+}
+
+#[test]
+fn a_mirror_that_waits_for_the_primary_is_noticed_in_a_led_fleet() {
+    let oldest_heartbeat = |fault: Fault| {
+        let mut world = fleet(7, NODES, fault);
+        let guides = guide(&mut world);
+        Guides::wish(&guides, &mut world, secs(ORDER), Stage::Shadow, Vec::new());
+        world.consul_down(secs(60), secs(200));
+        world.run_until(secs(180));
+        let ring = world.raw(0, Side::B, RING).unwrap();
+        let written = (0..NODES).map(|n| Duration::from_micros(ring.0[format!("node-{n}").as_str()].0));
+        world.now().unix - written.min().unwrap()
     };
-    assert_eq!(noticed(Fault::None), 0);
-    // What else is put back in `put_back` does no harm here: nobody flips before both stores have everything.
-    assert!(noticed(Fault::BlindOverwrite) >= 15);
+    assert!(oldest_heartbeat(Fault::None) < secs(40));
+    assert!(oldest_heartbeat(Fault::MirrorOnlyAfterSuccess) > secs(100));
 }
