@@ -24,6 +24,8 @@ pub fn build(name: &str, package: &str, options: &[&str]) -> Option<PathBuf> {
         false => (root.join("interop"), format!("./{package}")),
     };
     let (program, fresh) = (directory.join(name), directory.join(format!(".{name}.new")));
+    // Go does not link again, which takes seconds, where it finds the program up to date; else it replaces the file.
+    let _ = fs::hard_link(&program, &fresh);
     let built = Command::new("go")
         .args(["build", "-trimpath", "-buildvcs=false", "-o"])
         .arg(&fresh)
