@@ -108,7 +108,7 @@ fn a_canary_that_sees_others_turn_unhealthy_sends_the_fleet_back_and_it_stays_th
 }
 
 #[test]
-fn after_a_flip_nodes_say_what_they_would_object_to_a_seal_and_to_a_rollback() {
+fn after_a_flip_nodes_say_what_they_would_object_to_a_seal() {
     let cluster = before_the_flip(guided::fleet(4, 6));
     order(&cluster, flip_despite(&[]));
     wait_for(&cluster, 0, Stage::Flipped);
@@ -119,8 +119,7 @@ fn after_a_flip_nodes_say_what_they_would_object_to_a_seal_and_to_a_rollback() {
     cluster.until("both ways are open", || objects() == (false, false));
     // From now on its heartbeats are in the old store alone.
     cluster.cut(&[3], &[0, 1, 2]);
-    cluster.until("a seal would be held up", || objects().0);
-    cluster.until("a rollback would be held up", || objects().1);
+    cluster.until("a seal would be held up, and no rollback", || objects() == (true, false));
     cluster.heal();
     cluster.until("both ways are open again", || objects() == (false, false));
 }

@@ -59,16 +59,7 @@ async fn beat(nodes: &[Node], index: usize, date: i64) {
     .await;
     // What is asked for all the time must not copy the ring, either.
     assert!(nodes[1].problems().len() < 100);
-    assert_eq!(
-        annulus_testkit::page(
-            &nodes[1],
-            " { GET messages::show }
-    "
-        )
-        .await
-        .0,
-        200
-    );
+    assert_eq!(annulus_testkit::page(&nodes[1], "/api/v1/summary").await.0, 200);
 }
 
 /// Bytes that both nodes together allocate for one heartbeat, in a ring of so many instances.

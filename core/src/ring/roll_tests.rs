@@ -138,18 +138,17 @@ fn only_who_has_a_write_confirms_it() {
     let config = GossipConfig { node: Some(name(1)), ..GossipConfig::default() };
     let codecs = Arc::new(Codecs::default());
     codecs.register_key(RING, Arc::new(RingCodec));
-    let mut small = GossipStore::new(GossipConfig { max_bytes: 2000, ..config.clone() }, codecs);
+    let mut witness = store(2);
+    let mut full = GossipStore::new(GossipConfig { max_keys: 0, ..config.clone() }, codecs);
     let mut without_the_key = GossipStore::new(config, Arc::default());
 
     beat(&mut writer, now, 0, InstanceState::Active, 1);
-    assert!(confirms(&mut small, &writer));
-    assert!(confirms(&mut small, &writer), "again, as an answer may get lost");
+    assert!(confirms(&mut witness, &writer));
+    assert!(confirms(&mut witness, &writer), "again, as an answer may get lost");
     assert!(!confirms(&mut without_the_key, &writer));
-    (1..1000).for_each(|number| beat(&mut writer, now, number, InstanceState::Active, number as u32));
-    assert!(!confirms(&mut small, &writer), "it has the key, and no room for more");
-    assert!(confirms(&mut store(2), &writer));
+    assert!(!confirms(&mut full, &writer));
     beat(&mut writer, now + Duration::from_secs(86_400), 0, InstanceState::Active, 1);
-    assert!(!confirms(&mut store(2), &writer), "one entry is dated ahead");
+    assert!(!confirms(&mut witness, &writer), "it has the key, and refuses an entry that is dated ahead");
 }
 
 proptest::proptest! {

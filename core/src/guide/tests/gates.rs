@@ -172,3 +172,17 @@ fn every_gate_holds_back_the_steps_that_it_is_for() {
         }
     }
 }
+
+#[test]
+fn at_its_goal_a_node_says_what_would_hold_up_the_next_order_either_way() {
+    let status = crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0].core.status(Now::read());
+    let (epoch, mut follower) = (rest(Stage::Flipped, Stage::Flipped), Follower::default());
+    follower.see(&epoch.id(), &epoch);
+    for (gate, expected) in [("members", (true, false)), ("lag", (false, true)), ("steady", (false, false))] {
+        let (gates, primary) = (vec![Gate::new(gate, Err(because("")))], epoch.to);
+        let status =
+            MigrationStatus { gates, primary, mirror_enabled: true, rollback: Rollback::Safe, ..status.clone() };
+        let ack = Ack::of(&follower, "a", &status, &[], (epoch.from, epoch.to));
+        assert_eq!((ack.closed.contains_key(gate), ack.no_way_back), expected, "{gate}");
+    }
+}
