@@ -11,7 +11,7 @@ pub(crate) type Entry = (u64, Option<u64>);
 
 /// Name → entry. The greater pair wins. Copies share: the world makes many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Map(pub(super) Arc<BTreeMap<Arc<str>, Entry>>);
+pub(crate) struct Map(pub(crate) Arc<BTreeMap<Arc<str>, Entry>>);
 
 impl Map {
     pub(crate) fn one(name: &str, stamp: u64, value: Option<u64>) -> Self {
