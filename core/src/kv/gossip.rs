@@ -56,12 +56,13 @@ use self::merge::Merged;
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
 use self::prints::Prints;
 pub use self::push_pull::Arriving;
+use self::repeats::Repeats;
 pub use self::state::Contents;
 use self::state::{OWN_CHANGE_LIFETIME, Stored};
 pub use self::tombstones::TombstoneCount;
 use self::write::{CommitError, Origin};
 use super::codec::{Codec, Codecs, KeyCodec};
-use super::pair::{self, KeyValuePair};
+use super::pair;
 use super::store::{CasAction, CasOutcome, Entry, StoreError, StoreKind};
 use super::value::Value;
 use crate::clock::Now;
@@ -76,6 +77,8 @@ pub struct GossipStore {
     stats: GossipStats,
     prints: Prints,
     comparing: Comparing,
+    /// The whole pairs that were taken last.
+    repeats: Repeats,
     /// Whether somebody wants heartbeats at length.
     whole_wanted: bool,
 }
@@ -94,8 +97,16 @@ impl GossipStore {
         contents.lock().history.set_limit(&config);
         let name = config.node.as_ref().map_or("", |node| node.as_str());
         let comparing = Comparing::new(name);
-        let mut store =
-            Self { config, codecs, contents, stats, prints: Prints::default(), comparing, whole_wanted: true };
+        let mut store = Self {
+            config,
+            codecs,
+            contents,
+            stats,
+            prints: Prints::default(),
+            comparing,
+            repeats: Repeats::default(),
+            whole_wanted: true,
+        };
         let known: Vec<_> =
             store.contents.lock().entries.iter().map(|(key, stored)| (key.clone(), stored.clone())).collect();
         for (key, stored) in known {
@@ -127,7 +138,7 @@ impl GossipStore {
                 if is_compact(&bytes) {
                     self.take_compact(now, bytes);
                 } else {
-                    self.take_pair(now, KeyValuePair::from_bytes(bytes), Origin::Remote, MessageWay::Broadcast);
+                    self.take_broadcast(now, bytes);
                 }
                 self.stats.received_invalid += u64::from(self.stats.invalid() != invalid);
             }

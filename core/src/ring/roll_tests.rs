@@ -179,3 +179,19 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn a_broadcast_that_was_left_out_is_no_repeat_when_it_comes_again() {
+    let (now, mut writer, codecs) = (Now::read(), store(0), Arc::new(Codecs::default()));
+    let mut reader = GossipStore::new(GossipConfig::default(), codecs.clone());
+    beat(&mut writer, now, 0, InstanceState::Active, 1);
+    let message = std::iter::from_fn(|| writer.poll_output()).find_map(|output| match output {
+        Output::Broadcast(broadcast) => Some(broadcast.payload),
+        _ => None,
+    });
+    reader.handle(now, Input::UserMessage(message.clone().unwrap()));
+    assert_ne!(ring(&reader), ring(&writer));
+    codecs.register_key(RING, Arc::new(RingCodec));
+    reader.handle(now, Input::UserMessage(message.unwrap()));
+    assert_eq!(ring(&reader), ring(&writer));
+}

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::*;
+use crate::kv::pair::KeyValuePair;
 use crate::kv::pair::append_state;
 use crate::kv::{CborCodec, CodecError, LwwMap};
 

@@ -1,10 +1,21 @@
 //! Gossip brings each heartbeat a dozen times. The repeats are told by one look into a table, instead of a search for
 //! the entry that they are about.
 
+use siphasher::sip::SipHasher13;
+
+use crate::clock::Now;
 use crate::wire::compact::Beat;
 
 /// Most places: more than heartbeats are under way at a time in a ring of thousands.
 const MOST: usize = 4096;
+
+/// For so many seconds at most a whole message counts as a repeat: by then gossip has stopped sending it.
+const WINDOW_SECS: i64 = 8;
+
+/// What stands for a whole message in the table: its hash, and about when it came.
+pub(super) fn mark_of(message: &[u8], now: Now) -> Beat {
+    Beat { print: SipHasher13::new().hash(message), date: now.unix_secs() / WINDOW_SECS }
+}
 
 /// The beats that were taken last, each at a place that its print says. One that lost its place to another is merely
 /// taken once more.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::history::Direction;
 use super::liveness::Liveness;
 use super::merge::{self, Merged};
+use super::repeats::mark_of;
 use super::state::{Stored, TELL_AHEAD_EVERY, TELL_NO_ROOM_EVERY, TELL_REFUSED_EVERY, pair};
 use super::write::{CommitError, Origin, new_key};
 use super::{GossipStore, MessageWay, Output};
@@ -46,6 +47,21 @@ impl From<ValueError> for NotTaken {
 }
 
 impl GossipStore {
+    /// A pair in a broadcast. Seven of eight are repeats of one that was just joined, and are not decoded again, unless
+    /// the history is to show them.
+    pub(super) fn take_broadcast(&mut self, now: Now, message: Bytes) {
+        let mark = mark_of(&message, now);
+        if self.repeats.has(&mark) && !self.keeps_messages() {
+            return;
+        }
+        let (version, refused) = (self.contents.lock().last_version, self.stats.entries_refused);
+        self.take_pair(now, KeyValuePair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
+        // What was left out may be welcome the next time.
+        if self.contents.lock().last_version != version && self.stats.entries_refused == refused {
+            self.repeats.note(mark, self.prints.len());
+        }
+    }
+
     /// A pair from another node. One over which code of the application panics is left out, and its key put into
     /// quarantine.
     pub(super) fn take_pair(

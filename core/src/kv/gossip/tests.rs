@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::kv::LwwMap;
+use crate::kv::pair::KeyValuePair;
 
 type Map = LwwMap<u8>;
 
