@@ -76,7 +76,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
 }
 
 /// There and back, over and over.
-async fn led(name: &str, settings: String) {
+async fn led(name: &str, settings: String, after_a_move: impl Fn()) {
     let (count, turns) = sized((5, 1), (12, 11));
     let mut agents = Agents::new(Duration::from_secs(2));
     agents.more = format!(
@@ -88,6 +88,7 @@ async fn led(name: &str, settings: String) {
     for turn in 0..turns {
         let (order, store) = if turn % 2 == 0 { ("flip", "memberlist") } else { ("abort", name) };
         move_once(&mut agents, &writer, turn, order, store).await;
+        after_a_move();
     }
     for order in ["seal", "finish"] {
         let done = migrate(&agents.list[0], &[order]).await;
@@ -103,11 +104,12 @@ async fn led(name: &str, settings: String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleet_on_consul_is_led_to_gossip_and_back_whoever_leads() {
     let Some(consul) = Consul::start() else { return };
-    led("consul", format!("consul: {{ host: '{}' }}", consul.host())).await;
+    led("consul", format!("consul: {{ host: '{}' }}", consul.host()), || ()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleet_on_etcd_is_led_to_gossip_and_back_whoever_leads() {
     let Some(etcd) = Etcd::start() else { return };
-    led("etcd", format!("etcd: {{ endpoints: ['{}'] }}", etcd.host())).await;
+    // It keeps every version of the value that is written, which would fill its 2 GiB.
+    led("etcd", format!("etcd: {{ endpoints: ['{}'] }}", etcd.host()), || etcd.compact()).await;
 }

@@ -40,7 +40,8 @@ impl Writer {
                     // It is written again, to the same entry.
                     _ => refused.fetch_add(1, Ordering::Relaxed),
                 };
-                tokio::time::sleep(Duration::from_millis(10)).await;
+                // Slower in a long run, so that the value stays one that Consul takes.
+                tokio::time::sleep(Duration::from_millis(if next < 1000 { 10 } else { 100 })).await;
             }
         });
         Self { target, written, refused, stop, task }
