@@ -5,10 +5,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use annulus::JSON_PREFIX;
+use annulus::clock::Now;
 use annulus::config::StoreKind;
 use annulus::http::types::{GuideOrder, GuideStatus};
+use annulus::kv::LwwMap;
 use annulus::migration::{Objection, Stage};
-use annulus::testing::Cluster;
+use annulus::testing::{BEGIN, Cluster};
 use annulus_testkit::guided::{self, wait_for};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -122,4 +125,40 @@ fn after_a_flip_nodes_say_what_they_would_object_to_a_seal() {
     cluster.until("a seal would be held up, and no rollback", || objects() == (true, false));
     cluster.heal();
     cluster.until("both ways are open again", || objects() == (false, false));
+}
+
+#[test]
+fn a_write_that_only_the_old_store_has_holds_the_seal_until_it_is_restored_or_given_up() {
+    for restores in [true, false] {
+        let mut cluster = before_the_flip(guided::fleet(4, 7));
+        order(&cluster, flip_despite(&[]));
+        wait_for(&cluster, 0, Stage::Flipped);
+        let kv = |cluster: &Cluster, node| cluster.node(node).kv::<LwwMap<serde_json::Value>>(JSON_PREFIX);
+        let write = |entry: &'static str| {
+            let insert = |map: Option<LwwMap<serde_json::Value>>| {
+                let mut map = map.unwrap_or_default();
+                map.insert(Now { unix: Duration::from_secs(BEGIN), ..Now::read() }, entry, true.into());
+                Ok(Some(map))
+            };
+            cluster.run(kv(&cluster, 3).cas("flags", insert)).unwrap();
+            cluster.advance(SECOND);
+        };
+        write("heard");
+        cluster.cut(&[3], &[0, 1, 2]);
+        write("unheard");
+        cluster.kill(3);
+        cluster.heal();
+        cluster.restart(3);
+
+        order(&cluster, GuideOrder::to(Stage::Sealed));
+        let reason = || cluster.run(cluster.node(0).guide_status()).unwrap().epoch.unwrap().reason;
+        cluster.until("the seal is given up", || reason().contains("leftovers") && reason().contains("flags"));
+        wait_for(&cluster, 0, Stage::Flipped);
+        assert!(!restores || cluster.run(cluster.node(0).restore()));
+        let despite = flip_despite(if restores { &[] } else { &["leftovers"] });
+        order(&cluster, GuideOrder { goal: Stage::Sealed, ..despite });
+        wait_for(&cluster, 0, Stage::Sealed);
+        let flags = cluster.run(kv(&cluster, 1).get("flags")).unwrap().unwrap();
+        assert_eq!(flags.get("unheard").is_some(), restores);
+    }
 }

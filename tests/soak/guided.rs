@@ -1,5 +1,5 @@
 //! Fleets are led from store to store while nodes die, links break, clocks jump, actors fail and others lead, too. In
-//! virtual time; a seed decides everything, so a run that goes wrong can be had again.
+//! virtual time; a seed decides everything, so a run that goes wrong can be had again (`ANNULUS_SEED`).
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -160,6 +160,13 @@ impl Story {
             && nodes.values().all(|ack| ack.as_ref().is_some_and(|ack| ack.stage == stage))
     }
 
+    /// What an operator does who is told that only the old store has something.
+    fn restore(&mut self, node: usize) {
+        println!("seed {}: restored", self.seed);
+        self.tell(format!("node-{node} restores"));
+        assert!(self.cluster.run(self.cluster.node(node).restore()));
+    }
+
     /// Leads the fleet to a stage in peace. Where it was given up on the way, somebody gives the order again.
     fn end_at(&mut self, goal: Stage) {
         let end = self.cluster.elapsed() + PATIENCE;
@@ -170,6 +177,10 @@ impl Story {
             }
             let leads = |node: &Node| self.cluster.run(node.guide_status()).is_some_and(|status| status.leads);
             if !self.cluster.nodes().any(leads) {
+                let decided = self.cluster.run(self.cluster.node(node).guide_status()).and_then(|status| status.epoch);
+                if decided.is_some_and(|epoch| epoch.reason.contains("annulus migrate restore")) {
+                    self.restore(node);
+                }
                 let _ = self.order(node, goal, BTreeSet::new());
             }
             self.pass(5 * SECOND);
@@ -192,6 +203,12 @@ fn story(seed: u64) -> usize {
     story.cluster.complete();
     let goal = *[Stage::Wired, Stage::Flipped, Stage::Clean].choose(&mut story.rng).unwrap();
     story.end_at(goal);
+    if goal == Stage::Flipped {
+        let report = story.cluster.run(story.cluster.node(0).parity()).expect("it has two stores").unwrap();
+        if report.only_secondary.count > 0 || report.values.values().any(|value| value.missing_in_primary > 0) {
+            story.restore(0);
+        }
+    }
     story.cluster.complete();
     let written = written.borrow().clone();
     for node in 0..NODES {
@@ -204,6 +221,7 @@ fn story(seed: u64) -> usize {
 #[test]
 fn a_fleet_is_led_from_store_to_store_whatever_happens_on_the_way() {
     let (seeds, begun, first) = (sized(2, 1_000), Instant::now(), rand::random_range(0..u64::MAX / 2));
+    let first = std::env::var("ANNULUS_SEED").map_or(first, |seed| seed.parse().unwrap());
     println!("the first seed is {first}");
     let writes: usize = (first..first + seeds).map(story).sum();
     println!(

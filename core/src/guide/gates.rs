@@ -18,6 +18,7 @@ pub(super) const SKEW: &str = "skew";
 pub(super) const VERSIONS: &str = "versions";
 pub(super) const OTHERS: &str = "others";
 pub(super) const MAJORITY: &str = "majority";
+pub(super) const LEFTOVERS: &str = "leftovers";
 const ROLLBACK: &str = "rollback";
 
 /// What a gate may hold up.
@@ -60,9 +61,10 @@ const TABLE: &[(&str, &[Passage])] = {
         (VERSIONS, &[Mirror, Shadow, Flip, Seal]),
         // Stands for all that hold up the way back.
         (ROLLBACK, &[]),
-        // No node's: see `advance` and `Fleet::minority`.
+        // No node's: see `advance`, `Fleet::minority` and `seal`.
         (OTHERS, &[]),
         (MAJORITY, &[]),
+        (LEFTOVERS, &[]),
     ]
 };
 

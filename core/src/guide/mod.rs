@@ -30,6 +30,7 @@ mod follower;
 mod gates;
 mod lead;
 mod ring_gates;
+mod seal;
 #[cfg(test)]
 mod tests;
 mod words;
@@ -42,4 +43,5 @@ pub use self::follower::{Follower, Memory};
 pub use self::gates::{READY, gates, reached};
 pub use self::lead::{Leader, Patience};
 pub use self::ring_gates::{RingGates, RingSight};
+pub use self::seal::{begins_seal, seal_or_stay};
 pub use self::words::few;

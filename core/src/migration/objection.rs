@@ -109,7 +109,7 @@ pub enum Objection {
     #[error("{problem}")]
     NotReady { problem: String },
     /// Gate `rollback`. No age: it is not known since when.
-    #[error("the old store lacks something{}", behind(", for ", &Option::map(*.age_ms, seconds)))]
+    #[error("the old store lacks something{} (`annulus problems` there says why)", behind(", for ", &Option::map(*.age_ms, seconds)))]
     NoWayBack { age_ms: Option<u64> },
     /// Gate `islands`.
     #[error(

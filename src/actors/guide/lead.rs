@@ -4,12 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::guide::{Ack, Chain, Epoch, EpochId, Leader, Next, Patience, Stage, Step, aim, few, gates, reached};
+use annulus_core::guide::{
+    Ack, Chain, Epoch, EpochId, Leader, Next, Patience, Stage, Step, aim, begins_seal, few, gates, reached,
+    seal_or_stay,
+};
 use annulus_core::kv::{CasAction, Mergeable as _, StoreError, Value};
 
 use super::order::GuideOrder;
 use super::shared::{GuideShared, LOOK};
 use super::tell;
+use crate::actors::ask::ask_once;
+use crate::actors::protocol::CompareStores;
 use crate::config::format_duration;
 
 /// How often everybody's first answer is looked for, and the pause in between: ten seconds.
@@ -159,7 +164,7 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
             shared.state.lock().waits = vec![format!("those who went first to stay well for {soak}")];
             None
         }
-        Next::Issue(epoch) => match issue(&shared, &id, *epoch).await {
+        Next::Issue(epoch) => match issue(&shared, &id, checked(&shared, &latest, *epoch).await?).await {
             Ok(chain) => Some(chain),
             Err(error) => {
                 tracing::warn!(target: "annulus::migration", %error, "a decision was not taken");
@@ -171,6 +176,16 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
             }
         },
     }
+}
+
+/// The next decision, after a comparison of the stores where it needs one. `None`: that is tried again.
+async fn checked(shared: &GuideShared, latest: &Epoch, next: Epoch) -> Option<Epoch> {
+    if !begins_seal(latest, &next) {
+        return Some(next);
+    }
+    shared.state.lock().waits = vec!["a last comparison of both stores".to_owned()];
+    let compared = ask_once(shared.compare.clone(), CompareStores).await.ok()?;
+    Some(seal_or_stay(next, compared.as_deref().map_err(String::as_str)))
 }
 
 /// Writes a decision that follows the one of this name into both stores.

@@ -20,7 +20,7 @@ use crate::actors::gossip::shared::GossipShared;
 use crate::actors::members::Members;
 use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::problems::Severity;
-use crate::actors::protocol::Runtime;
+use crate::actors::protocol::{CompareStores, Runtime};
 use crate::config::durable;
 use crate::env::Env;
 
@@ -49,6 +49,7 @@ pub(crate) struct GuideShared {
     pub(crate) members: Arc<ArcSwap<Members>>,
     pub(crate) mirror: Arc<MirrorShared>,
     pub(crate) mirror_actor: Recipient<Runtime>,
+    pub(crate) compare: Recipient<CompareStores>,
     pub(crate) events: EventHub,
     /// Whether there is a runtime file to wait for.
     pub(crate) has_file: bool,

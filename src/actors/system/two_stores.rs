@@ -109,6 +109,7 @@ pub(super) fn start_guide(
         members: members.clone(),
         mirror: mirror.clone(),
         mirror_actor: two_stores.mirror.clone().recipient(),
+        compare: two_stores.mirror.clone().recipient(),
         events: mirror.events.clone(),
         has_file: !config.runtime_config.file.is_empty(),
         data_dir,
