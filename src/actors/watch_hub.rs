@@ -4,7 +4,7 @@
 //! has one slot a key, so a slow one skips intermediate values but always gets the latest. How many a watcher of a
 //! prefix skipped because it is too far behind is counted, where dskit loses them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -119,6 +119,8 @@ struct Watcher {
 struct Slots {
     /// The latest change of each key, and how many changes it stands for.
     pending: BTreeMap<Arc<str>, (KeyChange, usize)>,
+    /// Their keys, the one that has waited longest first: a key that changes all the time keeps no other one waiting.
+    order: VecDeque<Arc<str>>,
     /// How many changes that is together.
     waiting: usize,
     closed: bool,
@@ -131,7 +133,10 @@ impl Watcher {
         let keeps_up = slots.waiting < self.buffer;
         let changes = slots.pending.get(&change.key).map_or(0, |(_, changes)| *changes) + usize::from(keeps_up);
         slots.waiting += usize::from(keeps_up);
-        slots.pending.insert(change.key.clone(), (change, changes));
+        let key = change.key.clone();
+        if slots.pending.insert(key.clone(), (change, changes)).is_none() {
+            slots.order.push_back(key);
+        }
         drop(slots);
         self.changed.notify_one();
         keeps_up
@@ -146,7 +151,7 @@ impl Watcher {
         loop {
             {
                 let mut slots = self.slots.lock();
-                if let Some((_, (change, changes))) = slots.pending.pop_first() {
+                if let Some((change, changes)) = slots.order.pop_front().and_then(|key| slots.pending.remove(&key)) {
                     slots.waiting -= changes;
                     return Some(change);
                 }
@@ -256,8 +261,9 @@ impl WatchHub {
 
 /// Adds a watcher who is told `first`, which is no change.
 fn watch(watchers: &mut Vec<Weak<Watcher>>, first: Vec<KeyChange>, closed: bool, buffer: usize) -> Watch {
+    let order = first.iter().map(|change| change.key.clone()).collect();
     let pending = first.into_iter().map(|change| (change.key.clone(), (change, 0))).collect();
-    let slots = Mutex::new(Slots { pending, ..Slots::default() });
+    let slots = Mutex::new(Slots { pending, order, ..Slots::default() });
     let watcher = Arc::new(Watcher { slots, changed: Notify::new(), buffer });
     if closed {
         watcher.close();

@@ -30,7 +30,7 @@ fn a_change_reaches_those_who_watch_its_key_or_a_prefix_of_it() {
     for key in ["a/1", "a/1/xy", "ä", "b/7"] {
         hub.publish(key.into(), entry(2));
     }
-    let all = vec!["a/1", "a/1/xy", "b/7", "ä"];
+    let all = vec!["a/1", "a/1/xy", "ä", "b/7"];
     assert_eq!(watches.each_mut().map(keys), [vec!["a/1"], vec!["a/1", "a/1/xy"], all, vec!["a/1/xy"]]);
     drop((watches, others));
     for number in 0..200 {
@@ -38,6 +38,21 @@ fn a_change_reaches_those_who_watch_its_key_or_a_prefix_of_it() {
     }
     let state = hub.lock();
     assert!(state.of_keys.len() < 100 && state.of_prefixes.len() < 100, "who is gone is forgotten");
+}
+
+#[test]
+fn a_key_that_changes_faster_than_it_is_read_keeps_no_other_one_waiting() {
+    let hub = WatchHub::default();
+    hub.publish("b".into(), entry(1));
+    let mut watch = hub.watch_prefix("");
+    hub.publish("a".into(), entry(2));
+    hub.publish("c".into(), entry(3));
+    let read = [4, 5, 6, 7].map(|version| {
+        hub.publish("a".into(), entry(version));
+        let change = watch.next().now_or_never().flatten().unwrap();
+        format!("{} {}", change.key, change.entry.unwrap().version)
+    });
+    assert_eq!(read, ["b 1", "a 5", "c 3", "a 7"]);
 }
 
 #[test]
