@@ -29,13 +29,15 @@ impl FromStr for Pick {
     }
 }
 
-/// The nodes that are meant. `zones` has the zone of each.
+/// The nodes that are meant. `zones` has the zone of each. A share leaves the `leader` out: it has to outlive those who
+/// go first, to send the fleet back.
 ///
 /// # Errors
 /// When a zone has no node, or there is none at all.
 pub(crate) fn pick(
     picks: &[Pick],
     nodes: &[&str],
+    leader: &str,
     zones: &BTreeMap<String, String>,
 ) -> Result<BTreeSet<String>, String> {
     if nodes.is_empty() {
@@ -59,7 +61,9 @@ pub(crate) fn pick(
             Pick::Share(share) => {
                 let count = (nodes.len() as f64 * share / 100.0).ceil() as usize;
                 let count = count.min(nodes.len() - 1).max(1);
-                picked.extend((0..count).filter_map(|at| nodes.get(at * nodes.len() / count)).map(ToString::to_string));
+                let others: Vec<&str> = nodes.iter().copied().filter(|node| *node != leader).collect();
+                let from = if others.is_empty() { nodes } else { &others };
+                picked.extend((0..count).filter_map(|at| from.get(at * from.len() / count)).map(ToString::to_string));
             }
         }
     }
@@ -77,17 +81,17 @@ mod tests {
         let zones = nodes.map(|node| (node.to_owned(), node[..1].to_owned())).into();
         let picked = |picks: &str| {
             let picks: Vec<Pick> = picks.split(',').map(|pick| pick.parse().unwrap()).collect();
-            pick(&picks, &nodes, &zones).map(|picked| picked.into_iter().collect::<Vec<_>>().join(" "))
+            pick(&picks, &nodes, "a1", &zones).map(|picked| picked.into_iter().collect::<Vec<_>>().join(" "))
         };
         assert_eq!(picked("a2"), Ok("a2".to_owned()));
         assert_eq!(picked("zone=b,a1"), Ok("a1 b1 b2 b3".to_owned()));
-        assert_eq!(picked("5%"), Ok("a1".to_owned()));
-        assert_eq!(picked("34%"), Ok("a1 a3 b2".to_owned()));
-        assert_eq!(picked("99%"), Ok("a1 a2 a3 b1 b2".to_owned()), "somebody has to be left");
+        assert_eq!(picked("5%"), Ok("a2".to_owned()));
+        assert_eq!(picked("34%"), Ok("a2 a3 b2".to_owned()));
+        assert_eq!(picked("99%"), Ok("a2 a3 b1 b2 b3".to_owned()), "who leads is left");
         assert_eq!(picked("a1,a2,a3,zone=a"), Ok("a1 a2 a3".to_owned()));
         assert!(picked("zone=c").unwrap_err().contains("zones are a, b"));
-        assert!(pick(&[Pick::Share(5.0)], &[], &BTreeMap::new()).is_err(), "nobody first is all at once");
-        assert_eq!(pick(&[Pick::Share(5.0)], &["a"], &BTreeMap::new()).map(|picked| picked.len()), Ok(1));
+        assert!(pick(&[Pick::Share(5.0)], &[], "a", &BTreeMap::new()).is_err(), "nobody first is all at once");
+        assert_eq!(pick(&[Pick::Share(5.0)], &["a"], "a", &BTreeMap::new()).map(|picked| picked.len()), Ok(1));
         for wrong in ["0%", "100%", "x%"] {
             assert!(wrong.parse::<Pick>().is_err(), "{wrong}");
         }

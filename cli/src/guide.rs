@@ -168,7 +168,15 @@ async fn first(client: &Client, picks: &[Pick]) -> anyhow::Result<BTreeSet<Strin
     let instances = rings.rings.iter().flat_map(|ring| &ring.instances);
     let zones = instances.map(|instance| (instance.id.clone(), instance.zone.clone())).collect();
     let nodes: Vec<&str> = status.fleet.nodes.keys().map(String::as_str).collect();
-    pick(picks, &nodes, &zones).map_err(anyhow::Error::msg)
+    let picked = pick(picks, &nodes, &status.node, &zones).map_err(anyhow::Error::msg)?;
+    if picked.contains(&status.node) && picked.len() < nodes.len() {
+        complain(&format!(
+            "annulus: {} leads and goes first: if it dies of the flip, nobody sends the fleet back. Better name another \
+             one with --node",
+            escape(&status.node)
+        ));
+    }
+    Ok(picked)
 }
 
 async fn give(client: &Client, order: &GuideOrder) -> anyhow::Result<Answer<GuideStatus>> {

@@ -40,7 +40,9 @@ struct Held {
     /// When each of those who go first said something last, by its own clock: what counts is whether that changes.
     said: Vec<Option<i64>>,
     changed: Instant,
-    /// Since when one of them is not there, or not well.
+    /// Whether all of them have flipped.
+    arrived: bool,
+    /// Since when one of them is not there, or not well; from their flip on, once they have flipped.
     unwell: Option<Instant>,
     /// Since when anybody is waited for.
     waits: Option<Instant>,
@@ -95,7 +97,7 @@ impl Held {
             _ => now,
         };
         let (id, step) = (id.clone(), latest.step.clone());
-        Self { id, step, since, said: Vec::new(), changed: now, unwell: None, waits: None }
+        Self { id, step, since, said: Vec::new(), changed: now, arrived: false, unwell: None, waits: None }
     }
 
     /// Whether some go before all others.
@@ -111,7 +113,11 @@ impl Held {
         if self.said != said {
             (self.said, self.changed) = (said, now);
         }
-        let is_well = |ack: &Ack| ack.epoch == *id && ack.stage == *next && ack.objections(latest).is_none();
+        let is_there = |ack: &Ack| ack.epoch == *id && ack.stage == *next;
+        if !self.arrived && answers.iter().all(|ack| ack.is_some_and(is_there)) {
+            (self.arrived, self.unwell) = (true, None);
+        }
+        let is_well = |ack: &Ack| is_there(ack) && ack.objections(latest).is_none();
         let all_are_well = answers.iter().all(|ack| ack.is_some_and(is_well));
         self.unwell = self.unwell.or(Some(now)).filter(|_| !all_are_well);
     }
@@ -129,7 +135,10 @@ impl Held {
             _ => {
                 let is_unwell = self.unwell.is_some_and(|since| lasts(since) > UNWELL);
                 let is_held = self.waits.is_some_and(|since| lasts(since) > patience.prepare);
-                (held > patience.commit && (is_unwell || is_held)) || held > soak.saturating_add(patience.prepare)
+                let had_time = held > patience.commit;
+                (is_unwell && (self.arrived || had_time))
+                    || (is_held && had_time)
+                    || held > soak.saturating_add(patience.prepare)
             }
         }
     }

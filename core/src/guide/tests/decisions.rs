@@ -312,6 +312,19 @@ fn who_went_first_and_is_unwell_sends_all_back() {
     }
     watched.goes_back(66, "b: ready");
 
+    // From its flip on, which may take up to a minute.
+    let mut watched = Watched::new();
+    let flipped = watched.answers.nodes.insert("b".to_owned(), None).unwrap();
+    for seconds in [0, 20] {
+        assert!(matches!(watched.at(seconds), Next::Wait(_)), "{seconds}");
+    }
+    watched.answers.nodes.insert("b".to_owned(), flipped);
+    watched.says("b", Some("ready"));
+    for seconds in [21, 36] {
+        assert!(matches!(watched.at(seconds), Next::Wait(_)), "{seconds}");
+    }
+    watched.goes_back(37, "b: ready");
+
     // Again and again, and never for long.
     let mut watched = Watched::new();
     for turn in 0..66 {
