@@ -654,6 +654,11 @@ fn an_order_waits_for_its_time_and_a_dry_run_names_who_objects_unless_overridden
     let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
     let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
     assert_ends(&agent.ask(&["migrate", "backfill", "--at", "2020-01-01T00:00:00Z"]), 1, &["is over"]);
+    for when in [&["--at", "2999-01-01T00:00:00Z"][..], &["--dry-run"]] {
+        let wrong = |what: &[&str]| agent.ask(&[&["migrate", "flip"], when, what].concat());
+        assert_ends(&wrong(&["--canary", "n7"]), 1, &["no live node is called n7"]);
+        assert_ends(&wrong(&["--override", "sise=why"]), 1, &["there is no gate sise"]);
+    }
     let at = std::time::SystemTime::now() + Duration::from_secs(5);
     let begun = agent.ask(&["migrate", "backfill", "--no-wait", "--at", &humantime::format_rfc3339(at).to_string()]);
     assert_ends(&begun, 0, &["begins in"]);
@@ -665,6 +670,13 @@ fn an_order_waits_for_its_time_and_a_dry_run_names_who_objects_unless_overridden
     agent.eventually(&["migrate", "flip", "--dry-run", "--output", "json"], objects);
     assert!(!objects(&agent.json(&["migrate", "flip", "--dry-run", "--override", "steady=a test"])));
     assert!(!objects(&agent.json(&["migrate", "abort", "--dry-run"])));
+    let plan = agent.json(&["migrate", "plan"]);
+    // One instance of four tokens, with a heartbeat every 15 seconds.
+    assert_eq!((&plan["bytes"], &plan["bytes_per_s"], &plan["owners_moved"]), (&json!(100), &json!(6), &json!(0.0)));
+    for command in ["status", "parity", "preflight", "log"] {
+        let said = json_of(&agent.ask(&["migrate", command, "--output", "json"]));
+        assert_eq!(said["next_steps"], json!(["annulus migrate flip", "annulus migrate abort"]), "{command}");
+    }
 }
 
 /// What dashboards of rings and gossip ask, each as a condition that holds for a member of five that is well.
@@ -846,9 +858,29 @@ fn watches_print_what_is_there_and_then_each_change() {
     agent.text(&["ring", "forget", "ingester", "n1"]);
     assert!(changes.next().unwrap()["instances"].is_array());
 
+    let (mut table, mut looks) = watch(&["members", "--watch=10ms", "--output", "json"]);
+    for _ in 0..3 {
+        assert_eq!(looks.next().unwrap()["members"][0]["name"], "n1");
+    }
+    table.kill().and_then(|()| table.wait()).unwrap();
+
     drop(agent);
     assert_eq!(kv.wait().unwrap().code(), Some(1));
     assert_eq!(ring.wait().unwrap().code(), Some(1));
+}
+
+#[test]
+fn what_is_wrong_is_in_colour_only_where_that_is_wanted() {
+    let agent = Agent::start(&GOOD.replace("bind_port: 0", "bind_port: 0, join_members: ['127.0.0.1:1']"));
+    agent.eventually(&["problems", "--output", "json"], |said| said.to_string().contains("seed_unreachable"));
+    let in_colour = |variables: &[(&str, &str)]| {
+        let mut command = agent.command(&["problems"]);
+        command.env_remove("NO_COLOR").env_remove("CLICOLOR_FORCE").envs(variables.iter().copied());
+        command.output().unwrap().stdout.contains(&0x1b)
+    };
+    // As on a terminal.
+    let forced = ("CLICOLOR_FORCE", "1");
+    assert_eq!([&[][..], &[forced], &[forced, ("NO_COLOR", "1")]].map(in_colour), [false, true, false]);
 }
 
 #[test]
@@ -861,6 +893,7 @@ fn a_change_on_a_node_with_an_admin_token_needs_it() {
     let agent = Agent::start(&config);
     let put = ["kv", "put", "annulus/kv/k", r#"{"a": 1}"#];
     assert_ends(&agent.ask(&put), 1, &["admin token", "--token-file"]);
+    assert_ends(&agent.ask(&["migrate", "flip", "--at", "2999-01-01T00:00:00Z"]), 1, &["admin token"]);
     agent.text(&[&put[..], &["--token-file", file]].concat());
     assert_ends(&agent.ask(&["kv", "get", "annulus/kv/k", "--token-file", "/nonexistent"]), 1, &["token file"]);
 }

@@ -5,7 +5,9 @@
 use std::process::Output;
 
 use annulus::http::types::{Fleet as Seen, MembershipStatus, StoreKind};
+use annulus::kv::{CborCodec, Codec as _, Value as Stored};
 use annulus::{Config, Node};
+use annulus_core::guide::Chain;
 use annulus_testkit::consul::certificates;
 use annulus_testkit::fleet::{Fleet, RING, id, ring_ids, two_stores, until};
 use annulus_testkit::page;
@@ -159,5 +161,35 @@ async fn one_node_tells_how_all_are() {
         seen.nodes.iter().all(|node| node.name != id(2) || (node.summary.is_none() && node.error.is_some()))
     })
     .await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_names_who_does_not_answer_and_a_log_that_was_edited_does_not_verify() {
+    let mut fleet = Fleet::empty(|number, config| {
+        two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+        config.migration.enabled = number != 3;
+    });
+    let first = serve(&mut fleet, 1, |_| {}).await;
+    let second = fleet.add(2).await;
+    let url = api(&second, &id(1)).await;
+    let migrate = async |more: &[&str]| annulus(&[&["migrate"], more, &["--node", &url]].concat()).await;
+    let named = migrate(&["flip", "--dry-run", "--canary", &id(1)]).await;
+    assert!(String::from_utf8_lossy(&named.stderr).contains("leads and goes first"), "{named:?}");
+    assert!(migrate(&["mirror"]).await.status.success());
+    assert!(migrate(&["log", "--verify"]).await.status.success());
+
+    fleet.add(3).await;
+    fleet.complete().await;
+    let plan = migrate(&["plan"]).await;
+    assert!(String::from_utf8_lossy(&plan.stdout).contains(&format!("{} has not answered", id(3))), "{plan:?}");
+
+    let mut epochs = first.guide_log().unwrap().epochs;
+    epochs[1].reason = "nobody said that".to_owned();
+    let edited = CborCodec::<Chain>::new("annulus.migration.decisions").encode(&Stored::new(Chain::from(epochs)));
+    fleet.memory.put_bytes(&first.config().kv.full_key("annulus-migration/decisions"), edited.unwrap());
+    until("the log does not verify", async || migrate(&["log", "--verify"]).await.status.code() == Some(1)).await;
+    let log = migrate(&["log"]).await;
+    assert!(log.status.success() && String::from_utf8_lossy(&log.stdout).contains("not as it should be"), "{log:?}");
     fleet.stop().await;
 }

@@ -1,4 +1,4 @@
-//! `annulus migrate log`: the story of a guided migration. Several decisions make a step; people see a row for each
+//! `annulus migrate log`: what was decided in a guided migration. Several decisions make a step; people see a row for each
 //! step, with when it began, who led, and what became of it. JSON has the decisions themselves.
 
 use std::collections::BTreeSet;
@@ -8,6 +8,7 @@ use annulus::http::types::GuideLog;
 use annulus::migration::{Epoch, Stage, Step};
 
 use crate::client::{Answer, Client};
+use crate::guide::with_next_steps;
 use crate::output::{Format, columns, date, escape, whole_seconds};
 
 /// Fewer columns than this for what became of a step, and it stands below the rest.
@@ -16,7 +17,7 @@ const NARROW: usize = 30;
 /// Shows what was decided.
 pub(crate) async fn log(client: &Client, verify: bool, output: Format) -> anyhow::Result<ExitCode> {
     let log: Answer<GuideLog> = client.get("/api/v1/migration/log").await?;
-    output.print(&log, || text(&log, columns()))?;
+    output.print(&with_next_steps(client, &log, output).await, || text(&log, columns()))?;
     Ok(if verify && !log.breaks.is_empty() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 

@@ -10,6 +10,7 @@ use annulus::migration::{Epoch, Stage, Step};
 use anyhow::Context as _;
 use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
 
 use crate::canary::{Pick, pick};
 use crate::check::Check;
@@ -128,7 +129,7 @@ impl LeadArgs {
                 .ok()
                 .context("the time of --at is over: leave it out to begin now")?;
             // What is wrong with the order is said while somebody is there.
-            let _: Answer<GuideStatus> = client.get(PATH).await?;
+            give(&client, &GuideOrder { check_only: true, ..order.clone() }).await?;
             complain(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
             tokio::time::sleep(wait).await;
             // Nodes may have come and gone.
@@ -181,6 +182,23 @@ async fn first(client: &Client, picks: &[Pick]) -> anyhow::Result<BTreeSet<Strin
 
 async fn give(client: &Client, order: &GuideOrder) -> anyhow::Result<Answer<GuideStatus>> {
     client.ask(Method::POST, PATH, Some(serde_json::to_string(order)?)).await
+}
+
+/// What a command prints as JSON, with the commands that make sense now.
+#[derive(Serialize)]
+pub(crate) struct WithNextSteps<'a, T> {
+    #[serde(flatten)]
+    answer: &'a T,
+    next_steps: Vec<String>,
+}
+
+/// Adds the next steps to an answer: none where the node is not guided, and text is not worth the question.
+pub(crate) async fn with_next_steps<'a, T>(client: &Client, answer: &'a T, output: Format) -> WithNextSteps<'a, T> {
+    let status = match output {
+        Format::Json => client.get::<GuideStatus>(PATH).await.ok(),
+        Format::Text => None,
+    };
+    WithNextSteps { answer, next_steps: status.map(|status| status.next_steps.clone()).unwrap_or_default() }
 }
 
 /// Shows how the fleet gets on, until nobody leads any more.

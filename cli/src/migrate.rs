@@ -12,7 +12,7 @@ use hyper::Method;
 use crate::check::CheckArgs;
 use crate::client::{Answer, FleetArgs, NodeArgs};
 use crate::decisions;
-use crate::guide::{self, CanaryArgs, LeadArgs};
+use crate::guide::{self, CanaryArgs, LeadArgs, with_next_steps};
 use crate::output::{Format, cell, date, millis, rollback};
 use crate::preflight;
 use crate::table::Table;
@@ -73,14 +73,16 @@ impl MigrateCommand {
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<ExitCode> {
         match self {
             Self::Status => {
-                let answer: Answer<Migration> = target.client()?.get("/api/v1/migration").await?;
-                output.print(&answer, || status(&answer))?;
+                let client = target.client()?;
+                let answer: Answer<Migration> = client.get("/api/v1/migration").await?;
+                output.print(&with_next_steps(&client, &answer, output).await, || status(&answer))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Plan { goal } => guide::plan(&target.client()?, goal, output).await,
             Self::Parity => {
-                let report: Answer<ParityReport> = target.client()?.get("/api/v1/migration/parity").await?;
-                output.print(&report, || parity(&report))?;
+                let client = target.client()?;
+                let report: Answer<ParityReport> = client.get("/api/v1/migration/parity").await?;
+                output.print(&with_next_steps(&client, &report, output).await, || parity(&report))?;
                 Ok(if report.equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
             Self::Restore => {
@@ -243,8 +245,8 @@ fn parity(report: &ParityReport) -> String {
         ring_parity(&mut rows, key, ring);
     }
     for (key, value) in &report.values {
-        let lacks = format!("secondary lacks {}, primary {}", value.missing_in_secondary, value.missing_in_primary);
-        rows.add(key, format!("{lacks} entries"));
+        let (secondary, primary) = (value.missing_in_secondary, value.missing_in_primary);
+        rows.add(key, format!("entries missing in secondary {secondary}, in primary {primary}"));
     }
     rows.0.into_text()
 }

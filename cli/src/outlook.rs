@@ -39,6 +39,10 @@ pub(crate) struct Outlook {
     others: BTreeSet<String>,
     /// What nodes would object now: of each node the gates that are closed, with the reasons.
     objections: BTreeMap<String, BTreeMap<String, Objection>>,
+    /// Who would be waited for, as it has not answered.
+    silent: BTreeSet<String>,
+    /// Why the node would decide nothing: it sees no more than half of the fleet.
+    minority: Option<String>,
     /// Keys that are copied when both stores are written.
     keys: usize,
     /// Bytes of all rings, about.
@@ -126,6 +130,9 @@ impl Outlook {
     pub(crate) async fn ask(client: &Client, order: GuideOrder, checked: Duration) -> anyhow::Result<Self> {
         let goal = order.goal;
         let guide: Answer<GuideStatus> = client.get("/api/v1/migration/guide").await?;
+        if let Some(reason) = guide.fleet.misnamed(&order.canary, &order.overrides) {
+            anyhow::bail!("{}", escape(&reason));
+        }
         let migration: Answer<Migration> = client.get("/api/v1/migration").await?;
         let rings: Answer<Rings> = client.get("/api/v1/rings").await?;
         let settings: Answer<Settings> = client.get("/config").await?;
@@ -163,6 +170,8 @@ impl Outlook {
                 .filter_map(|(node, ack)| Some((node.clone(), objections(ack.as_ref()?, &order))))
                 .filter(|(_, closed)| way.len() > 1 && !closed.is_empty())
                 .collect(),
+            silent: guide.fleet.nodes.iter().filter(|(_, ack)| ack.is_none()).map(|(node, _)| node.clone()).collect(),
+            minority: guide.fleet.minority(&order.overrides),
             keys: status.map_or(0, |status| status.backfill.keys),
             bytes: sizes.iter().sum(),
             bytes_per_s: rates.sum::<f64>() as u64,
@@ -199,6 +208,12 @@ impl Outlook {
             .flat_map(|(node, closed)| closed.iter().map(move |(gate, reason)| (node, gate, reason)))
         {
             text += &format!("{} would object: {}\n", escape(node), escape(&format!("{gate}: {reason}")));
+        }
+        for node in &self.silent {
+            text += &format!("{} has not answered, and would be waited for: has it migration.enabled?\n", escape(node));
+        }
+        if let Some(minority) = &self.minority {
+            text += &format!("would wait for {}\n", escape(minority));
         }
         if let Some(by_hand) = &self.by_hand {
             text += by_hand;

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use annulus::http::types::Preflight;
+use anyhow::Context as _;
 use serde::Serialize;
 
 use crate::client::{Answer, FleetArgs, NodeArgs};
+use crate::guide::with_next_steps;
 use crate::output::{Format, cell, escape, rollback, stage};
 use crate::table::Table;
 
@@ -24,7 +26,7 @@ pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) ->
     let mut silent = Vec::new();
     let clients = target.asked().await?;
     let alone = clients.len() == 1;
-    for client in clients {
+    for client in &clients {
         match client.get("/api/v1/migration/preflight").await {
             Ok(answer) => nodes.push(answer),
             // One node of many that does not answer is something to know before a flip, not the end of the question.
@@ -47,7 +49,8 @@ pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) ->
         }
     }
     let fleet = Fleet { safe: in_the_way.is_empty(), in_the_way, warnings, nodes };
-    output.print(&fleet, || text(&fleet))?;
+    let first = clients.first().context("no node was named")?;
+    output.print(&with_next_steps(first, &fleet, output).await, || text(&fleet))?;
     Ok(if fleet.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
-use super::gates::{MAJORITY, Passage, SKEW, VERSIONS, closed, reached};
+use super::gates::{MAJORITY, Passage, SKEW, VERSIONS, closed, gates, reached};
 use super::words::few;
 use crate::kv::StoreKind;
 use crate::migration::{MigrationStatus, Objection};
@@ -66,6 +66,16 @@ impl Fleet {
             _ => Some(format!("{node} has not answered")),
         };
         self.nodes.iter().filter_map(answer).collect()
+    }
+
+    /// Why an order with this canary and these overrides makes no sense: it names a node or a gate that there is not.
+    #[must_use]
+    pub fn misnamed(&self, canary: &BTreeSet<String>, overrides: &BTreeMap<String, String>) -> Option<String> {
+        if let Some(unknown) = canary.iter().find(|id| !self.nodes.contains_key(*id)) {
+            return Some(format!("no live node is called {unknown}"));
+        }
+        let unknown = overrides.keys().find(|gate| gates().all(|known| known != *gate))?;
+        Some(format!("there is no gate {unknown}; gates are {}", gates().collect::<Vec<_>>().join(", ")))
     }
 
     /// Why whoever sees this must not decide for all: it sees no more than half of them, and the others may live on

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::guide::{
-    Ack, Chain, Epoch, EpochId, Leader, Next, Patience, Stage, Step, aim, begins_seal, few, gates, reached,
+    Ack, Chain, Epoch, EpochId, Leader, Next, Patience, Stage, Step, aim, begins_seal, few, reached,
     seal_or_stay,
 };
 use annulus_core::kv::{CasAction, Mergeable as _, StoreError, Value};
@@ -26,12 +26,9 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
     let _turn = shared.turn.lock().await;
     shared.learn_latest().await;
     let fleet = shared.fleet().await;
-    let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases } = order;
-    if let Some(unknown) = canary.iter().find(|id| !fleet.nodes.contains_key(*id)) {
-        return Err(format!("no live node is called {unknown}"));
-    }
-    if let Some(unknown) = overrides.keys().find(|gate| gates().all(|known| known != *gate)) {
-        return Err(format!("there is no gate {unknown}; gates are {}", gates().collect::<Vec<_>>().join(", ")));
+    let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases, check_only } = order;
+    if let Some(reason) = fleet.misnamed(&canary, &overrides) {
+        return Err(reason);
     }
     let (id, epoch) = follow_up(&shared, goal)?;
     let stage = epoch.stage;
@@ -47,6 +44,9 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
             return Err(format!("there is no way from {stage} to {goal}"));
         }
         all_are_at(&shared, &epoch, &overrides).await?;
+    }
+    if check_only {
+        return Ok(shared.state.lock().chain.clone());
     }
     let canary = Some(canary).filter(|canary| !canary.is_empty());
     let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);

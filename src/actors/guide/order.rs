@@ -29,6 +29,9 @@ pub struct GuideOrder {
     /// Whether the runtime file counts again at the end.
     #[serde(default)]
     pub releases: bool,
+    /// Whether nothing is decided: the order is only refused, or not, as it would be now.
+    #[serde(default)]
+    pub check_only: bool,
 }
 
 impl GuideOrder {
@@ -39,7 +42,7 @@ impl GuideOrder {
     #[must_use]
     pub fn to(goal: Stage) -> Self {
         let is_off = goal == Stage::Wired;
-        let (canary, overrides) = (BTreeSet::new(), BTreeMap::new());
-        Self { goal, back: is_off, reason: String::new(), canary, soak_ms: None, overrides, releases: is_off }
+        let (reason, canary, overrides) = (String::new(), BTreeSet::new(), BTreeMap::new());
+        Self { goal, back: is_off, reason, canary, soak_ms: None, overrides, releases: is_off, check_only: false }
     }
 }
