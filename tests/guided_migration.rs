@@ -9,8 +9,9 @@ use annulus::clock::Now;
 use annulus::config::StoreKind;
 use annulus::http::types::GuideOrder;
 use annulus::migration::{Rollback, Stage};
+use annulus::stores::memory::Memory;
 use annulus::testing::Cluster;
-use annulus::{JSON_PREFIX, Node, Severity};
+use annulus::{Config, JSON_PREFIX, Node, Severity};
 use annulus_testkit::guided::{self, wait_for};
 
 const NODES: usize = 4;
@@ -159,6 +160,54 @@ fn who_leaves_takes_its_answer_along_and_who_lives_says_it_again_when_it_was_rem
     cluster.until("node-1 has answered again", || answers(&cluster) == NODES - 1);
     cluster.advance(5 * SECOND);
     assert_eq!(answers(&cluster), NODES - 1);
+}
+
+#[test]
+fn of_two_who_lead_at_once_one_is_told_to_stop() {
+    let cluster = guided::fleet(NODES, 5);
+    cluster.advance(10 * SECOND);
+    let lead = |node: usize, goal| cluster.node(node).guide(order(goal));
+    let both = cluster.run(async { tokio::join!(lead(0, Stage::Dual), lead(1, Stage::Shadow)) });
+    let (goal, refused) = match both {
+        (Ok(()), Err(refused)) => (Stage::Dual, refused),
+        (Err(refused), Ok(())) => (Stage::Shadow, refused),
+        both => panic!("{both:?}"),
+    };
+    assert!(refused.to_string().contains("somebody else has decided something meanwhile"), "{refused}");
+    wait_for(&cluster, 2, goal);
+    assert_eq!(cluster.node(2).guide_log().unwrap().breaks, []);
+}
+
+#[test]
+fn a_node_that_reaches_neither_store_goes_by_its_disk_and_says_when_that_is_damaged() {
+    let (folder, memory) = (tempfile::tempdir().unwrap(), Memory::default());
+    let (disks, shared) = (folder.path().to_owned(), memory.clone());
+    let builder = Cluster::builder(NODES).configure(move |number, config| {
+        guided::configure(config);
+        config.node.data_dir = disks.join(number.to_string()).display().to_string();
+    });
+    let mut cluster = builder.build_with(move |_, builder| builder.memory_store(shared.clone())).start();
+    cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
+    wait_for(&cluster, 0, Stage::Flipped);
+
+    memory.set_available(false);
+    cluster.cut(&[3], &[0, 1, 2]);
+    cluster.kill(3);
+    cluster.restart(3);
+    cluster.advance(60 * SECOND);
+    assert_eq!((cluster.node(3).stage(), primary(cluster.node(3))), (Some(Stage::Flipped), StoreKind::Memberlist));
+
+    // By its configuration alone it would read the old store.
+    let unguided = Config::clone(cluster.node(3).config()).with(|config| config.migration.enabled = false);
+    cluster.kill(3);
+    let refused = cluster.run(async { Node::builder(unguided).start_local() }).unwrap_err().to_string();
+    assert!(refused.contains("took part in a guided migration that is at flipped"), "{refused}");
+
+    std::fs::write(folder.path().join("3/migration.json"), "{").unwrap();
+    cluster.restart(3);
+    assert!(cluster.node(3).problems().iter().any(|problem| problem.code == "migration_forgotten"));
+    cluster.heal();
+    cluster.until("gossip tells it", || primary(cluster.node(3)) == StoreKind::Memberlist);
 }
 
 #[test]

@@ -95,7 +95,8 @@ impl State {
         it.said = Some(ack(&it.follower, it.at.unwrap()));
     }
 
-    /// Whoever starts reads what the stores have, before it does anything.
+    /// Whoever starts reads what the stores have, before it does anything: its disk may be any number of decisions
+    /// behind. One that reaches neither store goes by its disk, but nobody sees it, so here it is still down.
     fn start(&mut self, node: usize, has_disk: bool) {
         let (id, latest) = self.latest();
         let it = &mut self.nodes[node];

@@ -253,6 +253,15 @@ fn whoever_leads_is_killed_over_each_of_his_decisions() {
 }
 
 #[test]
+fn whoever_leads_is_killed_over_each_decision_of_seal_and_finish() {
+    let all = seeds("leader killed after the flip", |seed| {
+        // The order, and three for each of the two steps.
+        led(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 7))
+    });
+    assert_eq!(all.count("leader killed over a decision"), *SEEDS, "{all:?}");
+}
+
+#[test]
 fn a_rollout_begins_while_the_first_are_watched() {
     let all = seeds("rollout during the soak", |seed| {
         led(seed, Stage::Flipped, Fault::None, |world, guides| {
