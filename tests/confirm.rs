@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use annulus::kv::{CasOutcome, LwwMap};
 use annulus::node::Concern;
+use annulus::testing::Cluster;
 use annulus::{JSON_PREFIX, Node};
-use annulus_testkit::fleet::{Fleet, PATIENCE, id, until};
+use annulus_testkit::fleet::{Fleet, PATIENCE};
 use annulus_testkit::page;
 use serde_json::{Value, json};
 
@@ -28,7 +29,7 @@ async fn has(node: &Node, entry: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_is_confirmed_by_those_who_have_it() {
-    let mut fleet = Fleet::start(5, |_, _| {}).await;
+    let fleet = Fleet::start(5, |_, _| {}).await;
     let key = format!("{JSON_PREFIX}flags");
     let writer = fleet.nodes[0].clone();
     for (number, (concern, at_least)) in
@@ -62,13 +63,19 @@ async fn a_write_is_confirmed_by_those_who_have_it() {
     let error = writer.confirm(&key, &written, Concern::Nodes(6), short).await.unwrap_err();
     assert_eq!((error.by.len(), error.silent.len()), (4, 0), "{error}");
 
-    // One that died a moment ago, and is not known to be dead.
-    fleet.take(&id(5)).stop().await;
-    let written = write(&writer, "without the fifth").await;
-    let error = writer.confirm(&key, &written, Concern::Nodes(5), short).await.unwrap_err();
-    assert!(error.silent.contains(&id(5)) || error.by.len() == 3, "{error}");
-    assert!(error.to_string().contains("written here and not confirmed"), "{error}");
-    until("it is everywhere all the same", async || has(&fleet.nodes[3], "without the fifth").await).await;
     assert!(page(&writer, "/metrics").await.1.contains("annulus_comparisons_total"));
     fleet.stop().await;
+}
+
+#[test]
+fn who_died_a_moment_ago_is_named_and_the_write_stands() {
+    let mut cluster = Cluster::new(5);
+    cluster.kill(4);
+    let (writer, key) = (cluster.node(0), format!("{JSON_PREFIX}flags"));
+    let written = cluster.run(write(writer, "without the fifth"));
+    let error = cluster.run(writer.confirm(&key, &written, Concern::Nodes(5), Duration::from_secs(1))).unwrap_err();
+    assert_eq!((error.by.len(), &error.silent[..]), (3, &["node-4".to_owned()][..]), "{error}");
+    let said = error.to_string();
+    assert!(said.contains("written here and not confirmed") && said.ends_with("no word from node-4"), "{said}");
+    assert!(cluster.nodes().all(|node| cluster.run(has(node, "without the fifth"))));
 }

@@ -653,3 +653,16 @@ async fn a_socket_takes_the_place_of_an_address_and_data_centre_and_namespace_ar
     }
     assert_eq!(read(&at_socket, "key").await.get("a"), Some("x"));
 }
+
+/// Only Consul Enterprise has partitions, and others pass over the question.
+#[tokio::test]
+async fn a_partition_is_asked_for() {
+    use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let host = listener.local_addr().unwrap().to_string();
+    let store = open(ConsulOptions { partition: "team a".to_owned(), ..config(host) });
+    let asked = async { BufReader::new(listener.accept().await.unwrap().0).lines().next_line().await.unwrap() };
+    let line = tokio::select! { line = asked => line.unwrap(), found = store.get("key") => panic!("{found:?}") };
+    assert!(line.starts_with("GET /v1/kv/key?") && line.contains("partition=team%20a"), "{line}");
+}

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use annulus::clock::Now;
 use annulus::config::Compression;
 use annulus::kv::LwwMap;
+use annulus::node::Concern;
 use annulus::ring::InstanceState;
 use annulus::swim::MemberState;
 use annulus::{JSON_PREFIX, Node, NodeEvent};
@@ -17,6 +18,7 @@ use annulus_testkit::beside_dskit::{
     write,
 };
 use annulus_testkit::dskit_peer::{self, DskitPeer, ours, same_owners, theirs};
+use annulus_testkit::figure;
 use annulus_testkit::fleet::{self, RING, RING_KEY, live_members, member_state, until, until_seen};
 use annulus_testkit::interop::matrix::{Peer, Scenario, passed};
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -59,17 +61,17 @@ async fn members_join_both_ways_and_are_one_ring() {
         flags.insert(Now::read(), "dark-mode", true.into());
         Ok::<_, std::convert::Infallible>(())
     };
-    one.kv::<Flags>(JSON_PREFIX).update("flags", switch).await.unwrap();
+    let written = one.kv::<Flags>(JSON_PREFIX).update("flags", switch).await.unwrap();
+    let key = format!("{JSON_PREFIX}flags");
+    one.confirm(&key, &written, Concern::Nodes(2), fleet::PATIENCE).await.unwrap();
+    let unconfirmed = one.confirm(&key, &written, Concern::Nodes(3), Duration::from_secs(1)).await.unwrap_err();
+    assert!(unconfirmed.silent.contains(&"theirs-1".to_owned()), "it never counts: {unconfirmed}");
     until("the other one has it", async || two.kv::<Flags>(JSON_PREFIX).get("flags").await.unwrap().is_some()).await;
-    let counted = |metrics: &str, name: &str| {
-        let line = metrics.lines().find(|line| line.starts_with(name));
-        line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
-    };
-    let beats = || counted(&two.metrics(), "annulus_compact_heartbeats_total").unwrap();
+    let beats = || figure(&two.metrics(), "annulus_compact_heartbeats_total");
     until("heartbeats come in few bytes", async || beats() > 10.0).await;
     let theirs = first.metrics().await;
-    assert!(counted(&theirs, "memberlist_client_received_broadcasts_total").unwrap() > 10.0, "{theirs}");
-    assert_eq!(counted(&theirs, "memberlist_client_received_broadcasts_invalid_total"), Some(0.0));
+    assert!(figure(&theirs, "memberlist_client_received_broadcasts_total") > 10.0, "{theirs}");
+    assert!(theirs.contains("\nmemberlist_client_received_broadcasts_invalid_total 0\n"), "{theirs}");
     one.stop().await;
     two.stop().await;
 }

@@ -6,12 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use annulus::clock::Now;
 use annulus::config::{Config, PartitionRingConfig, StoreKind};
-use annulus::{Node, RangeChange};
+use annulus::kv::LwwMap;
+use annulus::testing::Cluster;
+use annulus::{JSON_PREFIX, Node, RangeChange};
 use annulus_testkit::dskit_peer::{DskitPeer, gossip_like_grafana};
 use annulus_testkit::fleet::{self, MIRROR, PATIENCE, RING, RING_KEY, RuntimeFile, two_stores};
 use annulus_testkit::mixed_fleet::KEY;
-use annulus_testkit::{page, wait_until};
+use annulus_testkit::{figure, page, wait_until};
 use futures_util::StreamExt as _;
 
 const LABEL: &str = "metrics";
@@ -167,4 +170,70 @@ async fn every_metric_of_dskits_is_in_the_reference_and_those_that_are_here_are_
             assert_eq!(*found, shape, "{name}");
         }
     }
+}
+
+/// By how much a metric of a node grows over something that is done.
+fn grows(node: &Node, name: &str, done: impl FnOnce()) -> f64 {
+    let before = figure(&node.metrics(), name);
+    done();
+    figure(&node.metrics(), name) - before
+}
+
+#[test]
+fn whole_states_are_counted_and_exchanged_only_with_those_who_cannot_compare() {
+    for compact in [true, false] {
+        let cluster = Cluster::builder(3).configure(move |_, config| config.memberlist.compact_gossip = compact).start();
+        for name in ["pulls_total", "pulls_bytes_total", "pushes_total", "pushes_bytes_total"] {
+            let name = format!("memberlist_client_state_{name}");
+            let grown = grows(cluster.node(0), &name, || cluster.advance(Duration::from_secs(120)));
+            assert_eq!(grown == 0.0, compact, "{name} grew by {grown}");
+        }
+    }
+}
+
+#[test]
+fn the_metrics_of_the_store_count_what_happens_to_it() {
+    let second = Duration::from_secs(1);
+    let cluster = Cluster::builder(2).configure(move |_, config| {
+        config.memberlist.watch_prefix_buffer_size = 2;
+        config.memberlist.notify_interval = second;
+        config.rings[0].heartbeat_period = 3600 * second;
+        config.rings[0].heartbeat_timeout = 36_000 * second;
+    });
+    let mut cluster = cluster.start();
+    let node = &cluster.node(0).clone();
+    let shows = |name: &str| figure(&node.metrics(), name);
+    let write = |entry: &str, outcome: Result<(), &'static str>| {
+        let flags = node.kv::<LwwMap<serde_json::Value>>(JSON_PREFIX);
+        let set = |flags: &mut LwwMap<serde_json::Value>| outcome.map(|()| flags.insert(Now::read(), entry, 1.into()));
+        assert_eq!(cluster.run(flags.update("flags", set)).is_ok(), outcome.is_ok());
+    };
+    for (name, expected) in [("attempt", 3.0), ("success", 2.0), ("failure", 1.0)] {
+        let three = || [("a", Ok(())), ("b", Ok(())), ("c", Err("no"))].map(|(n, end)| write(&format!("{name} {n}"), end));
+        assert_eq!(grows(node, &format!("memberlist_client_cas_{name}_total"), || _ = three()), expected, "{name}");
+    }
+
+    // A watcher is told once a second, whatever is written meanwhile. It reads nothing, and two changes may wait.
+    cluster.advance(60 * second);
+    let _watch = node.store().watch_prefix(JSON_PREFIX);
+    for round in 0..5 {
+        (0..3).for_each(|number| write(&format!("{round} {number}"), Ok(())));
+        cluster.advance(second);
+    }
+    assert_eq!(shows(&format!("memberlist_client_watch_prefix_dropped_notifications{{prefix=\"{JSON_PREFIX}\"}}")), 3.0);
+
+    let queued = || shows("memberlist_client_messages_in_broadcast_queue_bytes");
+    cluster.until("updates wait to be sent again", || {
+        write(&format!("{:?}", cluster.elapsed()), Ok(()));
+        queued() > 0.0
+    });
+    cluster.until("all are sent", || queued() == 0.0);
+
+    let ring = node.ring(annulus::testing::RING).unwrap();
+    assert_eq!(grows(node, "lifecycler_read_only", || cluster.run(ring.set_read_only(true)).unwrap()), 1.0);
+
+    let of_ring = |name: &str| shows(&format!("memberlist_client_kv_store_value_{name}{{key=\"{RING_KEY}\"}}"));
+    cluster.leave(1);
+    cluster.until("the tombstone is counted", || of_ring("tombstones") == 1.0);
+    cluster.until("it is forgotten", || (of_ring("tombstones"), of_ring("tombstones_removed_total")) == (0.0, 1.0));
 }

@@ -5,12 +5,8 @@
 use std::time::Duration;
 
 use annulus_testkit::dskit_peer::{DskitPeer, gossip_like_grafana};
+use annulus_testkit::figure;
 use annulus_testkit::fleet::{self, until_seen};
-
-fn counted(metrics: &str, name: &str) -> f64 {
-    let line = metrics.lines().find(|line| line.starts_with(name));
-    line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or_default()
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn beacons_are_read_both_ways() {
@@ -26,8 +22,8 @@ async fn beacons_are_read_both_ways() {
     (tracker.enabled, tracker.beacon_interval) = (true, Duration::from_secs(1));
     let node = annulus::Node::builder(config).start().await.unwrap();
     const RECEIVED: &str = "memberlist_propagation_tracker_beacons_received_total";
-    until_seen("theirs come here", || node.metrics(), async || counted(&node.metrics(), RECEIVED) >= 2.0).await;
-    until_seen("ours come there", || peer.log(), async || counted(&peer.metrics().await, RECEIVED) >= 2.0).await;
+    until_seen("theirs come here", || node.metrics(), async || figure(&node.metrics(), RECEIVED) >= 2.0).await;
+    until_seen("ours come there", || peer.log(), async || figure(&peer.metrics().await, RECEIVED) >= 2.0).await;
     let metrics = node.metrics();
     assert!(metrics.contains("memberlist_propagation_tracker_delay_seconds_bucket{le=\"+Inf\"}"), "{metrics}");
     node.stop().await;

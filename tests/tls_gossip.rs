@@ -21,6 +21,7 @@ use annulus_testkit::fleet::{Fleet, id, live_members, ring_ids, until_seen};
 use annulus_testkit::keeping_notes::codecs;
 use annulus_testkit::problems::{over, problem, told};
 use futures_util::{FutureExt as _, StreamExt as _};
+use tokio_rustls::{TlsConnector, rustls};
 
 /// Timings for a machine that does other things as well: a probe takes two handshakes, without optimisation here, and
 /// nobody may be taken for dead.
@@ -45,9 +46,7 @@ type Change<'a> = &'a dyn Fn(&MemberFiles, &mut Config);
 
 /// A figure of a node's metrics, by name and labels; 0 where there is none.
 fn figure(node: &Node, name: &str) -> f64 {
-    let metrics = node.metrics();
-    let line = metrics.lines().find(|line| line.starts_with(name));
-    line.map_or(0.0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
+    annulus_testkit::figure(&node.metrics(), name)
 }
 
 /// Waits until a node has counted a failed handshake.
@@ -123,6 +122,38 @@ async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
         stranger.stop().await;
     }
     fleet.complete().await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_has_no_version_or_suite_in_common_is_refused_with_the_settings_to_compare() {
+    let files = Arc::new(MemberFiles::of(&Authority::new("ours")));
+    let fleet = Fleet::start(1, move |_, config| files.apply(config)).await;
+    let tls12 = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
+    let offers = async |suite_name: &str, to: &Node| {
+        let mut provider = rustls::crypto::ring::default_provider();
+        provider.cipher_suites.retain(|suite| suite.suite().as_str() == Some(suite_name));
+        let client = rustls::ClientConfig::builder_with_provider(provider.into());
+        let client = client.with_protocol_versions(&[&rustls::version::TLS12]).unwrap();
+        let client = client.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+        let stream = tokio::net::TcpStream::connect(to.gossip_addr().unwrap()).await.unwrap();
+        TlsConnector::from(Arc::new(client)).connect("localhost".try_into().unwrap(), stream).await.unwrap_err()
+    };
+    // It trusts nobody, so a handshake gets as far as the certificate at best.
+    let certificate = offers(tls12, &fleet.nodes[0]).await.to_string();
+    assert!(certificate.contains("UnknownIssuer"), "{certificate}");
+
+    let newest = stranger(&fleet, 2, |config| config.memberlist.tls_min_version = "VersionTLS13".to_owned()).await;
+    let other = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384".to_owned();
+    let picky = stranger(&fleet, 3, |config| config.memberlist.tls_cipher_suites = vec![other.clone()]).await;
+    for node in [newest, picky] {
+        let refused = offers(tls12, &node).await.to_string();
+        assert!(refused.contains("fatal alert"), "{refused}");
+        failed(&node, "in", "nothing_in_common").await;
+        let said = told(&node, "tls_failed").await;
+        assert!(said.text.contains("memberlist.tls_min_version and tls_cipher_suites"), "{said}");
+        node.stop().await;
+    }
     fleet.stop().await;
 }
 

@@ -108,6 +108,13 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
+/// The first sample on a page of metrics that begins so: with a name, and perhaps labels. 0 where there is none.
+#[must_use]
+pub fn figure(metrics: &str, name: &str) -> f64 {
+    let line = metrics.lines().find(|line| line.starts_with(name));
+    line.map_or(0.0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
+}
+
 /// Says that a test does not run here, and why. Where everything is required, that is a failure.
 ///
 /// # Panics

@@ -186,3 +186,31 @@ pub(super) struct Written<T> {
     /// Whether the actor has to look at its timer.
     pub(super) expires: bool,
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use annulus_core::kv::LwwMap;
+
+    use super::*;
+
+    #[test]
+    fn what_came_in_one_batch_is_published_once() {
+        let codecs = Arc::new(Codecs::default());
+        codecs.register("flags", Arc::new(LwwMap::<u8>::codec()));
+        // Every publication counts as one that the watcher is too slow for.
+        let notifying = Notifying { buffer: 0, ..Notifying::default() };
+        let shared = GossipShared::new("a", GossipConfig::default(), notifying, codecs, EventHub::default());
+        let _watch = shared.hub.watch_prefix("");
+        shared.write(|store, now| {
+            for name in ["one", "two", "three"] {
+                let mut map = LwwMap::new();
+                map.insert(now, name, 1_u8);
+                store.join(now, "flags", &Value::new(map)).unwrap();
+            }
+        });
+        let published = shared.hub.get("flags").unwrap().value;
+        assert_eq!((shared.hub.skipped()[""], published.downcast_ref::<LwwMap<u8>>().unwrap().iter().count()), (1, 3));
+    }
+}

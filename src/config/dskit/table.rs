@@ -1,8 +1,7 @@
 //! What each setting of dskit is here: another key, something else to write, or nothing. One row a setting, in the
 //! blocks in which Mimir, Loki and Tempo have them.
 //!
-//! `tests/data/dskit/keys.tsv` lists what there is upstream, and a test asks for a row of each. A key of ours that the
-//! table names may still be on its way: see `COMING` in `tests.rs`.
+//! `tests/data/dskit/keys.tsv` lists what there is upstream, and a test asks for a row of each.
 
 use self::Here::{Instead, Key, Nothing, Part};
 
