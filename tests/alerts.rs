@@ -71,6 +71,10 @@ fn every_rule_does_what_its_tests_say_over_a_rollout_a_scale_down_and_a_move() {
     for (alert, _) in rules(&deployed("prometheus/alerts.yaml"), "alert") {
         assert!(cases.contains(&format!("alertname=\"{alert}\"")), "no test lets {alert} fire");
     }
+    let cases = deployed("prometheus/tests/recording.yaml");
+    for (name, _) in rules(&deployed("prometheus/recording.yaml"), "record") {
+        assert!(cases.contains(&format!("expr: {name}\n")), "no test looks at {name}");
+    }
 }
 
 #[test]

@@ -196,7 +196,7 @@ async fn the_kit_runs_in_kubernetes_and_is_rolled_pod_by_pod() {
         return;
     }
     let Some(programs) = std::env::var_os("ANNULUS_KUBERNETES") else {
-        return println!("SKIPPED: ANNULUS_KUBERNETES is no folder with kube-apiserver and the others");
+        return annulus_testkit::skip_or_fail("ANNULUS_KUBERNETES is no folder with kube-apiserver and the others");
     };
     let (Some(kit), Some(mut kubernetes)) = (kit(), Kubernetes::start(programs.into()).await) else { return };
     let secrets: Vec<_> = SECRETS.iter().map(|(key, value)| format!("--from-literal={key}={value}")).collect();

@@ -79,8 +79,8 @@ async fn the_program_of_the_image_runs_with_nothing_around_it() {
 
     let program = image.join("usr/bin/annulus");
     let headers = Command::new("readelf").args(["--program-headers", "--wide"]).arg(&program).output();
-    let headers = headers.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    assert!(!headers.contains("INTERP"), "it is not static: {headers}");
+    let headers = String::from_utf8(headers.expect("readelf, of binutils").stdout).unwrap();
+    assert!(headers.contains("LOAD") && !headers.contains("INTERP"), "it is not static: {headers}");
     let size = fs::metadata(&program).unwrap().len();
     println!(
         "SOAK image: {} MB, the program runs as its user with nothing around it and a file system that is read-only",
