@@ -60,8 +60,8 @@ impl DebugCommand {
         writeln!(file, "{}", json!({ "annulus": env!("CARGO_PKG_VERSION"), "taken": taken, "nodes": clients.len() }))?;
         let mut silent = Vec::new();
         for client in &clients {
-            let answers = answers(client).await;
-            if answers.values().all(|answer| answer.get("error").is_some()) {
+            let (answers, answered) = answers(client).await;
+            if !answered {
                 silent.push(client.url().to_owned());
             }
             writeln!(file, "{}", json!({ "node": client.url(), "answers": answers }))?;
@@ -91,15 +91,17 @@ fn create(path: &Path) -> anyhow::Result<BufWriter<File>> {
     Ok(BufWriter::new(file))
 }
 
-/// What a node says, by path; where it refuses, why.
-async fn answers(client: &Client) -> Map<String, Value> {
-    let mut answers = Map::new();
+/// What a node says, by path; where it refuses, why. And whether it answered at all.
+async fn answers(client: &Client) -> (Map<String, Value>, bool) {
+    let (mut answers, mut answered) = (Map::new(), false);
     for path in PATHS {
-        let answer = match client.text(path).await {
+        let text = client.text(path).await;
+        answered |= text.is_ok();
+        let answer = match text {
             Ok(text) => serde_json::from_str(&text).unwrap_or(Value::String(text)),
             Err(error) => json!({ "error": format!("{error:#}") }),
         };
         answers.insert(path.to_owned(), answer);
     }
-    answers
+    (answers, answered)
 }

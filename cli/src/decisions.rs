@@ -1,5 +1,5 @@
-//! `annulus migrate log`: what was decided in a guided migration. Several decisions make a step; people see a row for each
-//! step, with when it began, who led, and what became of it. JSON has the decisions themselves.
+//! `annulus migrate log`: what was decided in a guided migration. Several decisions make a step; people see a row for
+//! each step, with when it began, who led, and what became of it. JSON has the decisions themselves.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;

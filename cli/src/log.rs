@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use annulus::{Node, Severity};
@@ -60,20 +60,16 @@ struct Lost {
 impl Lost {
     fn add(&self, reason: String) {
         self.lines.fetch_add(1, Ordering::Relaxed);
-        *lock(&self.reason) = Some(reason);
+        *self.reason.lock() = Some(reason);
     }
 
     /// Why lines are lost, or soon will be.
     fn reason(&self) -> Option<String> {
-        let stuck = lock(&self.writing).map(|since| since.elapsed()).filter(|waits| *waits >= STUCK);
+        let stuck = self.writing.lock().map(|since| since.elapsed()).filter(|waits| *waits >= STUCK);
         stuck
             .map(|waits| format!("its reader has taken nothing for {} s", waits.as_secs()))
-            .or_else(|| lock(&self.reason).clone())
+            .or_else(|| self.reason.lock().clone())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Log {
@@ -150,12 +146,12 @@ fn write_all(lines: &Receiver<Line>, lost: &Lost) {
         match line {
             Line::UpToHere(done) => drop(done.send(())),
             Line::Text(text) => {
-                *lock(&lost.writing) = Some(Instant::now());
+                *lost.writing.lock() = Some(Instant::now());
                 match write(&mut io::stderr(), &text) {
-                    Ok(()) => *lock(&lost.reason) = None,
+                    Ok(()) => *lost.reason.lock() = None,
                     Err(error) => lost.add(error.to_string()),
                 }
-                *lock(&lost.writing) = None;
+                *lost.writing.lock() = None;
             }
         }
     }

@@ -94,7 +94,7 @@ pub use rings::{RingConfig, TokenStrategy};
 pub use runtime::{MultiKvConfig, Poll, RuntimeConfig, RuntimeError, RuntimeLoader};
 use schema::section;
 pub use text::MAX_FILE_BYTES;
-pub use units::{ByteSize, SECRET_MASK, Secret, format_duration, parse_duration};
+pub use units::{ByteSize, DurationError, SECRET_MASK, Secret, format_duration, parse_duration};
 
 /// Below this prefix every node keeps maps of JSON values: what people and scripts use over HTTP without writing a
 /// codec.

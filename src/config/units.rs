@@ -152,13 +152,25 @@ impl<'de> Deserialize<'de> for ByteSize {
 ///
 /// # Errors
 ///
-/// A sentence that says what is wrong, without the key.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+/// [`DurationError`].
+pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     if let Some(hint) = unit_hint(text) {
-        return Err(hint);
+        return Err(DurationError::NoFixedLength(hint));
     }
-    humantime::parse_duration(text).map_err(|e| e.to_string())
+    humantime::parse_duration(text).map_err(|error| DurationError::Malformed(error.to_string()))
+}
+
+/// Why a text is no duration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DurationError {
+    /// It has months or years; with what to write instead.
+    #[error("{0}")]
+    NoFixedLength(String),
+    /// It is not made of numbers with units; with what is wrong, and where.
+    #[error("{0}")]
+    Malformed(String),
 }
 
 /// What to write instead of a unit that has no fixed length.
@@ -284,7 +296,7 @@ mod tests {
     fn units_without_a_fixed_length_are_refused_with_what_to_write() {
         for (text, hint) in [("1M", "`1m`"), ("1h5M", "`1h5m`"), ("1month", "30d"), ("2y", "30d"), ("1year 2d", "30d")]
         {
-            assert!(parse_duration(text).unwrap_err().contains(hint), "{text}: {:?}", parse_duration(text));
+            assert!(parse_duration(text).unwrap_err().to_string().contains(hint), "{text}: {:?}", parse_duration(text));
         }
     }
 

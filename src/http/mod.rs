@@ -88,5 +88,5 @@ pub use self::caller::{Caller, in_process};
 pub use self::response::{Body, Response};
 pub use self::route::{ROUTES, Route};
 pub use self::server::{ServeError, Server, bind, serve};
-pub use self::token::{AdminError, token_of};
+pub use self::token::{AdminError, TokenError, token_of};
 pub use self::until_ready::{UntilReady, Waiting};

@@ -40,23 +40,44 @@ pub enum AdminError {
         /// The file.
         file: PathBuf,
         /// What is wrong with it, and what to do.
-        reason: &'static str,
+        reason: TokenError,
     },
+}
+
+/// Why no request could carry what a token file holds. Each reads on from "the file".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TokenError {
+    /// As some editors of Windows save it.
+    #[error("is written in UTF-16; write the token in ASCII")]
+    Utf16,
+    /// It is not UTF-8.
+    #[error("is not text; write the token in ASCII")]
+    NoText,
+    /// It is text that fits no header.
+    #[error("has more than one line, or characters that no HTTP header can carry; write one token in ASCII")]
+    NoHeader,
+    /// It is a directory, a pipe or a device.
+    #[error("is no regular file")]
+    NoFile,
+    /// It has more than 64 KiB.
+    #[error("has more than 64 KiB; write nothing but the token into it")]
+    TooLarge,
 }
 
 /// The token in the bytes of a token file: what is left without a byte order mark and the white space around it. Empty
 /// when there is nothing in it.
 ///
 /// # Errors
-/// What is wrong with the file: no request could carry what it holds.
-pub fn token_of(bytes: &[u8]) -> Result<&str, &'static str> {
+/// [`TokenError`].
+pub fn token_of(bytes: &[u8]) -> Result<&str, TokenError> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err("is written in UTF-16; write the token in ASCII");
+        return Err(TokenError::Utf16);
     }
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let token = std::str::from_utf8(bytes).map_err(|_| "is not text; write the token in ASCII")?.trim();
+    let token = std::str::from_utf8(bytes).map_err(|_| TokenError::NoText)?.trim();
     if !token.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
-        return Err("has more than one line, or characters that no HTTP header can carry; write one token in ASCII");
+        return Err(TokenError::NoHeader);
     }
     Ok(token)
 }
@@ -75,13 +96,13 @@ pub(super) fn read(file: &Path) -> Result<TokenFile, AdminError> {
     let metadata = std::fs::metadata(file).map_err(unreadable)?;
     // Opening anything else may wait for ever.
     if !metadata.is_file() {
-        return Err(unusable("is no regular file"));
+        return Err(unusable(TokenError::NoFile));
     }
     let mut bytes = Vec::new();
     let opened = std::fs::File::open(file).map_err(unreadable)?;
     opened.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > MAX_FILE {
-        return Err(unusable("has more than 64 KiB; write nothing but the token into it"));
+        return Err(unusable(TokenError::TooLarge));
     }
     match token_of(&bytes).map_err(unusable)? {
         "" => Err(AdminError::Empty { file: file.to_owned() }),

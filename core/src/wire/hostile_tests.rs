@@ -1,27 +1,40 @@
 //! The catalogue of hostile bytes, row by row: what stands against each, and the tests that no other file has.
 //!
-//! | bytes | what stands against them | tests |
-//! |---|---|---|
-//! | a label header alone, of length 0, longer than the rest | refused | `tests`: a_packet_that_ends_too_early_is_refused; `label` |
-//! | a label of 255 bytes, not UTF-8 | compared as bytes, escaped when shown | `label`; here |
-//! | a label twice, or on one transport only | refused; compared before anything is answered | `tests`, `layer_tests`: each_layer_…; `stream_tests`: only_the_dialer_sends_a_label |
-//! | a blob that is too short, cut, of another version or key or label or transport | one answer for all of them; at most eight keys are tried | `crypt_tests`; `layer_tests`: another_key_or_label_or_transport_is_refused; `keyring` |
-//! | a padding of 0, beyond 16, beyond the text, uneven | refused, and the plaintext is overwritten | `crypt_tests`: a_padding_that_is_not_in_order_is_refused |
-//! | an encrypted frame of 4 GiB | refused before it is read | `layer_tests`: an_encrypted_frame_that_is_too_long_… |
-//! | a checksum of four bytes, wrong, or twice | once, outermost after decryption | `tests`: the_checksum_is_…, each_layer_… |
-//! | LZW that explodes, without its end, of codes that nothing defined; an unknown algorithm | stops at the limit and one; table of 4 096; empty is refused | `compress_tests`; here |
-//! | LZW that begins with no literal, or never clears its table | refused; read | here |
-//! | snappy that claims 4 GiB, a varint beyond five bytes, another length than it has | refused before anything is made | `compress_tests` |
-//! | snappy that copies from offset 0 or from before its beginning, literals past the end | refused | here |
-//! | a compound of 0 or 255 parts, cut, with empty parts, in a compound | leaves only; a bad part spoils no other | `tests`: parts_of_a_compound_…, a_compound_that_is_cut_… |
-//! | a packet whose layers or parts together cost too much | one budget for all of them | here |
-//! | msgpack nested deep, with lengths of 2³²−1, wrong types, keys twice or missing or unknown, negative, ext, floats, old and new forms | depth 8, 16 keys, fixed structs | `msgpack_tests` |
-//! | meta beyond 512 bytes, addresses of another length, versions of fewer than six bytes | refused | `tests`: fields_beyond_their_limits_are_refused, versions_are_six_bytes_or_none |
-//! | a member without address, port or versions | read here (a push/pull may leave the port out), refused by the membership | `swim::rules` |
-//! | a name with control characters, of more than 255 bytes | refused; where it is that of the speaker and not of the subject, it counts as empty. The catalogue says 128; names of hosts have up to 253 | here; `tests` |
-//! | a push/pull of −1, 2³¹ or a million members, a state of −1, 2³¹ or more than there is | at most 65 536 members, made as they come | `stream_tests`: a_header_that_claims_too_much_…, a_claim_makes_no_memory |
-//! | a member in state 4 or −1, or twice | read, and ignored by the merge | `stream_tests`: a_member_that_we_do_not_accept_…; here |
-//! | dskit's framing: an unknown type, cut, a wrong digest, without end | refused; a wrong digest too, which dskit lets pass | `grafana` |
+//! - a label header alone, of length 0, longer than the rest: refused (`tests`:
+//!   a_packet_that_ends_too_early_is_refused; `label`)
+//! - a label of 255 bytes, not UTF-8: compared as bytes, escaped when shown (`label`; here)
+//! - a label twice, or on one transport only: refused; compared before anything is answered (`tests`, `layer_tests`:
+//!   each_layer_…; `stream_tests`: only_the_dialer_sends_a_label)
+//! - a blob that is too short, cut, of another version or key or label or transport: one answer for all of them; at
+//!   most eight keys are tried (`crypt_tests`; `layer_tests`: another_key_or_label_or_transport_is_refused; `keyring`)
+//! - a padding of 0, beyond 16, beyond the text, uneven: refused, and the plaintext is overwritten (`crypt_tests`:
+//!   a_padding_that_is_not_in_order_is_refused)
+//! - an encrypted frame of 4 GiB: refused before it is read (`layer_tests`: an_encrypted_frame_that_is_too_long_…)
+//! - a checksum of four bytes, wrong, or twice: once, outermost after decryption (`tests`: the_checksum_is_…,
+//!   each_layer_…)
+//! - LZW that explodes, without its end, of codes that nothing defined; an unknown algorithm: stops at the limit and
+//!   one; table of 4 096; empty is refused (`compress_tests`; here)
+//! - LZW that begins with no literal, or never clears its table: refused; read (here)
+//! - snappy that claims 4 GiB, a varint beyond five bytes, another length than it has: refused before anything is made
+//!   (`compress_tests`)
+//! - snappy that copies from offset 0 or from before its beginning, literals past the end: refused (here)
+//! - a compound of 0 or 255 parts, cut, with empty parts, in a compound: leaves only; a bad part spoils no other
+//!   (`tests`: parts_of_a_compound_…, a_compound_that_is_cut_…)
+//! - a packet whose layers or parts together cost too much: one budget for all of them (here)
+//! - msgpack nested deep, with lengths of 2³²−1, wrong types, keys twice or missing or unknown, negative, ext, floats,
+//!   old and new forms: depth 8, 16 keys, fixed structs (`msgpack_tests`)
+//! - meta beyond 512 bytes, addresses of another length, versions of fewer than six bytes: refused (`tests`:
+//!   fields_beyond_their_limits_are_refused, versions_are_six_bytes_or_none)
+//! - a member without address, port or versions: read here (a push/pull may leave the port out), refused by the
+//!   membership (`swim::rules`)
+//! - a name with control characters, of more than 255 bytes: refused; where it is that of the speaker and not of the
+//!   subject, it counts as empty. The catalogue says 128; names of hosts have up to 253 (here; `tests`)
+//! - a push/pull of −1, 2³¹ or a million members, a state of −1, 2³¹ or more than there is: at most 65 536 members,
+//!   made as they come (`stream_tests`: a_header_that_claims_too_much_…, a_claim_makes_no_memory)
+//! - a member in state 4 or −1, or twice: read, and ignored by the merge (`stream_tests`:
+//!   a_member_that_we_do_not_accept_…; here)
+//! - dskit's framing: an unknown type, cut, a wrong digest, without end: refused; a wrong digest too, which dskit lets
+//!   pass (`grafana`)
 //!
 //! What one packet or stream may make in memory is measured in `tests/decode_allocation.rs`. Rates, deadlines and what
 //! all streams may take together are the transport's. Whatever else bytes can be is for the fuzzer (`docs/fuzzing.md`).

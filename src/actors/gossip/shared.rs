@@ -201,7 +201,7 @@ mod tests {
         codecs.register("flags", Arc::new(LwwMap::<u8>::codec()));
         // Every publication counts as one that the watcher is too slow for.
         let notifying = Notifying { buffer: 0, ..Notifying::default() };
-        let shared = GossipShared::new("a", GossipConfig::default(), notifying, codecs, EventHub::default());
+        let shared = GossipShared::new("a", GossipConfig::default(), notifying, codecs, EventHub::new(Env::default()));
         let _watch = shared.hub.watch_prefix("");
         shared.write(|store, now| {
             for name in ["one", "two", "three"] {

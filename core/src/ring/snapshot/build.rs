@@ -58,8 +58,8 @@ impl Snapshot {
     }
 
     /// [`Snapshot::with_health`] where heartbeats are judged leniently, `health_at` being behind the `clock` (see
-    /// [`HealthClock`](crate::ring::HealthClock)): what is dated ahead is so by the clock, and is no younger than when it
-    /// was seen first.
+    /// [`HealthClock`](crate::ring::HealthClock)): what is dated ahead is so by the clock, and is no younger than when
+    /// it was seen first.
     #[must_use]
     pub fn with_times(&self, ring: &Desc, health_at: Duration, clock: Duration, sightings: &Sightings) -> Self {
         let (times, options) = (Times { health: health_at, clock }, &self.circle.options);

@@ -5,28 +5,34 @@
 //! acknowledged write is nowhere, a live instance is marked as left, or a reader sees less than before. Each test also
 //! asserts that the harm was done, by counters.
 //!
-//! | What goes wrong | Test |
-//! |---|---|
-//! | Nodes flip 0, 10, 100, 600 s apart | `flips::nodes_flip_together`, `…_within_10_seconds`, `…_100_seconds`, `…_600_seconds` |
-//! | Rollback at half way | `flips::a_rollback_at_half_way` |
-//! | Two coordinators | `flips::two_coordinators_that_nodes_hear_in_different_orders` |
-//! | Join, leave and forget in the second of the flip | `flips::a_join_a_leave_and_a_forget_in_the_second_of_the_flip` |
-//! | Clock wrong by two hours on one node | `flips::a_clock_that_is_two_hours_off_on_one_node` |
-//! | 2 % of Consul's answers 1 to 30 s late | `one_copy::two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_left` |
-//! | Primary, secondary, both down, at each phase boundary | `one_copy::the_primary_is_down_at_each_phase_boundary`, `…_secondary_…`, `both_…` |
-//! | Consul index reset, snapshot restored | `one_copy::consul_is_set_back_to_a_snapshot`, `one_copy::consuls_index_begins_anew` |
-//! | etcd compacts while it is watched | `one_copy::etcd_compacts_while_it_is_watched` |
-//! | A key that nobody writes | `one_copy::a_key_that_nobody_writes_or_watches_moves_too` |
-//! | One node cut off from gossip, but not from Consul | `gossip::a_node_is_cut_off_from_gossip_and_nothing_ages_in_consul` |
-//! | Gossip split in half during the flip | `gossip::gossip_is_split_in_half_during_the_flip` |
-//! | Every node restarted once in every phase | `restarts::every_node_restarts_once_in_every_phase` |
-//! | … with the stale static configuration | `restarts::every_node_restarts_with_the_stale_static_configuration` |
-//! | `kill -9` at every step | `restarts::a_process_is_killed_at_every_step`, `restarts::an_actor_dies_at_every_step` |
-//! | All nodes killed at once, in each phase | `restarts::the_whole_fleet_is_killed_at_once_…`, also while Consul is away |
-//! | Runtime file empty, half-written, missing, invalid | `runtime_file::the_runtime_file_is_empty_half_written_missing_or_invalid` |
-//! | Nodes die in the teardown, and start with the old static configuration or the new one | `teardown::nodes_die_at_every_point_of_the_teardown` |
-//! | A Go node in the fleet | `other_kind::a_go_node_in_the_fleet` |
-//! | The known faults, put back one at a time | `put_back` |
+//! - Nodes flip 0, 10, 100, 600 s apart: `flips::nodes_flip_together`, `…_within_10_seconds`, `…_100_seconds`,
+//!   `…_600_seconds`
+//! - Rollback at half way: `flips::a_rollback_at_half_way`
+//! - Two coordinators: `flips::two_coordinators_that_nodes_hear_in_different_orders`
+//! - Join, leave and forget in the second of the flip: `flips::a_join_a_leave_and_a_forget_in_the_second_of_the_flip`
+//! - Clock wrong by two hours on one node: `flips::a_clock_that_is_two_hours_off_on_one_node`
+//! - 2 % of Consul's answers 1 to 30 s late:
+//!   `one_copy::two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_left`
+//! - Primary, secondary, both down, at each phase boundary: `one_copy::the_primary_is_down_at_each_phase_boundary`,
+//!   `…_secondary_…`, `both_…`
+//! - Consul index reset, snapshot restored: `one_copy::consul_is_set_back_to_a_snapshot`,
+//!   `one_copy::consuls_index_begins_anew`
+//! - etcd compacts while it is watched: `one_copy::etcd_compacts_while_it_is_watched`
+//! - A key that nobody writes: `one_copy::a_key_that_nobody_writes_or_watches_moves_too`
+//! - One node cut off from gossip, but not from Consul:
+//!   `gossip::a_node_is_cut_off_from_gossip_and_nothing_ages_in_consul`
+//! - Gossip split in half during the flip: `gossip::gossip_is_split_in_half_during_the_flip`
+//! - Every node restarted once in every phase: `restarts::every_node_restarts_once_in_every_phase`
+//! - … with the stale static configuration: `restarts::every_node_restarts_with_the_stale_static_configuration`
+//! - `kill -9` at every step: `restarts::a_process_is_killed_at_every_step`, `restarts::an_actor_dies_at_every_step`
+//! - All nodes killed at once, in each phase: `restarts::the_whole_fleet_is_killed_at_once_…`, also while Consul is
+//!   away
+//! - Runtime file empty, half-written, missing, invalid:
+//!   `runtime_file::the_runtime_file_is_empty_half_written_missing_or_invalid`
+//! - Nodes die in the teardown, and start with the old static configuration or the new one:
+//!   `teardown::nodes_die_at_every_point_of_the_teardown`
+//! - A Go node in the fleet: `other_kind::a_go_node_in_the_fleet`
+//! - The known faults, put back one at a time: `put_back`
 
 mod flips;
 mod gossip;
