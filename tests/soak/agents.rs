@@ -1,6 +1,6 @@
 //! A fleet of `annulus agent` processes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -74,6 +74,8 @@ pub(crate) struct Agents {
     pub(crate) shell: &'static str,
     /// More of their configuration.
     pub(crate) more: String,
+    /// Whether they have a directory for their tokens and their state, which outlives them.
+    pub(crate) have_disks: bool,
     heartbeat: Duration,
 }
 
@@ -88,6 +90,7 @@ impl Agents {
             program,
             shell: "",
             more: String::new(),
+            have_disks: false,
             heartbeat,
         }
     }
@@ -96,11 +99,17 @@ impl Agents {
     pub(crate) fn spawn(&mut self, id: &str, shell: &str) {
         let seeds: Vec<_> = self.list.iter().take(3).map(|agent| format!("'{}'", agent.gossip)).collect();
         let seconds = self.heartbeat.as_secs();
+        let (mut disk, mut tokens) = (String::new(), String::new());
+        if self.have_disks {
+            disk = self.directory.path().join(id).display().to_string();
+            tokens = format!("{disk}/tokens");
+            std::fs::create_dir_all(&disk).unwrap();
+        }
         let config = format!(
-            "node: {{ id: {id}, address: '127.0.0.1:9095' }}\n\
+            "node: {{ id: {id}, address: '127.0.0.1:9095', data_dir: '{disk}' }}\n\
              memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, join_members: [{}], rejoin_interval: 2s }}\n\
              rings: [{{ name: {RING}, num_tokens: 32, heartbeat_period: {seconds}s, heartbeat_timeout: {}s, \
-             min_ready_duration: 0s, auto_forget_unhealthy_periods: 2 }}]\n\
+             min_ready_duration: 0s, auto_forget_unhealthy_periods: 2, tokens_file_path: '{tokens}' }}]\n\
              http: {{ listen: '127.0.0.1:0' }}\n{}",
             seeds.join(", "),
             seconds * 4,
@@ -141,12 +150,7 @@ impl Agents {
 
     /// Starts so many, and waits until each sees all of them.
     pub(crate) async fn start(heartbeat: Duration, count: usize) -> Self {
-        Self::start_as(Path::new(env!("CARGO_BIN_EXE_annulus")), heartbeat, count).await
-    }
-
-    /// The same with another program.
-    pub(crate) async fn start_as(program: &Path, heartbeat: Duration, count: usize) -> Self {
-        let mut agents = Self { program: program.to_owned(), ..Self::new(heartbeat) };
+        let mut agents = Self::new(heartbeat);
         agents.fill(count).await;
         agents
     }

@@ -5,19 +5,43 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::agents::Agents;
-use crate::sized;
-use crate::writer::Writer;
+use annulus_testkit::consul::Consul;
+use annulus_testkit::fleet::{MIRROR, RING_KEY, RuntimeFile};
+use serde_json::Value;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_is_upgraded_and_set_back_under_load_and_loses_nothing() {
-    let ours = PathBuf::from(env!("CARGO_BIN_EXE_annulus"));
-    let before = std::env::var_os("ANNULUS_VERSION_BEFORE").map_or_else(|| ours.clone(), PathBuf::from);
-    let count = sized(3, 5);
-    let mut agents = Agents::start_as(&before, Duration::from_secs(1), count).await;
-    let all = agents.ids();
+use crate::agents::{Agent, Agents};
+use crate::writer::Writer;
+use crate::{is_whole, sized};
+
+async fn json(agents: &Agents, agent: &Agent, path: &str) -> Value {
+    serde_json::from_str(&agent.get(&agents.client, path).await.unwrap().1).unwrap()
+}
+
+/// The tokens of all instances, by their ids.
+async fn tokens(agents: &Agents) -> Vec<Value> {
+    let ring = json(agents, &agents.list[0], &format!("/api/v1/kv/{RING_KEY}")).await;
+    let of = |id: &String| ring["value"]["instances"][id]["tokens"].clone();
+    let tokens: Vec<Value> = agents.ids().iter().map(of).collect();
+    assert!(tokens.iter().all(|tokens| tokens[0].is_number()), "{ring}");
+    tokens
+}
+
+/// Starts the version before, with disks.
+async fn start(more: String) -> Agents {
+    let mut agents = Agents::new(Duration::from_secs(1));
+    if let Some(before) = std::env::var_os("ANNULUS_VERSION_BEFORE") {
+        agents.program = before.into();
+    }
+    (agents.more, agents.have_disks) = (more, true);
+    agents.fill(sized(3, 5)).await;
+    agents
+}
+
+/// `is_well` is asked when all run the one version, and the other one.
+async fn there_and_back(mut agents: Agents, store: &str, is_well: impl AsyncFn(&Agents)) {
+    let (ours, before) = (PathBuf::from(env!("CARGO_BIN_EXE_annulus")), agents.program.clone());
+    let (all, count, first) = (agents.ids(), agents.list.len(), tokens(&agents).await);
     let writer = Writer::start(&agents, count - 1);
-    let mut restarts = 0;
     for version in [&ours, &before] {
         agents.program.clone_from(version);
         // 0.1.0-alpha.1 does not say that it understands what only Annulus has, and knows no such setting.
@@ -27,12 +51,34 @@ async fn a_fleet_is_upgraded_and_set_back_under_load_and_loses_nothing() {
             writer.write_to(&agents.list[count - 1]);
             agents.restart_first().await;
             agents.see(&all).await;
-            restarts += 1;
         }
+        assert_eq!(tokens(&agents).await, first, "{}", version.display());
+        is_well(&agents).await;
     }
     let (written, refused) = writer.all_arrived(&agents).await;
     println!(
-        "SOAK upgrade: {count} processes upgraded one by one and set back, {restarts} restarts; {written} writes acknowledged meanwhile, \
-         none lost, {refused} refused"
+        "SOAK upgrade: {count} processes in {store} upgraded one by one and set back, with the same tokens; {written} writes \
+         acknowledged meanwhile, none lost, {refused} refused"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fleet_is_upgraded_and_set_back_under_load_and_loses_nothing() {
+    there_and_back(start(String::new()).await, "gossip", async |_| {}).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_version_reads_what_the_other_one_left_in_consul_and_of_the_runtime_file() {
+    // With one version there is nothing in this that other tests do not show.
+    let Some(consul) = is_whole().then(Consul::start).flatten() else { return };
+    let runtime = RuntimeFile::new(MIRROR);
+    let stores = format!("kv: {{ store: multi, consul: {{ host: '{}' }} }}", consul.host());
+    let agents = start(format!("{stores}\nruntime_config: {{ file: ['{}'] }}\n", runtime.path())).await;
+    std::fs::remove_file(runtime.path()).unwrap();
+    let all_mirror = async |agents: &Agents| {
+        for agent in &agents.list {
+            assert_eq!(json(agents, agent, "/api/v1/migration").await["mirror_enabled"], true, "{}", agent.log());
+        }
+    };
+    there_and_back(agents, "Consul", all_mirror).await;
 }
