@@ -15,7 +15,7 @@
 //! | `beside_dskit`, `mixed_fleet` | nodes of ours and members of dskit's in one ring, also with partitions |
 //! | `store_suite` | the contract of every store |
 //! | `browser` | a real browser, and what drives it |
-//! | `notes`, `keeping_notes` | a type of values as a user would write it; scenes with them that stores on a server share |
+//! | `notes`, `keeping_notes` | a type of values as a user would write it; scenes with it that servers share |
 //! | `label_step` | the rollout of a label, step by step |
 //! | `manifests` | the kit for Kubernetes, rendered, and its pods as processes |
 //! | `growth` | how the time of something grows with its size |
