@@ -9,9 +9,11 @@ use annulus::JSON_PREFIX;
 use annulus::clock::Now;
 use annulus::config::StoreKind;
 use annulus::http::types::{GuideOrder, GuideStatus};
-use annulus::kv::LwwMap;
+use annulus::kv::{CasAction, LwwMap, Value};
 use annulus::migration::{Objection, Stage};
+use annulus::ring::{Desc, Instance};
 use annulus::testing::{BEGIN, Cluster};
+use annulus_testkit::fleet::RING_KEY;
 use annulus_testkit::guided::{self, wait_for};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -49,6 +51,33 @@ fn a_clock_that_is_off_holds_the_flip_until_it_is_set() {
     order(&cluster, flip_despite(&[]));
     assert_eq!(held(&cluster, "node-2", "skew"), Objection::ClockOff { ahead_ms: -1500, limit_ms: 1000 });
     cluster.skew(2, 400);
+    wait_for(&cluster, 0, Stage::Flipped);
+}
+
+#[test]
+fn a_node_that_is_not_ready_holds_the_flip() {
+    let cluster = before_the_flip(guided::fleet(4, 8));
+    // Another process has had its id for longer, and writes the same entry.
+    let rival = || {
+        let timestamp = (BEGIN + cluster.elapsed().as_secs() + 1) as i64;
+        let write = move |stored: Option<&Value>| {
+            let mut ring = stored.unwrap().downcast_ref::<Desc>().unwrap().clone();
+            let own = ring.instances["node-2"].clone();
+            let theirs = Instance { addr: "10.9.9.9:80".into(), registered_timestamp: 1, timestamp, ..own };
+            ring.instances.insert("node-2".into(), theirs);
+            CasAction::Write(Value::new(ring))
+        };
+        cluster.run(cluster.node(0).store().cas(RING_KEY, Box::new(write))).unwrap();
+        cluster.advance(5 * SECOND);
+        cluster.node(2).problems().iter().any(|problem| problem.code == "id_taken")
+    };
+    cluster.until("node-2 knows of it", rival);
+    order(&cluster, flip_despite(&[]));
+    cluster.until("the fleet waits for node-2", || {
+        let waits = rival().then(|| cluster.run(cluster.node(0).guide_status()).unwrap().waits);
+        waits.into_iter().flatten().any(|wait| wait.starts_with("node-2: ") && wait.contains("ready: "))
+    });
+    assert!(cluster.nodes().all(|node| node.migration().unwrap().primary == StoreKind::InMemory));
     wait_for(&cluster, 0, Stage::Flipped);
 }
 
