@@ -168,8 +168,12 @@ fn what_a_ring_costs_grows_with_its_instances_and_not_with_their_square() {
     });
 }
 
-/// Entries of the map that two nodes share. A build without optimisation is some twenty times as slow.
-const ENTRIES: usize = if cfg!(debug_assertions) { 10_000 } else { 40_000 };
+/// Whether the build is optimised, as `ANNULUS_SOAK=whole cargo test --profile dist` has it. Without, it is some twenty
+/// times as slow.
+const IS_WHOLE: bool = option_env!("ANNULUS_SOAK").is_some();
+
+/// Entries of the map that two nodes share.
+const ENTRIES: usize = if IS_WHOLE { 40_000 } else { 10_000 };
 
 fn json(size: usize, text: &str) -> LwwMap<serde_json::Value> {
     let mut map = LwwMap::new();
@@ -227,7 +231,7 @@ async fn large_updates_of_a_stranger_do_not_keep_a_node_from_answering() {
     let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
     let key = format!("{JSON_PREFIX}x");
     // Of 2.5 MB each where the build is optimised.
-    let size = if cfg!(debug_assertions) { ENTRIES } else { ENTRIES * 3 };
+    let size = if IS_WHOLE { ENTRIES * 3 } else { ENTRIES };
     for text in ["one", "two"] {
         let value = LwwMap::<serde_json::Value>::codec().encode(&Value::new(json(size, text))).unwrap().into();
         let pair = KeyValuePair { key: key.clone(), value, codec: LWW_MAP_CODEC.into(), ..Default::default() };

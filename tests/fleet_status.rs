@@ -187,7 +187,7 @@ async fn a_plan_names_who_does_not_answer_and_a_log_that_was_edited_does_not_ver
     let mut epochs = first.guide_log().unwrap().epochs;
     epochs[1].reason = "nobody said that".to_owned();
     let edited = CborCodec::<Chain>::new("annulus.migration.decisions").encode(&Stored::new(Chain::from(epochs)));
-    fleet.memory.put_bytes(&first.config().kv.full_key("annulus-migration/decisions"), edited.unwrap());
+    fleet.memory.put_bytes(&format!("{}annulus-migration/decisions", first.config().kv.prefix), edited.unwrap());
     until("the log does not verify", async || migrate(&["log", "--verify"]).await.status.code() == Some(1)).await;
     let log = migrate(&["log"]).await;
     assert!(log.status.success() && String::from_utf8_lossy(&log.stdout).contains("not as it should be"), "{log:?}");

@@ -182,7 +182,8 @@ fn grows(node: &Node, name: &str, done: impl FnOnce()) -> f64 {
 #[test]
 fn whole_states_are_counted_and_exchanged_only_with_those_who_cannot_compare() {
     for compact in [true, false] {
-        let cluster = Cluster::builder(3).configure(move |_, config| config.memberlist.compact_gossip = compact).start();
+        let cluster =
+            Cluster::builder(3).configure(move |_, config| config.memberlist.compact_gossip = compact).start();
         for name in ["pulls_total", "pulls_bytes_total", "pushes_total", "pushes_bytes_total"] {
             let name = format!("memberlist_client_state_{name}");
             let grown = grows(cluster.node(0), &name, || cluster.advance(Duration::from_secs(120)));
@@ -209,7 +210,8 @@ fn the_metrics_of_the_store_count_what_happens_to_it() {
         assert_eq!(cluster.run(flags.update("flags", set)).is_ok(), outcome.is_ok());
     };
     for (name, expected) in [("attempt", 3.0), ("success", 2.0), ("failure", 1.0)] {
-        let three = || [("a", Ok(())), ("b", Ok(())), ("c", Err("no"))].map(|(n, end)| write(&format!("{name} {n}"), end));
+        let three =
+            || [("a", Ok(())), ("b", Ok(())), ("c", Err("no"))].map(|(n, end)| write(&format!("{name} {n}"), end));
         assert_eq!(grows(node, &format!("memberlist_client_cas_{name}_total"), || _ = three()), expected, "{name}");
     }
 
@@ -220,7 +222,10 @@ fn the_metrics_of_the_store_count_what_happens_to_it() {
         (0..3).for_each(|number| write(&format!("{round} {number}"), Ok(())));
         cluster.advance(second);
     }
-    assert_eq!(shows(&format!("memberlist_client_watch_prefix_dropped_notifications{{prefix=\"{JSON_PREFIX}\"}}")), 3.0);
+    assert_eq!(
+        shows(&format!("memberlist_client_watch_prefix_dropped_notifications{{prefix=\"{JSON_PREFIX}\"}}")),
+        3.0
+    );
 
     let queued = || shows("memberlist_client_messages_in_broadcast_queue_bytes");
     cluster.until("updates wait to be sent again", || {

@@ -380,3 +380,18 @@ async fn every_mount_answers_alike_below_its_path() {
     node.stop().await;
     assert_eq!(client.get(format!("http://{}/", serve_axum(&node).await)).send().await.unwrap().status(), 503);
 }
+
+#[tokio::test]
+async fn an_asset_is_not_sent_to_a_browser_that_has_the_same_one() {
+    let node = started(config()).await;
+    let ask = async |file: &str, has: &str| {
+        let mut request = in_process(Method::GET, &format!("/assets/{file}"), "").unwrap();
+        request.headers_mut().insert("if-none-match", has.parse().unwrap());
+        Api::new(node.clone()).handle(request).await
+    };
+    let first = ask("annulus.css", "\"another\"").await;
+    let tag = first.headers()["etag"].to_str().unwrap();
+    let statuses = [first.status(), ask("annulus.css", tag).await.status(), ask("annulus.js", tag).await.status()];
+    assert_eq!(statuses, [200, 304, 200]);
+    node.stop().await;
+}

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use annulus::{Node, Severity};
+use parking_lot::Mutex;
 
 /// Lines that may wait for a reader.
 const WAITING: usize = 8192;

@@ -157,7 +157,7 @@ static ROUTER: LazyLock<matchit::Router<&'static Route>> = LazyLock::new(|| {
             None => part.to_owned(),
         });
         let inserted = router.insert(names.collect::<Vec<_>>().join("{"), route);
-        debug_assert!(inserted.is_ok(), "{}: {inserted:?}", route.path);
+        assert!(inserted.is_ok(), "{}: {inserted:?}", route.path);
     }
     router
 });

@@ -72,7 +72,7 @@ pub(super) fn split(bytes: &[u8]) -> Result<Parts<'_>, WireError> {
 
 /// Writes a compound of 1 to 255 parts of at most 65 535 bytes each; the caller sees to both.
 pub(super) fn write(out: &mut Vec<u8>, parts: &[Bytes]) {
-    debug_assert!(parts.len() <= COMPOUND_MAX_PARTS, "the caller splits into compounds");
+    assert!(parts.len() <= COMPOUND_MAX_PARTS, "the caller splits into compounds");
     out.put_u8(kind::COMPOUND);
     out.put_u8(parts.len() as u8);
     for part in parts {

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::guide::{
-    Ack, Chain, Epoch, EpochId, Leader, Next, Patience, Stage, Step, aim, begins_seal, few, reached,
-    seal_or_stay,
+    Ack, Chain, Epoch, EpochId, Leader, Next, Patience, Stage, Step, aim, begins_seal, few, reached, seal_or_stay,
 };
 use annulus_core::kv::{CasAction, Mergeable as _, StoreError, Value};
 

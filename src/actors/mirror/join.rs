@@ -71,6 +71,6 @@ pub(super) async fn is_there(store: &dyn Store, key: &str) -> Result<bool, Store
         CasAction::Keep
     };
     let outcome = store.cas(key, Box::new(look)).await?;
-    debug_assert!(matches!(outcome, CasOutcome::Unchanged));
+    assert!(matches!(outcome, CasOutcome::Unchanged));
     Ok(there.load(Ordering::Relaxed))
 }

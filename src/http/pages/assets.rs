@@ -7,19 +7,17 @@ use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, whole};
 
-/// One of them for every version of the program.
-const TAG: &str = concat!("\"", env!("CARGO_PKG_VERSION"), "\"");
-
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
-    let mut response = match call.name("file") {
-        "annulus.css" => whole("text/css; charset=utf-8", include_str!("style.css")),
-        "annulus.js" => whole("text/javascript; charset=utf-8", include_str!("script.js")),
-        "annulus.svg" => whole("image/svg+xml", include_str!("annulus.svg")),
+    let (kind, text) = match call.name("file") {
+        "annulus.css" => ("text/css; charset=utf-8", include_str!("style.css")),
+        "annulus.js" => ("text/javascript; charset=utf-8", include_str!("script.js")),
+        "annulus.svg" => ("image/svg+xml", include_str!("annulus.svg")),
         _ => return Err(ApiError::not_found("there are annulus.css, annulus.js and annulus.svg")),
     };
-    // A program of the same version may have been built anew, so browsers ask each time whether it is still the same.
-    let tag = HeaderValue::from_static(TAG);
-    if cfg!(not(debug_assertions)) && call.headers.get(IF_NONE_MATCH) == Some(&tag) {
+    let mut response = whole(kind, text);
+    // By content: a program of the same version may have been built anew. Browsers ask each time.
+    let tag = HeaderValue::try_from(format!("\"{:08x}\"", crate::key_hash(text))).expect("digits in quotes");
+    if call.headers.get(IF_NONE_MATCH) == Some(&tag) {
         response = HttpResponse::new(Default::default());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     }
