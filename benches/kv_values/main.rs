@@ -1,7 +1,7 @@
 //! What a store does with the value of a ring: merge, copy, encode, decode; beside dskit doing the same.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench kv_values      # a minute
+//! cargo bench -p annulus-testkit --bench kv_values      # two minutes
 //! ```
 //!
 //! The second table is ours alone: what one heartbeat of another node costs a store, by the size of the ring it goes
@@ -34,6 +34,9 @@ struct Options {
     /// Sizes of the rings that receive a heartbeat.
     #[arg(long, value_delimiter = ',', default_value = "100,300,1000,10000")]
     receivers: Vec<usize>,
+    /// How often both sides measure, in turn. Figures are the least of all rounds, on both sides.
+    #[arg(long, default_value_t = 7)]
+    rounds: usize,
     /// Cargo says that this is a benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -52,12 +55,16 @@ const ROWS: &[Row] = &[
 
 fn main() -> Result<()> {
     let options = Options::parse();
-    let dskit = dskit(options.instances)?;
+    let round = || Ok([values::measure(options.instances)?, dskit(options.instances)?]);
+    let [ours, dskit] = comparison::in_rounds(options.rounds, round)?;
     println!("{} instances with {} tokens each\n", options.instances, values::TOKENS);
-    comparison::print(ROWS, &values::measure(options.instances)?, &dskit);
+    comparison::print(ROWS, &ours, &dskit);
     println!("\n| instances | a received heartbeat, from packet to snapshot | a compact one |\n|---|---|---|");
     for instances in options.receivers {
-        let [whole, compact] = [Form::Whole, Form::Compact].map(|form| received::nanos(instances, form));
+        let [whole, compact] = [Form::Whole, Form::Compact].map(|form| {
+            let rounds: Result<Vec<f64>> = (0..options.rounds).map(|_| received::nanos(instances, form)).collect();
+            rounds.map(|rounds| rounds.into_iter().fold(f64::INFINITY, f64::min))
+        });
         println!("| {instances} | {} | {} |", time(whole?), time(compact?));
     }
     Ok(())

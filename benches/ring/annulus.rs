@@ -32,15 +32,18 @@ pub(crate) fn measure(size: Size) -> Result<Value> {
     let bytes = bytes(size, now);
     let desc = large_ring::desc(size.instances, size.tokens);
     let (ring, other) = (build(&desc, now), build(&desc, now));
+    // The generator allocates when it is first asked.
+    fresh_keys();
     let allocations = allocation_counter::measure(|| look_up(&ring, LOOKUPS)).count_total;
     let (middle, date) = (size.instances / 2, now.as_secs() as i64 + 1);
     let one_lookup = |nanos: f64| nanos / f64::from(LOOKUPS);
+    let [shared, apart] = two_threads([[&ring, &ring], [&ring, &other]]);
     let mut figures = json!({
         "get": one_lookup(nanos(|| (), |()| look_up(&ring, LOOKUPS))),
         "get_owned": one_lookup(nanos(|| (), |()| look_up_owned(&ring, LOOKUPS))),
         "get_chained": one_lookup(nanos(|| (), |()| look_up_chained(&ring))),
-        "get_shared": two_threads([&ring, &ring]),
-        "get_apart": two_threads([&ring, &other]),
+        "get_shared": shared,
+        "get_apart": apart,
         "get_allocations": allocations as f64 / f64::from(LOOKUPS),
         "healthy_set": nanos(|| (), |()| ring.get_all(Operation::Read)),
         "shard_chosen": shard_chosen(&ring),
@@ -82,23 +85,30 @@ fn bytes(size: Size, now: Duration) -> f64 {
     counted.bytes_current as f64
 }
 
+/// Where the keys of a run begin. With the same ones each time, caches would hold all that they need.
+fn fresh_keys() -> u32 {
+    KEYS + rand::random_range(0..1 << 30)
+}
+
 /// Keys that the processor can look up side by side.
 fn look_up(ring: &Snapshot, count: u32) {
-    for key in KEYS..KEYS + count {
+    let first = fresh_keys();
+    for key in first..first + count {
         drop(black_box(ring.replicas(scramble(key), Operation::Write)));
     }
 }
 
 /// The same with answers that keep the ring, as whoever holds them for long needs them.
 fn look_up_owned(ring: &Arc<Snapshot>, count: u32) {
-    for key in KEYS..KEYS + count {
+    let first = fresh_keys();
+    for key in first..first + count {
         drop(black_box(ring.get(scramble(key), Operation::Write)));
     }
 }
 
 /// Keys that are known only when the owner of the last one is.
 fn look_up_chained(ring: &Snapshot) {
-    let mut key = KEYS;
+    let mut key = fresh_keys();
     for _ in 0..LOOKUPS {
         let owner = |owners: Replicas<'_>| owners.ids().next().map_or(0, str::len);
         key += ring.replicas(scramble(key), Operation::Write).map_or(0, owner) as u32;
@@ -106,9 +116,10 @@ fn look_up_chained(ring: &Snapshot) {
     black_box(key);
 }
 
-/// Nanoseconds of a look-up while two threads look up at the same time.
-fn two_threads(rings: [&Arc<Snapshot>; 2]) -> f64 {
-    let run = || {
+/// Nanoseconds of a look-up while two threads look up at the same time, in each of two pairs of rings. The pairs take
+/// turns, so that both meet the same machine.
+fn two_threads(pairs: [[&Arc<Snapshot>; 2]; 2]) -> [f64; 2] {
+    let run = |[one, other]: [&Arc<Snapshot>; 2]| {
         let start = Barrier::new(2);
         let timed = |ring| {
             start.wait();
@@ -116,14 +127,14 @@ fn two_threads(rings: [&Arc<Snapshot>; 2]) -> f64 {
             look_up(ring, THREAD_LOOKUPS);
             began.elapsed()
         };
-        let [one, other] = rings;
         let took = thread::scope(|scope| {
             let one = scope.spawn(|| timed(one));
             timed(other) + one.join().unwrap_or_default()
         });
         took.as_nanos() as f64 / 2.0 / f64::from(THREAD_LOOKUPS)
     };
-    median((0..THREAD_RUNS).map(|_| run()))
+    let runs: Vec<[f64; 2]> = (0..THREAD_RUNS).map(|_| pairs.map(run)).collect();
+    [0, 1].map(|pair| median(runs.iter().map(|run| run[pair])))
 }
 
 /// Nanoseconds until the ring has taken over a value that changed, there and back in turn.

@@ -1,7 +1,7 @@
 //! Who owns a key, and what a change of the ring costs its readers; beside dskit answering the same.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench ring                        # all sizes: some three minutes
+//! cargo bench -p annulus-testkit --bench ring                        # all sizes: some ten minutes
 //! cargo bench -p annulus-testkit --bench ring -- --sizes 60x128      # a look
 //! ```
 //!
@@ -39,6 +39,9 @@ struct Options {
     /// Leave out dskit.
     #[arg(long)]
     no_go: bool,
+    /// How often both sides measure, in turn. Figures are the least of all rounds, on both sides.
+    #[arg(long, default_value_t = 7)]
+    rounds: usize,
     /// Cargo says that this is a benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -90,14 +93,16 @@ fn main() -> Result<()> {
     let dskit = if options.no_go { None } else { go::build("dskit-ring-bench", "dskit-ring-bench", &[]) };
     for size in options.sizes {
         let Size { instances, tokens } = size;
-        let mut theirs = Value::Null;
-        if let Some(program) = &dskit {
-            let arguments = [format!("-instances={instances}"), format!("-tokens={tokens}")];
-            let done = Command::new(program).args(arguments).stderr(Stdio::inherit()).output()?;
-            ensure!(done.status.success(), "dskit-ring-bench ended with {}", done.status);
-            theirs = serde_json::from_slice(&done.stdout)?;
-        }
-        let ours = annulus::measure(size)?;
+        let [ours, theirs] = comparison::in_rounds(options.rounds, || {
+            let mut theirs = Value::Null;
+            if let Some(program) = &dskit {
+                let arguments = [format!("-instances={instances}"), format!("-tokens={tokens}")];
+                let done = Command::new(program).args(arguments).stderr(Stdio::inherit()).output()?;
+                ensure!(done.status.success(), "dskit-ring-bench ended with {}", done.status);
+                theirs = serde_json::from_slice(&done.stdout)?;
+            }
+            Ok([annulus::measure(size)?, theirs])
+        })?;
         println!("\n{instances} instances with {tokens} tokens each\n");
         comparison::print(ROWS, &ours, &theirs);
         for same in ["owners", "shards", "partition_shards"] {

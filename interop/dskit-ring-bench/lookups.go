@@ -1,6 +1,7 @@
 package main
 
 import (
+	"math/rand/v2"
 	"runtime"
 	"strconv"
 	"strings"
@@ -49,10 +50,14 @@ func mallocs() uint64 {
 	return stats.Mallocs
 }
 
+// freshKeys is where the keys of a run begin. With the same ones each time, caches would hold all that they need.
+func freshKeys() uint32 { return keys + rand.Uint32N(1<<30) }
+
 // lookUp asks for keys that the processor can look up side by side.
 func lookUp(r *reader, count uint32) {
 	instances, hosts, zones := ring.MakeBuffersForGet()
-	for key := keys; key < keys+count; key++ {
+	first := freshKeys()
+	for key := first; key < first+count; key++ {
 		_, err := r.ring.Get(measure.Scramble(key), ring.Write, instances, hosts, zones)
 		measure.Check(err)
 	}
@@ -61,7 +66,7 @@ func lookUp(r *reader, count uint32) {
 // lookUpChained asks for keys that are known only when the owner of the last one is.
 func lookUpChained(r *reader) {
 	instances, hosts, zones := ring.MakeBuffersForGet()
-	key := keys
+	key := freshKeys()
 	for range lookups {
 		set, err := r.ring.Get(measure.Scramble(key), ring.Write, instances, hosts, zones)
 		measure.Check(err)

@@ -5,6 +5,20 @@ use serde_json::Value;
 /// A row: what it says, under which name both sides report the figure, and how that is written.
 pub type Row = (&'static str, &'static str, fn(f64) -> String);
 
+/// Lets both sides measure in turn, so often, and returns the least of each figure: ours, and dskit's. On a shared
+/// machine the same code takes twice as long for seconds at a time, and the least is that of the quiet machine.
+///
+/// # Errors
+/// Those of a round.
+pub fn in_rounds(rounds: usize, round: impl Fn() -> anyhow::Result<[Value; 2]>) -> anyhow::Result<[Value; 2]> {
+    let all = (0..rounds.max(1)).map(|_| round()).collect::<anyhow::Result<Vec<_>>>()?;
+    Ok([0, 1].map(|side| {
+        let Some(first) = all[0][side].as_object() else { return Value::Null };
+        let least = |name: &String| all.iter().filter_map(|round| round[side][name].as_f64()).reduce(f64::min);
+        first.keys().map(|name| (name.clone(), least(name))).collect()
+    }))
+}
+
 /// Prints a table. A side that took no part is `Null`.
 pub fn print(rows: &[Row], ours: &Value, dskit: &Value) {
     println!("| | Annulus | dskit | dskit : Annulus |\n|---|---|---|---|");

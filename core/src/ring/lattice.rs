@@ -11,6 +11,8 @@ mod equal;
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use self::equal::is_equal;
 use super::desc::{Desc, Instance};
 use crate::clock::Now;
@@ -22,7 +24,7 @@ const MAX_FORGOTTEN: usize = 10_000;
 
 impl Mergeable for Desc {
     fn join(&mut self, other: &Self, _now: Now) -> Option<Self> {
-        if let Some(change) = join_beat(self, other, i64::MAX) {
+        if let Some(change) = join_beats(self, other, i64::MAX) {
             return Some(change);
         }
         let unknown = self.unknown.join(&other.unknown);
@@ -112,19 +114,26 @@ impl Mergeable for Desc {
     }
 }
 
-/// Joins an update that is one entry with a later date than ours, and no later one than `latest`: a heartbeat, as most
-/// updates are. The change is then the update itself. `None` for every other one, and then nothing changed.
-pub(super) fn join_beat(ring: &mut Desc, update: &Desc, latest: i64) -> Option<Desc> {
-    if update.instances.len() != 1 || !update.unknown.is_empty() {
+/// Joins an update whose entries all have later dates than ours, and no later ones than `latest`: heartbeats, as most
+/// updates are. Each is looked for once, and the change is the update itself. `None` for every other update, and then
+/// nothing changed.
+pub(super) fn join_beats(ring: &mut Desc, update: &Desc, latest: i64) -> Option<Desc> {
+    if update.instances.is_empty() || !update.unknown.is_empty() {
         return None;
     }
-    let (id, theirs) = update.instances.iter_shared().next()?;
-    let is_newer = |ours: &Instance| {
-        // As below: tokens that are here are normal.
-        let known = Arc::ptr_eq(&ours.tokens, &theirs.tokens) && ours.state == theirs.state;
-        (ours.timestamp < theirs.timestamp && theirs.timestamp <= latest) && (known || theirs.is_normal())
-    };
-    ring.instances.replace_if(id, theirs, is_newer)?;
+    let mut replaced: SmallVec<[_; 1]> = SmallVec::new();
+    for (id, theirs) in update.instances.iter_shared() {
+        let is_newer = |ours: &Instance| {
+            // As above: tokens that are here are normal.
+            let known = Arc::ptr_eq(&ours.tokens, &theirs.tokens) && ours.state == theirs.state;
+            (ours.timestamp < theirs.timestamp && theirs.timestamp <= latest) && (known || theirs.is_normal())
+        };
+        let Some(old) = ring.instances.replace_if(id, theirs, is_newer) else {
+            replaced.into_iter().for_each(|(id, old)| _ = ring.instances.insert(Arc::clone(id), old));
+            return None;
+        };
+        replaced.push((id, old));
+    }
     Some(update.clone())
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use siphasher::sip128::SipHasher13;
+
 use super::desc::{Desc, Instance};
 use crate::kv::Value;
 use crate::kv::digest_map::digest_of;
@@ -19,9 +21,15 @@ pub(super) struct RingRoll {
     key: u64,
     /// The ring as it was when it was looked at last: a copy, which costs nothing.
     seen: Desc,
-    prints: BTreeMap<Arc<str>, u64>,
+    /// The prints of its instances, by [`place_of`] their ids.
+    prints: BTreeMap<u128, u64>,
     /// How far heartbeats are apart, about, in sixteenths of a second; 0 before the first.
     period: i64,
+}
+
+/// A number for an id. To find it in a large ring reads a few lines of memory, and one more for each text on the way.
+fn place_of(id: &str) -> u128 {
+    SipHasher13::new().hash(id.as_bytes()).as_u128()
 }
 
 impl RingRoll {
@@ -51,8 +59,8 @@ impl Roll for RingRoll {
             }
             let new = after.map(|instance| self.print(change.key, instance));
             let old = match new {
-                Some(new) => self.prints.insert(change.key.clone(), new),
-                None => self.prints.remove(change.key),
+                Some(new) => self.prints.insert(place_of(change.key), new),
+                None => self.prints.remove(&place_of(change.key)),
             };
             if old != new {
                 followed.gone.extend(old.map(|print| (print, change.key.clone())));
@@ -68,7 +76,7 @@ impl Roll for RingRoll {
         let beat = |(id, instance): (&Arc<str>, &Instance)| {
             // Fields that this version does not know are in no print.
             let known = self.seen.instances.get(id).filter(|known| known.same_content(instance))?;
-            let print = self.prints.get(id).filter(|_| instance.unknown.is_empty())?;
+            let print = self.prints.get(&place_of(id)).filter(|_| instance.unknown.is_empty())?;
             (known.timestamp < instance.timestamp).then_some(Beat { print: *print, date: instance.timestamp })
         };
         change.instances.iter().map(beat).collect()
@@ -88,7 +96,7 @@ impl Roll for RingRoll {
     fn dates(&self, value: &Value) -> Vec<Beat> {
         let Some(ring) = value.downcast_ref::<Desc>() else { return Vec::new() };
         let beat = |(id, instance): (&Arc<str>, &Instance)| {
-            Some(Beat { print: *self.prints.get(id)?, date: instance.timestamp })
+            Some(Beat { print: *self.prints.get(&place_of(id))?, date: instance.timestamp })
         };
         ring.live().filter_map(beat).collect()
     }
@@ -118,7 +126,9 @@ impl Roll for RingRoll {
         let mut beats: Vec<Beat> = ring
             .live()
             .filter(|(_, instance)| lives(instance.timestamp))
-            .filter_map(|(id, instance)| Some(Beat { print: *self.prints.get(id)?, date: instance.timestamp }))
+            .filter_map(|(id, instance)| {
+                Some(Beat { print: *self.prints.get(&place_of(id))?, date: instance.timestamp })
+            })
             .collect();
         if beats.len() > count {
             beats.select_nth_unstable_by_key(count, |beat| beat.date);
@@ -151,7 +161,7 @@ mod tests {
         assert_eq!(roll.follow(&Value::new(stored.clone())).new.len(), 2);
         let beat = Value::new(ring(&[("a", instance(15, &[1]))]));
         let beats = roll.beats(&beat).unwrap();
-        assert_eq!(beats, [Beat { print: roll.prints["a"], date: 15 }]);
+        assert_eq!(beats, [Beat { print: roll.prints[&place_of("a")], date: 15 }]);
         for other in [("a", instance(15, &[3])), ("c", instance(15, &[1])), ("a", instance(10, &[1]))] {
             assert_eq!(roll.beats(&Value::new(ring(&[other]))), None);
         }

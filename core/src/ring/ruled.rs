@@ -8,7 +8,7 @@ use super::ahead;
 use super::codec::RingCodec;
 use super::compat::merge_dskit;
 use super::desc::Desc;
-use super::lattice::join_beat;
+use super::lattice::join_beats;
 use super::offset::ClockOffset;
 use super::rules::{MergeStrategy, RingRules};
 use crate::clock::Now;
@@ -46,7 +46,7 @@ impl RingRules {
         // What is older than a date that does not lie ahead does not lie ahead either, so nothing has to yield to it.
         let (mut joined, latest) = (known.clone(), ahead::latest(theirs, self.max_clock_skew));
         if self.merge == MergeStrategy::Lattice
-            && let Some(change) = join_beat(&mut joined, update, latest)
+            && let Some(change) = join_beats(&mut joined, update, latest)
         {
             return Ok(Joined { value: Value::new(joined), change: Some(Value::new(change)) });
         }

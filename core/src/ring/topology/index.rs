@@ -7,7 +7,7 @@
 //!
 //! The fewer lines there are, the more of them a processor has at hand. So a line has each owner once: who else serves
 //! the keys before a token owns one of the next tokens, and is named by its place among them. That takes five bytes a
-//! token. Keys behind the last token that a line has room for are left to a walk from token to token.
+//! token. Keys behind the last token that a line has room for are in a short list beside the lines.
 //!
 //! Lines are kept in [`Chunk`]s. When tokens change hands only those lines are made anew that one of them matters to,
 //! in copies of their chunks; all others are shared.
@@ -49,9 +49,9 @@ const UNKNOWN: u8 = 0;
 #[derive(Clone, Copy, Debug)]
 #[repr(C, align(64))]
 struct Line {
-    /// How far into the part each token lies, in 32 768ths and in order; and [`END`] in the places that are left. Four
-    /// share a number. Each has sixteen bits, one more than it needs, so that four are subtracted at once.
-    tokens: [u64; 3],
+    /// How far into the part each token lies, in 32 768ths and in order; and [`END`] in the places that are left.
+    /// Each has sixteen bits, one more than it needs, so that four are subtracted at once; the low byte first.
+    tokens: [[u8; 2]; TOKENS + 1],
     /// The owner of each token; and then, in their order, who serves the keys behind the last one.
     owners: [u16; TOKENS + INLINE],
     /// Who serves the keys before each token besides its owner, and those behind the last one besides the first: two
@@ -68,6 +68,9 @@ struct Chunk {
     /// Lists of replicas, one after the other, where a line has no room for them: then the numbers of lists are in
     /// place of `owners`.
     lists: Vec<u32>,
+    /// Of lines with too many tokens: the last one that they have and all behind it, in order, each with the replicas
+    /// of the keys from there on. Empty where there are `lists`.
+    beyond: Vec<(u32, [u16; INLINE])>,
 }
 
 /// Where a line has the replicas of a key.
@@ -96,7 +99,11 @@ const fn all_of(chunk: usize) -> (usize, usize) {
 }
 
 impl Line {
-    const EMPTY: Self = Self { tokens: [END * ONES; 3], owners: [0; TOKENS + INLINE], others: [UNKNOWN; TOKENS + 1] };
+    const EMPTY: Self = Self {
+        tokens: [(END as u16).to_le_bytes(); TOKENS + 1],
+        owners: [0; TOKENS + INLINE],
+        others: [UNKNOWN; TOKENS + 1],
+    };
 
     /// Where the replicas are of which the first one is at this place. The others are further on.
     fn others(&self, place: usize, replicas: &[u32]) -> u8 {
@@ -111,7 +118,7 @@ impl Line {
 }
 
 impl Chunk {
-    const EMPTY: Self = Self { lines: [Line::EMPTY; LINES], lists: Vec::new() };
+    const EMPTY: Self = Self { lines: [Line::EMPTY; LINES], lists: Vec::new(), beyond: Vec::new() };
 }
 
 /// Whether lines have no room for the replicas of a key, or for the number of an instance.
@@ -206,7 +213,13 @@ impl Index {
         let all = ring.claims.from(self.first_key(first).unwrap_or(u32::MAX));
         let here = all.take_while(|(token, _)| end.is_none_or(|end| **token < end));
         tokens.extend(here.map(|(token, owner)| (*token, *owner)));
-        let Chunk { lines, lists } = chunk;
+        let Chunk { lines, lists, beyond: listed } = chunk;
+        listed.retain(|(token, _)| !(first..=last).contains(&self.line_of(*token)));
+        let mut list = |token: u32, replicas: &Members| {
+            if !self.is_wide {
+                listed.push((token, std::array::from_fn(|at| replicas.get(at).map_or(0, |one| *one as u16))));
+            }
+        };
         let mut note = |line: &mut Line, place: usize, replicas: &Members| {
             line.others[place] = line.others(place, replicas);
             if self.is_wide {
@@ -220,7 +233,10 @@ impl Index {
             let (before, here) = rest.split_at(rest.len() - here);
             rest = before;
             let (here, beyond) = here.split_at(here.len().min(TOKENS));
-            beyond.iter().rev().for_each(|(_, owner)| ring.pass(*owner, replicas));
+            for (token, owner) in beyond.iter().rev() {
+                list(*token, replicas);
+                ring.pass(*owner, replicas);
+            }
             let line = &mut lines[number % LINES];
             *line = Line::EMPTY;
             for (owner, replica) in line.owners[here.len()..].iter_mut().zip(replicas.iter()) {
@@ -229,14 +245,17 @@ impl Index {
             // Where there are more tokens, the line does not say which keys are before the next one.
             if beyond.is_empty() {
                 note(line, here.len(), replicas);
+            } else {
+                list(here[TOKENS - 1].0, replicas);
             }
             for (place, (token, owner)) in here.iter().enumerate().rev() {
                 ring.pass(*owner, replicas);
-                line.tokens[place / 4] -= (END - self.place_of(*token).1) << (place % 4 * 16);
+                line.tokens[place] = (self.place_of(*token).1 as u16).to_le_bytes();
                 line.owners[place] = *owner as u16;
                 note(line, place, replicas);
             }
         }
+        listed.sort_unstable_by_key(|(token, _)| *token);
     }
 
     /// Where the replicas of a key are to be found. `None` where the line does not know them, or the key lies so near
@@ -249,10 +268,11 @@ impl Index {
         // Where a key falls cannot be guessed, so there is no branch for a token. The highest bit of each difference
         // says whether the token is before the key.
         let lanes = (part + END) * ONES;
-        let before: u64 = line.tokens.iter().map(|four| (lanes - four) >> 15 & ONES).sum();
+        let fours = line.tokens.as_flattened().as_chunks().0.iter().map(|four| u64::from_le_bytes(*four));
+        let before: u64 = fours.map(|four| (lanes - four) >> 15 & ONES).sum();
         // The highest of four sums is that of all four.
         let passed = (before.wrapping_mul(ONES) >> 48) as usize;
-        let is_near = line.tokens[passed / 4] >> (passed % 4 * 16) & END == part;
+        let is_near = u64::from(u16::from_le_bytes(line.tokens[passed])) == part;
         (!is_near && line.others[passed] != UNKNOWN).then_some(Found { chunk, line, passed })
     }
 
@@ -265,6 +285,14 @@ impl Index {
         Some([passed, others & 15, others >> 4].map(|place| u32::from(line.owners[place])))
     }
 
+    /// The replicas of a key that is behind all tokens that its line has room for.
+    fn beyond(&self, key: u32) -> Option<[u32; INLINE]> {
+        let line = self.line_of(key);
+        let listed = &self.chunks[line / LINES].beyond;
+        let (token, replicas) = listed[..listed.partition_point(|(token, _)| *token <= key)].last()?;
+        (self.line_of(*token) == line).then(|| replicas.map(u32::from))
+    }
+
     /// Replicas of a key: as many for each.
     #[inline]
     pub(super) const fn width(&self) -> usize {
@@ -274,7 +302,8 @@ impl Index {
     /// The replicas of a key; `None` where only a walk finds them.
     pub(super) fn replicas(&self, key: u32) -> Option<Members> {
         if !self.is_wide {
-            return self.glance(key).map(|found| Members::from_slice(&found[..self.width]));
+            let found = self.glance(key).or_else(|| self.beyond(key))?;
+            return Some(Members::from_slice(&found[..self.width]));
         }
         let Found { chunk, line, passed } = self.look(key)?;
         let list = usize::from(line.owners[passed]) * self.width;

@@ -89,7 +89,7 @@ fn the_first_and_the_last_key_may_be_tokens() {
 }
 
 #[test]
-fn a_line_with_too_many_tokens_knows_the_keys_before_the_last_one_that_it_has() {
+fn the_keys_of_a_line_with_too_many_tokens_are_known_unless_it_has_no_room_for_their_replicas() {
     let token = |number: u32| (number + 1) << 20;
     let tokens: Vec<Vec<u32>> = (0..20).map(|number| vec![token(number)]).collect();
     for factor in [1, 3, 5] {
@@ -99,7 +99,8 @@ fn a_line_with_too_many_tokens_knows_the_keys_before_the_last_one_that_it_has() 
         assert_eq!(ring.index.as_ref().unwrap().lines, LINES);
         for passed in 0..=20 {
             let between = token(passed) - (1 << 19);
-            assert_eq!(known(&ring, &[between]), usize::from((passed as usize) < TOKENS), "behind {passed} tokens");
+            let is_known = factor <= INLINE || (passed as usize) < TOKENS;
+            assert_eq!(known(&ring, &[between]), usize::from(is_known), "behind {passed} tokens");
         }
     }
 }
