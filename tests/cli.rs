@@ -592,6 +592,7 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
         "{GOOD}kv: {{ store: multi, multi: {{ primary: inmemory, secondary: memberlist }} }}\nmigration: {{ enabled: true, steady_for: 1s }}\n"
     );
     let agent = Agent::start(&config);
+    agent.eventually(&["migrate", "plan", "--output", "json"], |plan| plan["silent"] == json!([]));
     let planned = agent.text(&["migrate", "flip", "--dry-run"]);
     assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");
     assert_eq!(planned, agent.text(&["migrate", "plan"]));
@@ -871,8 +872,9 @@ fn watches_print_what_is_there_and_then_each_change() {
 
 #[test]
 fn what_is_wrong_is_in_colour_only_where_that_is_wanted() {
-    let agent = Agent::start(&GOOD.replace("bind_port: 0", "bind_port: 0, join_members: ['127.0.0.1:1']"));
-    agent.eventually(&["problems", "--output", "json"], |said| said.to_string().contains("seed_unreachable"));
+    let seeds = "join_members: ['127.0.0.1:1'], ready_without_seeds: always";
+    let agent = Agent::start(&GOOD.replace("bind_port: 0", &format!("bind_port: 0, {seeds}")));
+    agent.wait_for_log(|line| line.contains("seed_unreachable").then_some(()));
     let in_colour = |variables: &[(&str, &str)]| {
         let mut command = agent.command(&["problems"]);
         command.env_remove("NO_COLOR").env_remove("CLICOLOR_FORCE").envs(variables.iter().copied());

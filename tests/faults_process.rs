@@ -416,7 +416,9 @@ async fn a_goodbye_that_no_member_could_be_sent_is_reported() {
     });
     let config = gossiping("leaver", &["10.0.0.1:1"]).with(with_ring).build().unwrap();
     let leaver = Node::builder(config).transport(Arc::new(unsent)).start().await.unwrap();
-    let both = async || leaver.ring("ingester").unwrap().snapshot().instances().len() == 2;
+    // The other one as well: then a packet has left, which shows that this transport counts them.
+    let both =
+        async || [&leaver, &other].iter().all(|node| node.ring("ingester").unwrap().snapshot().instances().len() == 2);
     assert!(wait_until(DEADLINE, both).await);
 
     deaf.store(true, Ordering::Relaxed);

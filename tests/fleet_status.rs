@@ -26,7 +26,7 @@ async fn serve(fleet: &mut Fleet, number: usize, more: impl Fn(&mut Config)) -> 
     let mut config = fleet.config(number);
     config.http.listen = "127.0.0.1:0".to_owned();
     more(&mut config);
-    let node = Node::builder(config).serve().await.unwrap();
+    let node = Node::builder(config).memory_store(fleet.memory.clone()).serve().await.unwrap();
     fleet.nodes.push(node.clone());
     node
 }

@@ -164,8 +164,14 @@ fn who_leaves_takes_its_answer_along_and_who_lives_says_it_again_when_it_was_rem
 
 #[test]
 fn of_two_who_lead_at_once_one_is_told_to_stop() {
-    let cluster = guided::fleet(NODES, 5);
+    let mut cluster = guided::fleet(NODES, 5);
+    // Both see that nothing was decided, and then wait for the first answer of node-3.
+    cluster.leave(3);
     cluster.advance(10 * SECOND);
+    cluster.restart(3);
+    let awaits =
+        |node| cluster.run(cluster.node(node).guide_status()).unwrap().fleet.nodes.get("node-3") == Some(&None);
+    cluster.until("node-3 is seen, and has not answered", || awaits(0) && awaits(1));
     let lead = |node: usize, goal| cluster.node(node).guide(order(goal));
     let both = cluster.run(async { tokio::join!(lead(0, Stage::Dual), lead(1, Stage::Shadow)) });
     let (goal, refused) = match both {
@@ -185,6 +191,7 @@ fn a_node_that_reaches_neither_store_goes_by_its_disk_and_says_when_that_is_dama
     let builder = Cluster::builder(NODES).configure(move |number, config| {
         guided::configure(config);
         config.node.data_dir = disks.join(number.to_string()).display().to_string();
+        std::fs::create_dir_all(&config.node.data_dir).unwrap();
     });
     let mut cluster = builder.build_with(move |_, builder| builder.memory_store(shared.clone())).start();
     cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();

@@ -18,9 +18,9 @@ use annulus_testkit::beside_dskit::{
     write,
 };
 use annulus_testkit::dskit_peer::{self, DskitPeer, ours, same_owners, theirs};
-use annulus_testkit::figure;
 use annulus_testkit::fleet::{self, RING, RING_KEY, live_members, member_state, until, until_seen};
 use annulus_testkit::interop::matrix::{Peer, Scenario, passed};
+use annulus_testkit::{PortLease, figure};
 use futures_util::{FutureExt as _, StreamExt as _};
 
 /// A value that only Annulus has.
@@ -258,7 +258,9 @@ async fn an_instance_returns_with_its_tokens_after_a_kill() {
     let through = format!("-memberlist.join={}", gossip(&other));
     let options = [&through, &tokens, "-memberlist.randomize-node-name=true"];
     let victim = dskit("theirs-1", &options).await.unwrap();
-    let one = node(1, &[witness.gossip()], |_| {}).await;
+    // One that no outgoing connection takes while the node is away.
+    let port = PortLease::new(1).release()[0];
+    let one = node(1, &[witness.gossip()], |config| config.memberlist.bind_port = port).await;
     let ids = ["node-1", "node-2", "theirs-1", "witness"];
     one_ring(&[&one, &other], &[&witness, &victim], &ids).await;
     let before = ours(&other);
@@ -275,11 +277,11 @@ async fn an_instance_returns_with_its_tokens_after_a_kill() {
     record(Scenario::TheirInstance, begin.elapsed());
     assert_eq!(ours(&other), before);
 
-    let (last, at) = (active("node-1").unwrap().1, gossip(&one));
+    let last = active("node-1").unwrap().1;
     one.stop().await;
     let begin = Instant::now();
     // At the address it had: dskit keeps that of a member whose death it does not know yet.
-    let one = node(1, &[witness.gossip()], |config| config.memberlist.bind_port = at.port()).await;
+    let one = node(1, &[witness.gossip()], |config| config.memberlist.bind_port = port).await;
     until("our instance is back", async || back(active("node-1"), last)).await;
     one_ring(&[&one, &other], &[&witness, &victim], &ids).await;
     record(Scenario::OurInstance, begin.elapsed());

@@ -165,7 +165,7 @@ async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere(version: Releas
         assert!(!agent.saw_failure_of("leaver"), "{}", agent.log());
     }
     let begin = Instant::now();
-    let again = CoreNode::start("leaver", c.ip(), 0, swim_config(), tags(&[("role", "again")]));
+    let again = CoreNode::start("leaver", c.ip(), PORT + 1, swim_config(), tags(&[("role", "again")]));
     assert_ne!(again.addr(), leaver.addr());
     again.join(witness.addr()).await.unwrap();
     for agent in [&witness, &theirs] {

@@ -184,6 +184,8 @@ fn whole_states_are_counted_and_exchanged_only_with_those_who_cannot_compare() {
     for compact in [true, false] {
         let cluster =
             Cluster::builder(3).configure(move |_, config| config.memberlist.compact_gossip = compact).start();
+        // Whoever has joined catches up.
+        cluster.advance(Duration::from_secs(120));
         for name in ["pulls_total", "pulls_bytes_total", "pushes_total", "pushes_bytes_total"] {
             let name = format!("memberlist_client_state_{name}");
             let grown = grows(cluster.node(0), &name, || cluster.advance(Duration::from_secs(120)));

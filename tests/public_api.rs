@@ -10,15 +10,13 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use annulus_testkit::skip_or_fail;
+use annulus_testkit::{root, skip_or_fail};
 use public_api::Builder;
 
 const CORE: &str = "annulus_core::";
 
-/// The public items of a crate, one a line. `None` where they cannot be listed.
-fn items(package: &str) -> Option<Vec<String>> {
-    let root = annulus_testkit::root();
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), Into::into);
+/// Has both crates documented as JSON.
+fn document() {
     // rustdoc's JSON is there in every compiler, but only this variable opens it in a stable one. Build scripts look at
     // it as well: given to cargo, it would have half of all dependencies built anew, and again without it.
     let folder = tempfile::tempdir().unwrap();
@@ -26,14 +24,34 @@ fn items(package: &str) -> Option<Vec<String>> {
     std::fs::write(&rustdoc, "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n").unwrap();
     std::fs::set_permissions(&rustdoc, std::fs::Permissions::from_mode(0o755)).unwrap();
     // By its name: if that is rustup's, it sees to it that no dependency is built by a compiler of its own liking.
-    let documented = Command::new("cargo")
-        .args(["rustdoc", "--quiet", "--locked", "-p", package, "--lib", "--all-features"])
-        .args(["--", "-Z", "unstable-options", "--output-format", "json", "--cap-lints", "allow"])
+    let mut cargo = Command::new("cargo");
+    // What cargo tells a test about its package, the build script of `ring` takes for a reason to run again.
+    let is_ours = |name: &String| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    std::env::vars().map(|(name, _)| name).filter(is_ours).for_each(|name| _ = cargo.env_remove(name));
+    let documented = cargo
+        .args([
+            "doc",
+            "--quiet",
+            "--locked",
+            "--no-deps",
+            "--all-features",
+            "--lib",
+            "-p",
+            "annulus-core",
+            "-p",
+            "annulus",
+        ])
+        .env("RUSTDOCFLAGS", "-Z unstable-options --output-format json --cap-lints allow")
         .env("RUSTDOC", &rustdoc)
-        .current_dir(root)
+        .current_dir(root())
         .output()
         .unwrap();
     assert!(documented.status.success(), "{}", String::from_utf8_lossy(&documented.stderr));
+}
+
+/// The public items of a crate, one a line. `None` where they cannot be listed.
+fn items(package: &str) -> Option<Vec<String>> {
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), Into::into);
     let api = Builder::from_rustdoc_json(target.join(format!("doc/{}.json", package.replace('-', "_"))))
         .omit_blanket_impls(true)
         .omit_auto_trait_impls(true)
@@ -71,11 +89,12 @@ fn behind_modules((number, mut part): (usize, &str)) -> &str {
 /// Takes a minute: both crates are documented.
 #[test]
 fn the_public_face_is_the_one_that_was_reviewed() {
+    document();
     let (Some(ours), Some(core)) = (items("annulus"), items("annulus-core")) else { return };
     let exported = exported(&ours, &core);
     let found: String = ours.iter().chain(&exported).map(|item| format!("{item}\n")).collect();
 
-    let path = annulus_testkit::root().join("docs/reference/public-api.txt");
+    let path = root().join("docs/reference/public-api.txt");
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
         std::fs::write(&path, &found).unwrap();
     }

@@ -1,5 +1,5 @@
 //! How the cost of something grows with its size, measured so that a busy machine does not change the answer much:
-//! every size several times, in turns, and of each the quickest run.
+//! every size several times, in turns, and of each the quickest run, less the time that it waited for a processor.
 
 // Unit tests of the crate use it as well.
 #![allow(dead_code, unreachable_pub)]
@@ -23,9 +23,10 @@ pub fn assert_near_linear(what: &str, sizes: [usize; 3], mut prepare: impl FnMut
     for run in 1..=RUNS.1 {
         for (size, quickest) in sizes.into_iter().zip(&mut quickest) {
             let work = prepare(size);
-            let started = Instant::now();
+            let (started, before) = (Instant::now(), waited());
             work();
-            *quickest = started.elapsed().min(*quickest);
+            let waited = waited().saturating_sub(before);
+            *quickest = started.elapsed().saturating_sub(waited).min(*quickest);
         }
         if run >= RUNS.0 {
             exponent = fit(sizes, quickest);
@@ -37,6 +38,12 @@ pub fn assert_near_linear(what: &str, sizes: [usize; 3], mut prepare: impl FnMut
     let shown = sizes.iter().zip(quickest).map(|(size, time)| format!("{size}: {:.2} ms", time.as_secs_f64() * 1e3));
     println!("| {what} | {} | n^{exponent:.2} |", shown.collect::<Vec<_>>().join(", "));
     assert!(exponent < MOST, "{what} grows like n^{exponent:.2}");
+}
+
+/// For how long this thread has waited for a processor so far, where the system says that.
+fn waited() -> Duration {
+    let figures = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    Duration::from_nanos(figures.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or_default())
 }
 
 /// The exponent of the power of the size that fits the times best.

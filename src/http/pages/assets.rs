@@ -16,7 +16,8 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     };
     let mut response = whole(kind, text);
     // By content: a program of the same version may have been built anew. Browsers ask each time.
-    let tag = HeaderValue::try_from(format!("\"{:08x}\"", crate::key_hash(text))).expect("digits in quotes");
+    let tag =
+        HeaderValue::try_from(format!("\"{:08x}\"", annulus_core::ring::key_hash(text))).expect("digits in quotes");
     if call.headers.get(IF_NONE_MATCH) == Some(&tag) {
         response = HttpResponse::new(Default::default());
         *response.status_mut() = StatusCode::NOT_MODIFIED;

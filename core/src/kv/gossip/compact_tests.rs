@@ -13,7 +13,6 @@ use super::{GossipConfig, GossipStore, Input, Output};
 use crate::clock::Now;
 use crate::kv::pair::KeyValuePair;
 use crate::kv::{CasAction, Codec, CodecError, Codecs, Joined, LwwMap, Value, ValueError};
-use crate::ring::{Desc, Instance, RingCodec};
 use crate::wire::NodeName;
 use crate::wire::compact::{Compact, Said, is_compact};
 
@@ -173,20 +172,19 @@ fn what_got_lost_is_found_within_seconds() {
 
 #[test]
 fn hundreds_of_differences_take_a_larger_sketch_and_no_exchange() {
-    let ring = |codecs: &Codecs| codecs.register_key("ring", Arc::new(RingCodec));
-    let mut cluster = Cluster::new(2, ring, 10);
-    let timestamp = cluster.now.unix_secs();
-    let instance = |number: u32| Instance { timestamp, tokens: [number].into(), ..Instance::default() };
-    let of = |count| (0..count).map(|number| (number.to_string().into(), instance(number))).collect();
+    let mut cluster = Cluster::new(2, flags, 10);
+    let mut map = LwwMap::new();
+    map.insert(cluster.now, "a", 1_u32);
+    let key = |number: usize| format!("{FLAGS}/{number}");
     cluster.loss = 100;
     for (store, count) in cluster.stores.iter_mut().zip([1000, 700]) {
-        store.join(cluster.now, "ring", &Value::new(Desc { instances: of(count), ..Desc::default() })).unwrap();
+        (0..count).for_each(|number| _ = store.join(cluster.now, &key(number), &Value::new(map.clone())).unwrap());
     }
     cluster.settle();
     cluster.loss = 0;
     cluster.pass(5 * SECOND);
-    let ring = cluster.stores[1].get("ring").unwrap().value;
-    assert_eq!((ring.downcast_ref::<Desc>().unwrap().instances.len(), cluster.exchanges), (1000, 0));
+    let has = (0..1000).filter(|number| cluster.stores[1].get(&key(*number)).is_some()).count();
+    assert_eq!((has, cluster.exchanges), (1000, 0));
 }
 
 #[test]
