@@ -874,7 +874,10 @@ fn watches_print_what_is_there_and_then_each_change() {
 fn what_is_wrong_is_in_colour_only_where_that_is_wanted() {
     let seeds = "join_members: ['127.0.0.1:1'], ready_without_seeds: always";
     let agent = Agent::start(&GOOD.replace("bind_port: 0", &format!("bind_port: 0, {seeds}")));
-    agent.wait_for_log(|line| line.contains("seed_unreachable").then_some(()));
+    let end = Instant::now() + DEADLINE;
+    while !text_of(&agent.ask(&["problems"])).contains("seed_unreachable") {
+        assert!(Instant::now() < end, "no problem");
+    }
     let in_colour = |variables: &[(&str, &str)]| {
         let mut command = agent.command(&["problems"]);
         command.env_remove("NO_COLOR").env_remove("CLICOLOR_FORCE").envs(variables.iter().copied());
