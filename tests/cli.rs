@@ -595,6 +595,10 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     agent.eventually(&["migrate", "plan", "--output", "json"], |plan| plan["silent"] == json!([]));
     let planned = agent.text(&["migrate", "flip", "--dry-run"]);
     assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");
+    assert!(
+        planned.contains("has not changed for 1s") && planned.contains("set rings[].tokens_file_path"),
+        "{planned}"
+    );
     assert_eq!(planned, agent.text(&["migrate", "plan"]));
     assert!(agent.text(&["migrate", "flip", "--dry-run", "--canary", "5%"]).contains("first, and be watched: n1"));
     let plan = agent.json(&["migrate", "plan"]);
@@ -612,7 +616,7 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
         "wired → dual: all go",
         "shadow → flipped: n1 first",
         "shadow → flipped: all go",
-        "next: annulus migrate rollback",
+        "next: annulus migrate seal\nor: annulus migrate rollback",
     ] {
         assert!(flipped.contains(part), "{flipped}");
     }

@@ -191,7 +191,6 @@ fn a_node_that_reaches_neither_store_goes_by_its_disk_and_says_when_that_is_dama
     let builder = Cluster::builder(NODES).configure(move |number, config| {
         guided::configure(config);
         config.node.data_dir = disks.join(number.to_string()).display().to_string();
-        std::fs::create_dir_all(&config.node.data_dir).unwrap();
     });
     let mut cluster = builder.build_with(move |_, builder| builder.memory_store(shared.clone())).start();
     cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();

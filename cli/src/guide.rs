@@ -337,7 +337,9 @@ fn text(status: &GuideStatus) -> String {
             text += &format!("{}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
         }
     }
-    status.next_steps.iter().for_each(|step| text += &format!("next: {}\n", escape(step)));
+    for (step, word) in status.next_steps.iter().zip(["next"].into_iter().chain(std::iter::repeat("or"))) {
+        text += &format!("{word}: {}\n", escape(step));
+    }
     text
 }
 

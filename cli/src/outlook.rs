@@ -56,6 +56,10 @@ pub(crate) struct Outlook {
     by_hand: Option<String>,
     /// Seconds until the command would end, about, with soak and check, where no gate holds it up.
     takes_s: u64,
+    /// For how long the ring must not have changed, where the way has a flip.
+    steady_for: Option<String>,
+    /// Rings in which the node would draw new tokens at the restart that ends a move.
+    new_tokens_at_restart: Vec<String>,
     /// The commands that make sense now.
     next_steps: Vec<String>,
 }
@@ -118,11 +122,29 @@ fn duration(steps: &[Stage], order: &GuideOrder) -> Duration {
 #[derive(Deserialize)]
 struct Settings {
     rings: Vec<RingSettings>,
+    migration: MigrationSettings,
+}
+
+#[derive(Deserialize)]
+struct MigrationSettings {
+    steady_for: String,
 }
 
 #[derive(Deserialize)]
 struct RingSettings {
+    name: String,
+    join: bool,
     heartbeat_period: String,
+    tokens_file_path: String,
+    unregister_on_shutdown: bool,
+    token_generation_strategy: String,
+}
+
+impl RingSettings {
+    fn draws_anew(&self) -> bool {
+        let are_kept = !self.tokens_file_path.is_empty() || !self.unregister_on_shutdown;
+        self.join && !are_kept && self.token_generation_strategy != "spread-minimizing"
+    }
 }
 
 impl Outlook {
@@ -157,7 +179,11 @@ impl Outlook {
             _ => (status.secondary, status.primary),
         }));
         let by_hand = stores.map(|stores| by_hand(&guide, stores, at)).filter(|text| !text.is_empty());
+        let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key("steady");
+        let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.draws_anew());
         Ok(Self {
+            steady_for: flips.then(|| settings.migration.steady_for.clone()),
+            new_tokens_at_restart: draw_anew.map(|ring| ring.name.clone()).collect(),
             takes_s: duration(&way[1..], &order).saturating_add(checked).as_secs_f64().round() as u64,
             next_steps: guide.next_steps.clone(),
             possible: at == goal,
@@ -217,6 +243,16 @@ impl Outlook {
         }
         if let Some(by_hand) = &self.by_hand {
             text += by_hand;
+        }
+        for ring in &self.new_tokens_at_restart {
+            text += &format!(
+                "warning: ring {}: a node that starts again draws new tokens, so the restart after the move would give keys \
+                 other owners: set rings[].tokens_file_path\n",
+                escape(ring)
+            );
+        }
+        if let Some(steady_for) = &self.steady_for {
+            text += &format!("the flip waits until the ring has not changed for {}\n", escape(steady_for));
         }
         let limits = annulus::migration::Patience::default();
         text + &format!(

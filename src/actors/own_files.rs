@@ -24,12 +24,16 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct OwnFiles(Mutex<Vec<File>>);
 
 impl OwnFiles {
-    /// Takes the locks of all files that the configuration names. What cannot be locked, because the file system has no
-    /// locks or the file cannot be written, is reported, and gone without.
+    /// Makes `node.data_dir`, and takes the locks of all files that the configuration names. What cannot be locked,
+    /// because the file system has no locks or the file cannot be written, is reported, and gone without.
     ///
     /// # Errors
     /// When a node that runs has one of them.
     pub(crate) fn take(config: &Config, events: &EventHub) -> Result<Self, ConfigProblem> {
+        if !config.node.data_dir.is_empty() {
+            // What keeps it from being made is told with its lock.
+            let _ = std::fs::create_dir_all(&config.node.data_dir);
+        }
         let mut held = Vec::new();
         for (setting, lock) in wanted(config) {
             match lock_file(&lock) {
@@ -102,7 +106,7 @@ mod tests {
     #[test]
     fn what_a_node_has_no_other_gets_until_it_ends() {
         let directory = tempfile::tempdir().unwrap();
-        let (config, events) = (config(directory.path()), EventHub::default());
+        let (config, events) = (config(&directory.path().join("not/there/yet")), EventHub::default());
         let first = OwnFiles::take(&config, &events).unwrap();
         let refused = OwnFiles::take(&config, &events).unwrap_err().to_string();
         assert!(refused.contains("node.data_dir: is in use by another node"), "{refused}");
@@ -118,7 +122,8 @@ mod tests {
     #[test]
     fn what_cannot_be_locked_is_reported() {
         let directory = tempfile::tempdir().unwrap();
-        let (config, events) = (config(&directory.path().join("missing")), EventHub::default());
+        std::fs::write(directory.path().join("a file"), "").unwrap();
+        let (config, events) = (config(&directory.path().join("a file/below")), EventHub::default());
         OwnFiles::take(&config, &events).unwrap();
         assert_eq!(events.current_problems().len(), 2);
     }

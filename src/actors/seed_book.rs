@@ -353,7 +353,7 @@ fn alone(seeds: &[SeedStatus], had_company: bool, readiness: ReadyWithoutSeeds, 
         (Severity::NotReady, _) => "; not ready until one answers (memberlist.ready_without_seeds: never)",
     };
     format!(
-        "no other member is known {since}: {why}. This node is a cluster of its own, with a ring that has nobody else in it, \
+        "no other member is known {since}: {why}. This node is a cluster of its own, hears of no other instance by gossip, \
          and goes on trying{until}"
     )
 }

@@ -188,7 +188,7 @@ section! {
         pub instance_interface_names: Vec<String>,
         /// Take an IPv6 address of them, if there is one.
         pub instance_enable_ipv6: bool,
-        /// Directory for what survives a restart: the last good runtime config. Empty keeps nothing.
+        /// Directory for what survives a restart: runtime config and decisions. Made if missing. Empty keeps nothing.
         pub data_dir: String,
     }
 }
