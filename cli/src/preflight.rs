@@ -26,9 +26,13 @@ pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) ->
     let mut silent = Vec::new();
     let clients = target.asked().await?;
     let alone = clients.len() == 1;
+    let mut answered = None;
     for client in &clients {
         match client.get("/api/v1/migration/preflight").await {
-            Ok(answer) => nodes.push(answer),
+            Ok(answer) => {
+                nodes.push(answer);
+                answered = answered.or(Some(client));
+            }
             // One node of many that does not answer is something to know before a flip, not the end of the question.
             Err(error) if !alone => silent.push(format!("{error:#}")),
             Err(error) => return Err(error),
@@ -49,7 +53,7 @@ pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) ->
         }
     }
     let fleet = Fleet { safe: in_the_way.is_empty(), in_the_way, warnings, nodes };
-    let first = clients.first().context("no node was named")?;
+    let first = answered.or(clients.first()).context("no node was named")?;
     output.print(&with_next_steps(first, &fleet, output).await, || text(&fleet))?;
     Ok(if fleet.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -6,6 +6,7 @@ use super::ack::{Ack, Fleet};
 use super::advance::{Next, advance};
 use super::epoch::{Epoch, EpochId, Step};
 use super::words::few;
+use crate::migration::Objection;
 
 /// How long one of those who go first may be unwell, before all go back.
 const UNWELL: Duration = Duration::from_secs(15);
@@ -65,7 +66,7 @@ impl Leader {
             return Next::Wait(vec![reason]);
         }
         let held = self.0.insert(Held::after(before, (id, latest), now));
-        held.look((id, latest), fleet, now);
+        held.look((id, latest), fleet, patience, now);
         let soak = Duration::from_millis(latest.soak_ms);
         let soaked = now.saturating_duration_since(held.changed) > soak;
         let waits = match advance((id, latest), fleet, false, soaked) {
@@ -106,7 +107,7 @@ impl Held {
     }
 
     /// Notes how those are who go first.
-    fn look(&mut self, (id, latest): (&EpochId, &Epoch), fleet: &Fleet, now: Instant) {
+    fn look(&mut self, (id, latest): (&EpochId, &Epoch), fleet: &Fleet, patience: Patience, now: Instant) {
         let Step::Commit { next, only: Some(only) } = &latest.step else { return };
         let answers: Vec<Option<&Ack>> = only.iter().map(|node| fleet.nodes.get(node)?.as_ref()).collect();
         let said: Vec<Option<i64>> = answers.iter().map(|ack| ack.map(|ack| ack.unix_ms)).collect();
@@ -117,7 +118,13 @@ impl Held {
         if !self.arrived && answers.iter().all(|ack| ack.is_some_and(is_there)) {
             (self.arrived, self.unwell) = (true, None);
         }
-        let is_well = |ack: &Ack| is_there(ack) && ack.objections(latest).is_none();
+        // After every flip a node copies and compares the stores anew. That is part of going, and has its time.
+        let settles = now.saturating_duration_since(self.since) <= patience.commit;
+        let is_excused = |(gate, why): (&String, &Objection)| {
+            let is_usual = matches!(why, Objection::BackfillRuns { .. } | Objection::NotCompared { .. });
+            (settles && is_usual) || latest.overrides.contains_key(gate)
+        };
+        let is_well = |ack: &Ack| is_there(ack) && ack.closed.iter().all(is_excused);
         let all_are_well = answers.iter().all(|ack| ack.is_some_and(is_well));
         self.unwell = self.unwell.or(Some(now)).filter(|_| !all_are_well);
     }

@@ -30,7 +30,7 @@ pub struct GuideOrder {
     #[serde(default)]
     pub releases: bool,
     /// Whether nothing is decided: the order is only refused, or not, as it would be now.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_only: bool,
 }
 

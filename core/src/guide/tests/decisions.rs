@@ -335,6 +335,17 @@ fn who_went_first_and_is_unwell_sends_all_back() {
 }
 
 #[test]
+fn who_went_first_has_a_minute_to_compare_its_stores_anew() {
+    let mut watched = Watched::new();
+    let why = crate::migration::Objection::NotCompared { age_ms: None, error: None };
+    watched.answers.nodes.get_mut("b").unwrap().as_mut().unwrap().closed.insert("parity".to_owned(), why);
+    for seconds in [0, 20, 60, 61, 76] {
+        assert!(matches!(watched.at(seconds), Next::Wait(_)), "{seconds}");
+    }
+    watched.goes_back(77, "b: parity");
+}
+
+#[test]
 fn a_node_that_comes_while_the_first_are_watched_is_given_time_to_answer() {
     let mut watched = Watched::new();
     assert_eq!(watched.at(0), Next::Watch);
