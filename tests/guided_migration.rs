@@ -204,7 +204,13 @@ fn a_node_that_reaches_neither_store_goes_by_its_disk_and_says_when_that_is_dama
     assert_eq!((cluster.node(3).stage(), primary(cluster.node(3))), (Some(Stage::Flipped), StoreKind::Memberlist));
 
     // By its configuration alone it would read the old store.
-    let unguided = Config::clone(cluster.node(3).config()).with(|config| config.migration.enabled = false);
+    let unguided = Config::clone(cluster.node(3).config()).with(|config| {
+        config.migration.enabled = false;
+        // This one gets real sockets.
+        config.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
+        config.memberlist.bind_port = 0;
+        config.memberlist.join_members.clear();
+    });
     cluster.kill(3);
     let refused = cluster.run(async { Node::builder(unguided).start_local() }).unwrap_err().to_string();
     assert!(refused.contains("took part in a guided migration that is at flipped"), "{refused}");
