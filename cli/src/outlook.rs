@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use annulus::config::{StoreKind, format_duration, parse_duration};
+use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
 use annulus::http::types::{GuideOrder, GuideStatus, Migration, Progress, Rings};
 use annulus::migration::{Ack, Objection, Stage};
 use serde::{Deserialize, Serialize};
@@ -137,13 +137,13 @@ struct RingSettings {
     heartbeat_period: String,
     tokens_file_path: String,
     unregister_on_shutdown: bool,
-    token_generation_strategy: String,
+    token_generation_strategy: TokenStrategy,
 }
 
 impl RingSettings {
     fn draws_anew(&self) -> bool {
         let are_kept = !self.tokens_file_path.is_empty() || !self.unregister_on_shutdown;
-        self.join && !are_kept && self.token_generation_strategy != "spread-minimizing"
+        self.join && !are_kept && self.token_generation_strategy != TokenStrategy::SpreadMinimizing
     }
 }
 

@@ -170,10 +170,14 @@ impl Ack {
         ack
     }
 
-    /// The gates that keep this node from the next stage, in words, without those that somebody took upon himself.
+    /// The gates that keep this node from the next stage, without those that somebody took upon himself.
+    pub(super) fn holding(&self, epoch: &Epoch) -> impl Iterator<Item = (&String, &Objection)> {
+        self.closed.iter().filter(|(gate, _)| !epoch.overrides.contains_key(*gate))
+    }
+
+    /// The same in words.
     pub(super) fn objections(&self, epoch: &Epoch) -> Option<String> {
-        let held = self.closed.iter().filter(|(gate, _)| !epoch.overrides.contains_key(*gate));
-        let held: Vec<String> = held.map(|(gate, reason)| format!("{gate}: {reason}")).collect();
+        let held: Vec<String> = self.holding(epoch).map(|(gate, reason)| format!("{gate}: {reason}")).collect();
         (!held.is_empty()).then(|| held.join("; "))
     }
 }

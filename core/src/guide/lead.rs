@@ -120,11 +120,8 @@ impl Held {
         }
         // After every flip a node copies and compares the stores anew. That is part of going, and has its time.
         let settles = now.saturating_duration_since(self.since) <= patience.commit;
-        let is_excused = |(gate, why): (&String, &Objection)| {
-            let is_usual = matches!(why, Objection::BackfillRuns { .. } | Objection::NotCompared { .. });
-            (settles && is_usual) || latest.overrides.contains_key(gate)
-        };
-        let is_well = |ack: &Ack| is_there(ack) && ack.closed.iter().all(is_excused);
+        let is_usual = |why: &Objection| matches!(why, Objection::BackfillRuns { .. } | Objection::NotCompared { .. });
+        let is_well = |ack: &Ack| is_there(ack) && ack.holding(latest).all(|(_, why)| settles && is_usual(why));
         let all_are_well = answers.iter().all(|ack| ack.is_some_and(is_well));
         self.unwell = self.unwell.or(Some(now)).filter(|_| !all_are_well);
     }
