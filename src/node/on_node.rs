@@ -118,6 +118,10 @@ impl Store for OnNode {
         self.inner.refuses_key(key)
     }
 
+    fn at_hand(&self, key: &str) -> Option<Value> {
+        self.inner.at_hand(key)
+    }
+
     fn remembers_deletion(&self, key: &str) -> bool {
         self.inner.remembers_deletion(key)
     }

@@ -250,6 +250,10 @@ impl Store for TimedStore {
         self.store.refuses_key(key)
     }
 
+    fn at_hand(&self, key: &str) -> Option<Value> {
+        self.store.at_hand(key)
+    }
+
     fn remembers_deletion(&self, key: &str) -> bool {
         self.store.remembers_deletion(key)
     }

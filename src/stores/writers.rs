@@ -29,6 +29,11 @@ impl Writers {
         Some(Turn(Some(turn)))
     }
 
+    /// Whether somebody has the turn of a key, or waits for it.
+    pub(crate) fn is_busy(&self, key: &str) -> bool {
+        self.0.lock().by_key.get(key).is_some_and(|lock| lock.strong_count() > 0)
+    }
+
     fn of(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut writers = self.0.lock();
         if let Some(lock) = writers.by_key.get(key).and_then(Weak::upgrade) {

@@ -2,16 +2,19 @@
 //!
 //! The store asks, the caller's future answers while it is polled: so the callback may borrow from its caller, take its
 //! time and read the store, and when it panics it takes its caller along and nobody else.
+//!
+//! To ask and to answer wakes a thread each. So where the store has the value [at hand](Store::at_hand), the caller
+//! decides first, and is asked only if the store then finds another one.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 
-use super::store::{CasAction, CasOutcome, Store, StoreError};
+use super::store::{CasAction, CasOutcome, Decide, Store, StoreError};
 use super::value::Value;
 
 /// Between the store, which asks, and the caller, who decides.
@@ -122,7 +125,14 @@ where
     let exchange = Arc::<Exchange>::default();
     let _caller = Caller(exchange.clone());
     let asked = exchange.clone();
-    let mut operation = store.cas_with(key, Box::new(move |current| Box::pin(asked.ask(current))));
+    let mut decided = store.at_hand(key).map(|seen| (f(Some(&seen)), seen));
+    let decide: Decide = Box::new(move |current| match decided.take() {
+        Some((action, seen)) if current.as_ref().is_some_and(|current| current.is_same(&seen)) => {
+            Box::pin(ready(action))
+        }
+        _ => Box::pin(asked.ask(current)),
+    });
+    let mut operation = store.cas_with(key, decide);
     poll_fn(move |context| {
         loop {
             if let Poll::Ready(result) = Pin::new(&mut operation).poll(context) {

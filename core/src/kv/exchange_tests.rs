@@ -10,6 +10,9 @@ use crate::kv::{BoxFuture, Decide, Entry, LwwMap, StoreKind, Watch};
 #[derive(Default)]
 struct Twice {
     actions: Mutex<Vec<String>>,
+    /// What it finds the first time, and what it had at hand before.
+    first: Option<Value>,
+    at_hand: Option<Value>,
     /// The asking goes on elsewhere: this is what does it.
     elsewhere: Mutex<Option<BoxFuture<'static, CasAction>>>,
 }
@@ -45,12 +48,16 @@ impl Store for Twice {
             return Box::pin(std::future::pending());
         }
         Box::pin(async move {
-            for value in [None, Some(Value::new(LwwMap::<u32>::new()))] {
+            for value in [self.first.clone(), Some(a_value())] {
                 let action = decide(value).await;
                 self.actions.lock().push(format!("{action:?}"));
             }
             Ok(CasOutcome::Unchanged)
         })
+    }
+
+    fn at_hand(&self, _: &str) -> Option<Value> {
+        self.at_hand.clone()
     }
 
     fn join(&self, _: &str, _: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
@@ -78,6 +85,10 @@ impl Store for Twice {
     }
 }
 
+fn a_value() -> Value {
+    Value::new(LwwMap::<u32>::new())
+}
+
 fn poll<F: Future + ?Sized>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
@@ -92,6 +103,20 @@ fn the_callback_is_asked_as_often_as_the_store_wants_and_may_borrow() {
     assert!(matches!(done, Poll::Ready(Ok(CasOutcome::Unchanged))));
     assert_eq!(asked, [false, true]);
     assert_eq!(*store.actions.lock(), ["Keep", "Keep"]);
+}
+
+#[test]
+fn what_was_decided_beforehand_counts_once_and_only_for_the_value_that_was_seen() {
+    let seen = a_value();
+    for (first, taken) in [(Some(seen.clone()), [1, 2]), (Some(a_value()), [2, 3]), (None, [2, 3])] {
+        let (store, mut calls) = (Twice { first, at_hand: Some(seen.clone()), ..Twice::default() }, 0);
+        let done = poll(std::pin::pin!(cas_here(&store, "k", |_| {
+            calls += 1;
+            CasAction::Abort(calls.to_string())
+        })));
+        assert!(done.is_ready());
+        assert_eq!(*store.actions.lock(), taken.map(|call| format!("{:?}", CasAction::Abort(call.to_string()))));
+    }
 }
 
 #[test]

@@ -135,6 +135,14 @@ pub trait Store: Send + Sync + 'static {
     /// The same with a callback that is waited for. While it decides, nobody else is held up for long.
     fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
 
+    /// What a compare-and-swap that began now would probably find, where that is known without asking anybody. Its
+    /// caller then decides on it beforehand, and the store need not wake it to ask. `None`, the default, when it is not
+    /// known or there is no such key.
+    fn at_hand(&self, key: &str) -> Option<Value> {
+        let _ = key;
+        None
+    }
+
     /// Joins `delta` into what is stored: `v ⊔ δ`. Never removes, never makes anything older.
     fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
 

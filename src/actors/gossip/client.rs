@@ -32,7 +32,7 @@ const CAS_ATTEMPTS: u32 = 100;
 const CAS_PAUSE: Duration = Duration::from_millis(50);
 
 /// The gossip store as everybody else sees it. Reads are served from what was published; a write is merged in the
-/// thread of its caller, which then waits until the membership actor has handed it to the network.
+/// task of its caller, which then waits until the membership actor has handed it to the transport.
 ///
 /// Writes wait until the first attempt to join is over, so that they are made on top of what the cluster knows. So do
 /// reads by which another store is brought up to date: before, there is nothing here, and that would pass for
@@ -206,6 +206,12 @@ impl Store for GossipClient {
             self.shared.cas.ended(&outcome);
             outcome
         })
+    }
+
+    fn at_hand(&self, key: &str) -> Option<Value> {
+        let is_ready = self.up_to_date.load(Ordering::Relaxed) && self.actor.connected();
+        // Behind another writer it will be another value.
+        (is_ready && !self.writers.is_busy(key)).then(|| self.shared.contents.current(key).0)?
     }
 
     fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
