@@ -44,6 +44,7 @@ struct Options {
 
 const ROWS: &[Row] = &[
     ("merge of a full ring into an equal one", "merge_equal", time),
+    ("the same by dskit's rule, which compares dates and no tokens", "merge_equal_by_dates", time),
     ("an equal ring arrives: decode and merge", "arrives_equal", time),
     ("merge of a full ring into an empty one", "merge_empty", time),
     ("merge of one heartbeat", "merge_heartbeat", time),

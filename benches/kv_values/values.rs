@@ -3,6 +3,7 @@
 use annulus::clock::Now;
 use annulus::kv::{Codec as _, Mergeable as _, Value as Stored};
 use annulus::ring::{Desc, RingCodec};
+use annulus_core::ring::{MergeStrategy, RingRules};
 use annulus_testkit::large_ring;
 use annulus_testkit::timing::nanos;
 use anyhow::{Context, Result};
@@ -20,6 +21,8 @@ pub(crate) fn measure(instances: usize) -> Result<Value> {
     // Decoded, so that it shares no memory with the other: what comes from another node does not.
     let mut equal = RingCodec.decode(&encoded)?.downcast_ref::<Desc>().context("not a ring")?.clone();
     let merge_equal = nanos(|| (), |()| equal.join(&full, now));
+    let as_dskit = RingRules { merge: MergeStrategy::Dskit, ..RingRules::default() };
+    let merge_equal_by_dates = nanos(|| (), |()| as_dskit.merge(&mut equal, &full, now));
     // As a store does it with a push/pull.
     let arrives = || -> Result<_> { Ok(RingCodec.join(&stored, &RingCodec.decode_sharing(&encoded, &stored)?, now)?) };
     arrives()?;
@@ -35,6 +38,7 @@ pub(crate) fn measure(instances: usize) -> Result<Value> {
 
     Ok(json!({
         "merge_equal": merge_equal,
+        "merge_equal_by_dates": merge_equal_by_dates,
         "arrives_equal": nanos(|| (), |()| arrives()),
         "merge_empty": merge_empty,
         "merge_heartbeat": merge_heartbeat,

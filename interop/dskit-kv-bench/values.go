@@ -26,6 +26,8 @@ func timeValues(instances int) map[string]float64 {
 		"decode":       measure.Nanos(measure.Nothing, func(struct{}) { _, _ = codec.Decode(encoded) }),
 		"encoded_size": float64(len(encoded)),
 	}
+	// dskit has one rule; the other side has two.
+	figures["merge_equal_by_dates"] = figures["merge_equal"]
 	figures["arrives_equal"] = measure.Nanos(measure.Nothing, func(struct{}) {
 		update, err := codec.Decode(encoded)
 		measure.Check(err)

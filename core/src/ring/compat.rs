@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::desc::{Desc, InstanceState};
+use super::desc::{Desc, Instance, InstanceState};
+use super::lattice::normal;
+use crate::kv::digest_map::Named;
 
 /// Merges `other` into `this` by the rules of dskit's `Desc.Merge`, and returns what it would gossip.
 ///
@@ -19,19 +21,19 @@ pub fn merge_dskit(this: &mut Desc, other: &Desc, local_cas: bool, now: i64) -> 
     let present: BTreeSet<Arc<str>> =
         if local_cas { other.instances.keys().cloned().collect() } else { BTreeSet::new() };
 
-    for (id, theirs) in &other.instances {
-        let mut theirs = theirs.clone();
-        theirs.normalize();
-        let (timestamp, left, same_tokens) = match this.instances.get(&**id) {
-            Some(ours) => (ours.timestamp, ours.state.is_left(), ours.tokens == theirs.tokens),
-            None => (0, false, theirs.tokens.is_empty()),
-        };
-        let newer = theirs.timestamp > timestamp;
-        if newer || (theirs.timestamp == timestamp && theirs.state.is_left() && !left) {
-            tokens_changed |= !same_tokens;
-            updated.insert(id.clone());
-            this.instances.insert(id.clone(), theirs);
+    let is_as_new =
+        |(id, one): &Named<Instance>, (its, other): &Named<Instance>| version(one) == version(other) && id == its;
+    let mut newer = Vec::new();
+    for (id, ours, theirs) in this.instances.news_of_but(&other.instances, is_as_new) {
+        if version(theirs) > ours.map_or((0, false), |ours| version(ours)) {
+            let theirs = normal(theirs);
+            tokens_changed |= !ours.map_or(theirs.tokens.is_empty(), |ours| ours.same_tokens(&theirs));
+            newer.push((id.clone(), theirs));
         }
+    }
+    for (id, theirs) in newer {
+        updated.insert(id.clone());
+        this.instances.insert(id, theirs);
     }
     if local_cas {
         let removed: Vec<_> = this.live().map(|(id, _)| id.clone()).filter(|id| !present.contains(id)).collect();
@@ -53,6 +55,11 @@ pub fn merge_dskit(this: &mut Desc, other: &Desc, local_cas: bool, now: i64) -> 
     }
     let changed = updated.into_iter().filter_map(|id| this.instances.get_shared(&id).cloned().map(|entry| (id, entry)));
     Some(Desc { instances: changed.collect(), unknown: unknown.unwrap_or_default() })
+}
+
+/// All that dskit orders two entries by: the date, and within a second a tombstone is the later one.
+const fn version(entry: &Instance) -> (i64, bool) {
+    (entry.timestamp, entry.state.is_left())
 }
 
 /// Takes every token that is claimed twice away from the losers: non-LEAVING beats LEAVING, then the smaller id.

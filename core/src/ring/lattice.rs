@@ -138,7 +138,7 @@ pub(super) fn join_beats(ring: &mut Desc, update: &Desc, latest: i64) -> Option<
 }
 
 /// The entry itself, if it is [normal](Instance::normalize), or a copy that is.
-fn normal(entry: &Arc<Instance>) -> Arc<Instance> {
+pub(super) fn normal(entry: &Arc<Instance>) -> Arc<Instance> {
     if entry.is_normal() {
         return entry.clone();
     }
