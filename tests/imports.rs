@@ -30,6 +30,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
             ("hash", &[]),
             ("names", &[]),
             ("rate", &[]),
+            ("prefetch", &[]),
             ("shared_map", &[]),
             ("wire", &["clock"]),
             ("swim", &["wire", "clock", "hash"]),
@@ -76,7 +77,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
 ];
 
 /// Small tools of the core that every room may use.
-const TOOLS: &[&str] = &["backoff", "hash", "names", "rate", "shared_map"];
+const TOOLS: &[&str] = &["backoff", "hash", "names", "prefetch", "rate", "shared_map"];
 
 /// All of `annulus-core`.
 const CORE: &str = "core";

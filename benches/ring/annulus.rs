@@ -20,6 +20,9 @@ use crate::{Size, partitions};
 /// Look-ups of each of two threads: long beside their start.
 const THREAD_LOOKUPS: u32 = 100_000;
 
+/// Keys that are looked up by one call.
+const TOGETHER: usize = 100;
+
 /// How often two threads run.
 const THREAD_RUNS: usize = 11;
 
@@ -40,6 +43,7 @@ pub(crate) fn measure(size: Size) -> Result<Value> {
     let [shared, apart] = two_threads([[&ring, &ring], [&ring, &other]]);
     let mut figures = json!({
         "get": one_lookup(nanos(|| (), |()| look_up(&ring, LOOKUPS))),
+        "get_each": one_lookup(nanos(|| (), |()| look_up_together(&ring))),
         "get_owned": one_lookup(nanos(|| (), |()| look_up_owned(&ring, LOOKUPS))),
         "get_chained": one_lookup(nanos(|| (), |()| look_up_chained(&ring))),
         "get_shared": shared,
@@ -95,6 +99,15 @@ fn look_up(ring: &Snapshot, count: u32) {
     let first = fresh_keys();
     for key in first..first + count {
         drop(black_box(ring.replicas(scramble(key), Operation::Write)));
+    }
+}
+
+/// The same, as many at a time as a small request has.
+fn look_up_together(ring: &Snapshot) {
+    let first = fresh_keys();
+    for first in (first..first + LOOKUPS).step_by(TOGETHER) {
+        let keys: [u32; TOGETHER] = std::array::from_fn(|place| scramble(first + place as u32));
+        ring.replicas_of_each(&keys, Operation::Write).for_each(|answer| drop(black_box(answer)));
     }
 }
 

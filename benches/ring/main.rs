@@ -65,6 +65,7 @@ impl FromStr for Size {
 
 const ROWS: &[Row] = &[
     ("`replicas`, independent keys", "get", time),
+    ("`replicas_of_each`, the same keys, 100 a call", "get_each", time),
     ("`get`, which keeps the ring, the same keys", "get_owned", time),
     ("`replicas`, each key hangs on the last answer", "get_chained", time),
     ("`replicas`, two threads on one ring", "get_shared", time),

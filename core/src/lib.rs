@@ -26,6 +26,7 @@ mod hash;
 pub mod kv;
 pub mod migration;
 pub mod names;
+mod prefetch;
 pub mod rate;
 pub mod ring;
 pub mod shared_map;

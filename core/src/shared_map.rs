@@ -24,6 +24,7 @@ mod tests;
 pub use self::changes::Change;
 use self::changes::Changes;
 pub use self::cursor::{Cursor, Iter};
+use crate::prefetch::prefetch;
 
 /// Most entries or children of a node.
 const MOST: usize = 16;
@@ -41,7 +42,6 @@ pub struct SharedMap<K, V> {
     len: usize,
 }
 
-#[derive(Clone)]
 enum Node<K, V> {
     Leaf(Vec<(K, V)>),
     /// The keys, and the children.
@@ -53,6 +53,19 @@ type SharedNode<K, V> = Arc<Node<K, V>>;
 
 /// A child with its key.
 type Child<K, V> = (K, Arc<Node<K, V>>);
+
+impl<K: Clone, V: Clone> Clone for Node<K, V> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Leaf(entries) => Self::Leaf(entries.clone()),
+            Self::Inner(keys, children) => {
+                // Counts are raised by atomic additions, which wait for their memory one after the other.
+                prefetch(children.iter().map(Arc::strong_count));
+                Self::Inner(keys.clone(), children.clone())
+            }
+        }
+    }
+}
 
 impl<K, V> Node<K, V> {
     fn width(&self) -> usize {
@@ -186,10 +199,19 @@ impl<K, V> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        self.get_entry_among(key, |_| ())
+    }
+
+    /// The same, and first a `look` at the entries that it is among: those that a change of it would copy.
+    pub(crate) fn get_entry_among<Q: Ord + ?Sized>(&self, key: &Q, look: impl FnOnce(&[(K, V)])) -> Option<(&K, &V)>
+    where
+        K: Borrow<Q>,
+    {
         let mut node = self.root.as_deref()?;
         loop {
             match node {
                 Node::Leaf(entries) => {
+                    look(entries);
                     let (key, value) = &entries[find(entries, key).ok()?];
                     return Some((key, value));
                 }

@@ -30,8 +30,10 @@ func lookUps(one, other *reader) map[string]float64 {
 	before := mallocs()
 	lookUp(one, lookups)
 	allocations := mallocs() - before
+	get := measure.Nanos(measure.Nothing, func(struct{}) { lookUp(one, lookups) }) / lookups
 	return map[string]float64{
-		"get":             measure.Nanos(measure.Nothing, func(struct{}) { lookUp(one, lookups) }) / lookups,
+		"get":             get,
+		"get_each":        get, // dskit has no call that only looks up several keys.
 		"get_chained":     measure.Nanos(measure.Nothing, func(struct{}) { lookUpChained(one) }) / lookups,
 		"get_shared":      twoThreads(one, one),
 		"get_apart":       twoThreads(one, other),

@@ -11,6 +11,7 @@ use serde::ser::{Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
 use super::total::Total;
+use crate::prefetch::prefetch;
 use crate::shared_map::{self, Change, SharedMap};
 
 /// What a [`DigestMap`] must know of its entries.
@@ -73,7 +74,9 @@ impl<V> DigestMap<V> {
     /// The name and the entry, both to be shared.
     #[must_use]
     pub fn get_entry(&self, key: &str) -> Option<(&Arc<str>, &Arc<V>)> {
-        self.entries.get_entry(key)
+        // As a rule it is written next, and then the counts of its neighbours are raised.
+        let counts = |(name, value): &Named<V>| Arc::strong_count(name) + Arc::strong_count(value);
+        self.entries.get_entry_among(key, |entries| prefetch(entries.iter().map(counts)))
     }
 
     /// Whether there is an entry of this name.
@@ -219,6 +222,10 @@ impl<V: MapEntry> DigestMap<V> {
 
     /// Removes the tombstones of which `keep` says no, and returns how many there were. Nothing else is looked at.
     pub fn retain_tombstones(&mut self, keep: impl Fn(&V) -> bool) -> usize {
+        // Every heartbeat is asked, and one entry is looked at sooner than a list is made.
+        if self.len() == 1 && !self.values().any(V::is_tombstone) {
+            return 0;
+        }
         let gone = self.tombstones().map(|(key, ())| key).filter(|key| !self.get(&***key).is_some_and(&keep));
         let gone: Vec<Arc<str>> = gone.cloned().collect();
         for key in &gone {

@@ -35,6 +35,9 @@ use super::shuffle::Shards;
 use super::topology::{Members, Topology};
 use crate::shared_map::Cursor;
 
+/// Keys whose lines of the index are fetched together: enough to keep memory busy, and a small part of the first cache.
+const PREFETCHED: usize = 32;
+
 /// A ring at one moment. Tombstones and excluded zones are not in it.
 #[derive(Debug)]
 pub struct Snapshot {
@@ -111,9 +114,34 @@ impl Snapshot {
     ///
     /// # Errors
     /// As [`Snapshot::get`].
-    #[inline]
+    #[inline(always)]
     pub fn replicas(&self, key: u32, op: Operation) -> Result<Replicas<'_>, RingError> {
         self.choose(key, op).map(|chosen| Replicas { snapshot: self, chosen })
+    }
+
+    /// What [`Snapshot::replicas`] answers for each of these keys, in their order. Where the ring is larger than the
+    /// processor's caches (some 100 000 tokens) this is quicker than asking one by one.
+    #[inline]
+    pub fn replicas_of_each<'a>(
+        &'a self,
+        keys: &[u32],
+        op: Operation,
+    ) -> impl ExactSizeIterator<Item = Result<Replicas<'a>, RingError>> {
+        self.prefetching(keys).map(
+            #[inline(always)]
+            move |key| self.replicas(key, op),
+        )
+    }
+
+    /// These keys, each when what its look-up reads was fetched from memory together with that of its neighbours.
+    #[inline]
+    pub(super) fn prefetching(&self, keys: &[u32]) -> impl ExactSizeIterator<Item = u32> {
+        keys.iter().enumerate().map(move |(place, key)| {
+            if place % PREFETCHED == 0 {
+                self.circle.topology.prefetch(&keys[place..keys.len().min(place + PREFETCHED)]);
+            }
+            *key
+        })
     }
 
     /// What [`Snapshot::get_with`] answers, borrowed.
@@ -141,12 +169,12 @@ impl Snapshot {
     /// The way of nearly all look-ups: one look at the index, and nobody is ill.
     #[inline(always)]
     fn glance(&self, key: u32, op: Operation) -> Option<Chosen> {
-        let (found, width) = self.circle.topology.glance(key)?;
+        let ([one, two, three], width) = self.circle.topology.glance(key)?;
         let max_errors = self.circle.spare?;
-        if !self.health.is_calm(op) && found.iter().take(width).any(|number| self.health.is_odd(*number, op)) {
+        let is_odd = |number| self.health.is_odd(number, op);
+        if !self.health.is_calm(op) && (is_odd(one) || is_odd(two) || is_odd(three)) {
             return None;
         }
-        let [one, two, three] = found;
         let members = Members::from_buf_and_len([one, two, three, 0, 0, 0, 0, 0], width);
         Some(Chosen { members, max_errors, max_unavailable_zones: 0 })
     }

@@ -166,7 +166,13 @@ impl Topology {
     #[inline(always)]
     pub(super) fn glance(&self, key: u32) -> Option<([u32; 3], usize)> {
         let index = self.index.as_ref()?;
-        Some((index.glance(key)?, index.width()))
+        // It is no more, but only so does the compiler know that the answer needs no allocation.
+        Some((index.glance(key)?, index.width().min(3)))
+    }
+
+    /// These keys will be looked up next.
+    pub(super) fn prefetch(&self, keys: &[u32]) {
+        self.index.iter().for_each(|index| index.prefetch(keys));
     }
 
     /// The replicas of a key, healthy or not, with those that coming and going ones add.

@@ -94,7 +94,7 @@ impl Snapshot {
     where
         F: Future<Output = Result<(), E>>,
     {
-        Batch::new(self, keys, |key| self.choose(key, op), call)
+        Batch::new(self, self.prefetching(keys), |key| self.choose(key, op), call)
     }
 }
 
@@ -111,7 +111,8 @@ impl Snapshot {
     {
         let chosen =
             |owner| Chosen { members: std::iter::once(owner).collect(), max_errors: 0, max_unavailable_zones: 0 };
-        Batch::new(self, keys, |key| self.owner_number(key, op).map(chosen).ok_or(RingError::NoActivePartition), call)
+        let choose = |key| self.owner_number(key, op).map(chosen).ok_or(RingError::NoActivePartition);
+        Batch::new(self, self.prefetching(keys), choose, call)
     }
 }
 
@@ -126,14 +127,14 @@ impl Shard {
     where
         F: Future<Output = Result<(), E>>,
     {
-        Batch::new(self.snapshot(), keys, |key| self.choose(key, op), call)
+        Batch::new(self.snapshot(), keys.iter().copied(), |key| self.choose(key, op), call)
     }
 }
 
 impl<F: Future<Output = Result<(), E>>, E> Batch<F, E> {
     fn new(
         ring: &Snapshot,
-        keys: &[u32],
+        keys: impl ExactSizeIterator<Item = u32>,
         choose: impl Fn(u32) -> Result<Chosen, RingError>,
         mut call: impl FnMut(&RingInstance, &[usize]) -> F,
     ) -> Self {

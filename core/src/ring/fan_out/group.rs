@@ -15,7 +15,7 @@ pub(super) struct Groups {
 impl Groups {
     /// `instances`: the numbers in use are below this.
     pub(super) fn of(
-        keys: &[u32],
+        keys: impl ExactSizeIterator<Item = u32>,
         instances: usize,
         choose: impl Fn(u32) -> Result<Chosen, RingError>,
     ) -> Result<Self, RingError> {
@@ -23,7 +23,7 @@ impl Groups {
         let mut counts = vec![0; instances];
         let (mut owners, mut replicas) = (Vec::with_capacity(keys.len() * 3), Vec::with_capacity(keys.len()));
         for key in keys {
-            let Chosen { members, max_errors, .. } = choose(*key)?;
+            let Chosen { members, max_errors, .. } = choose(key)?;
             members.iter().for_each(|number| counts[*number as usize] += 1);
             owners.extend_from_slice(&members);
             replicas.push((members.len() as u16, max_errors as u16));

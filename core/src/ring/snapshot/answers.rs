@@ -24,29 +24,34 @@ pub struct Replicas<'a> {
 
 impl ReplicationSet {
     /// The instances, in the order in which the ring found them.
+    #[inline]
     pub fn instances(&self) -> impl ExactSizeIterator<Item = &RingInstance> {
         self.chosen.instances(&self.snapshot)
     }
 
     /// The ids of the instances.
+    #[inline]
     pub fn ids(&self) -> impl ExactSizeIterator<Item = &str> {
         self.instances().map(|instance| &*instance.id)
     }
 
     /// How many instances.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         self.chosen.members.len()
     }
 
     /// Whether there is none.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.chosen.members.is_empty()
     }
 
     /// How many of the instances may fail with the whole still a success.
     #[must_use]
+    #[inline]
     pub fn max_errors(&self) -> usize {
         self.chosen.max_errors
     }
@@ -81,6 +86,7 @@ pub struct Owner {
 impl Deref for Owner {
     type Target = RingInstance;
 
+    #[inline]
     fn deref(&self) -> &RingInstance {
         self.snapshot.at(self.number)
     }
@@ -94,35 +100,41 @@ impl fmt::Debug for Owner {
 
 impl<'a> Replicas<'a> {
     /// The instances, in the order in which the ring found them.
+    #[inline]
     pub fn instances(&self) -> impl ExactSizeIterator<Item = &'a RingInstance> {
         self.chosen.instances(self.snapshot)
     }
 
     /// The ids of the instances.
+    #[inline]
     pub fn ids(&self) -> impl ExactSizeIterator<Item = &'a str> {
         self.instances().map(|instance| &*instance.id)
     }
 
     /// How many instances.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         self.chosen.members.len()
     }
 
     /// Whether there is none.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.chosen.members.is_empty()
     }
 
     /// How many of the instances may fail with the whole still a success.
     #[must_use]
+    #[inline]
     pub fn max_errors(&self) -> usize {
         self.chosen.max_errors
     }
 }
 
 impl Chosen {
+    #[inline]
     fn instances<'a>(&self, ring: &'a Snapshot) -> impl ExactSizeIterator<Item = &'a RingInstance> + use<'a, '_> {
         self.members.iter().map(move |member| ring.at(*member))
     }

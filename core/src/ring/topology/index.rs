@@ -19,6 +19,7 @@ mod tests;
 
 use super::Members;
 use super::settled::Settled;
+use crate::prefetch::prefetch;
 
 /// Tokens that a line has room for.
 const TOKENS: usize = 11;
@@ -42,8 +43,12 @@ const END: u64 = 0x7FFF;
 /// A one in each of four numbers of sixteen bits.
 const ONES: u64 = 0x0001_0001_0001_0001;
 
-/// In place of who else serves a key: a line does not know who does.
-const UNKNOWN: u8 = 0;
+/// In place of who else serves a key: a line does not know who does. No line has these places, so the check of bounds
+/// that a look-up needs anyway finds it.
+const UNKNOWN: u8 = 0xFF;
+
+/// Likewise: the replicas are in a list.
+const LISTED: u8 = 0xEE;
 
 /// A part of the circle.
 #[derive(Clone, Copy, Debug)]
@@ -105,13 +110,12 @@ impl Line {
         others: [UNKNOWN; TOKENS + 1],
     };
 
-    /// Where the replicas are of which the first one is at this place. The others are further on.
+    /// Where the replicas are of which the first one is at this place. The others are further on; where there are
+    /// fewer, the first one stands for them.
     fn others(&self, place: usize, replicas: &[u32]) -> u8 {
-        let behind = &self.owners[place + 1..];
         let find = |number: usize| {
-            // Where there are fewer, any place will do.
-            let is_it = |owner: &u16| replicas.get(number).is_none_or(|replica| u32::from(*owner) == *replica);
-            place + 1 + behind.iter().position(is_it).unwrap_or_default()
+            let is_it = |owner: &u16| replicas.get(number) == Some(&u32::from(*owner));
+            place + self.owners[place..].iter().position(is_it).unwrap_or_default()
         };
         (find(1) | find(2) << 4) as u8
     }
@@ -221,10 +225,11 @@ impl Index {
             }
         };
         let mut note = |line: &mut Line, place: usize, replicas: &Members| {
-            line.others[place] = line.others(place, replicas);
             if self.is_wide {
-                line.owners[place] = (lists.len() / self.width) as u16;
+                (line.others[place], line.owners[place]) = (LISTED, (lists.len() / self.width) as u16);
                 lists.extend_from_slice(replicas);
+            } else {
+                line.others[place] = line.others(place, replicas);
             }
         };
         let mut rest = &tokens[..];
@@ -258,12 +263,12 @@ impl Index {
         listed.sort_unstable_by_key(|(token, _)| *token);
     }
 
-    /// Where the replicas of a key are to be found. `None` where the line does not know them, or the key lies so near
-    /// to a token that it cannot tell on which side.
+    /// Where the replicas of a key are to be found. `None` where it lies so near to a token that the line cannot tell
+    /// on which side.
     #[inline(always)]
     fn look(&self, key: u32) -> Option<Found<'_>> {
         let (number, part) = self.place_of(key);
-        let chunk = &*self.chunks[number / LINES];
+        let chunk = &**self.chunks.get(number / LINES)?;
         let line = &chunk.lines[number % LINES];
         // Where a key falls cannot be guessed, so there is no branch for a token. The highest bit of each difference
         // says whether the token is before the key.
@@ -272,17 +277,24 @@ impl Index {
         let before: u64 = fours.map(|four| (lanes - four) >> 15 & ONES).sum();
         // The highest of four sums is that of all four.
         let passed = (before.wrapping_mul(ONES) >> 48) as usize;
-        let is_near = u64::from(u16::from_le_bytes(line.tokens[passed])) == part;
-        (!is_near && line.others[passed] != UNKNOWN).then_some(Found { chunk, line, passed })
+        let is_near = u16::from_le_bytes(*line.tokens.get(passed)?) == part as u16;
+        (!is_near).then_some(Found { chunk, line, passed })
     }
 
     /// The replicas of a key, if its line has them: nearly always, unless there are more than three or the ring is
-    /// huge. As many count as [`Index::width`] says.
+    /// huge. As many count as [`Index::width`] says; the first one stands for those that do not.
     #[inline(always)]
     pub(super) fn glance(&self, key: u32) -> Option<[u32; INLINE]> {
-        let Found { line, passed, .. } = self.look(key).filter(|_| !self.is_wide)?;
+        let Found { line, passed, .. } = self.look(key)?;
         let others = usize::from(line.others[passed]);
-        Some([passed, others & 15, others >> 4].map(|place| u32::from(line.owners[place])))
+        let owner = |place: usize| line.owners.get(place).copied().map(u32::from);
+        Some([owner(passed)?, owner(others & 15)?, owner(others >> 4)?])
+    }
+
+    /// Has the lines of these keys fetched from memory, all at once.
+    pub(super) fn prefetch(&self, keys: &[u32]) {
+        let line = |number: usize| Some(&self.chunks.get(number / LINES)?.lines[number % LINES]);
+        prefetch(keys.iter().filter_map(|key| line(self.line_of(*key))).map(|line| usize::from(line.others[0])));
     }
 
     /// The replicas of a key that is behind all tokens that its line has room for.
@@ -305,7 +317,7 @@ impl Index {
             let found = self.glance(key).or_else(|| self.beyond(key))?;
             return Some(Members::from_slice(&found[..self.width]));
         }
-        let Found { chunk, line, passed } = self.look(key)?;
+        let Found { chunk, line, passed } = self.look(key).filter(|it| it.line.others[it.passed] == LISTED)?;
         let list = usize::from(line.owners[passed]) * self.width;
         Some(Members::from_slice(&chunk.lists[list..][..self.width]))
     }

@@ -122,6 +122,28 @@ fn a_large_ring_answers_what_the_rules_select() {
 }
 
 #[test]
+fn many_keys_at_once_have_the_answers_of_each_by_itself() {
+    let mut rng = SmallRng::seed_from_u64(2);
+    for (count, factor) in [(0, 3), (2, 1), (40, 3), (40, 5), (40, 20)] {
+        let mut desc = Desc::default();
+        for index in 0..count {
+            let mut one = instance("", &(0..16).map(|_| rng.random()).collect::<Vec<u32>>());
+            // Some are dead, so that some keys have no quorum.
+            one.timestamp -= if index % 3 == 0 { 500 } else { 0 };
+            one.normalize();
+            desc.instances.insert(format!("i{index}").into(), one);
+        }
+        let snapshot = Snapshot::build(&desc, &options(factor, false), at(1000));
+        let ids = |answer: Result<Replicas<'_>, RingError>| answer.map(|set| format!("{set:?}"));
+        for len in [0, 1, PREFETCHED, 3 * PREFETCHED + 1] {
+            let keys: Vec<u32> = (0..len).map(|_| rng.random()).collect();
+            let each: Vec<_> = keys.iter().map(|key| ids(snapshot.replicas(*key, Operation::Write))).collect();
+            assert_eq!(snapshot.replicas_of_each(&keys, Operation::Write).map(ids).collect::<Vec<_>>(), each);
+        }
+    }
+}
+
+#[test]
 fn a_zone_of_many_leaving_instances_is_walked_with_the_same_result() {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut desc = Desc::default();
