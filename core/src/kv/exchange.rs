@@ -4,7 +4,7 @@
 //! time and read the store, and when it panics it takes its caller along and nobody else.
 //!
 //! To ask and to answer wakes a thread each. So where the store has the value [at hand](Store::at_hand), the caller
-//! decides first, and is asked only if the store then finds another one.
+//! decides first, and is asked only if it wants to write and the store then finds another one.
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
@@ -127,6 +127,8 @@ where
     let asked = exchange.clone();
     let mut decided = store.at_hand(key).map(|seen| (f(Some(&seen)), seen));
     let decide: Decide = Box::new(move |current| match decided.take() {
+        // As in every store, a callback that wrote nothing is not asked again: callers keep its reason for giving up.
+        Some((action @ (CasAction::Keep | CasAction::Abort(_)), _)) => Box::pin(ready(action)),
         Some((action, seen)) if current.as_ref().is_some_and(|current| current.is_same(&seen)) => {
             Box::pin(ready(action))
         }

@@ -105,17 +105,30 @@ fn the_callback_is_asked_as_often_as_the_store_wants_and_may_borrow() {
     assert_eq!(*store.actions.lock(), ["Keep", "Keep"]);
 }
 
+/// Which kinds of action a store gets that had one value at hand and finds `first`, of a callback that gives these.
+fn taken(at_hand: &Value, first: Option<Value>, actions: [CasAction; 3]) -> Vec<String> {
+    let (store, mut actions) =
+        (Twice { first, at_hand: Some(at_hand.clone()), ..Twice::default() }, actions.into_iter());
+    assert!(poll(std::pin::pin!(cas_here(&store, "k", |_| actions.next().unwrap()))).is_ready());
+    let kind = |action: &String| action.split('(').next().unwrap().to_owned();
+    store.actions.lock().iter().map(kind).collect()
+}
+
 #[test]
-fn what_was_decided_beforehand_counts_once_and_only_for_the_value_that_was_seen() {
+fn a_write_that_was_decided_beforehand_counts_once_and_only_for_the_value_that_was_seen() {
     let seen = a_value();
-    for (first, taken) in [(Some(seen.clone()), [1, 2]), (Some(a_value()), [2, 3]), (None, [2, 3])] {
-        let (store, mut calls) = (Twice { first, at_hand: Some(seen.clone()), ..Twice::default() }, 0);
-        let done = poll(std::pin::pin!(cas_here(&store, "k", |_| {
-            calls += 1;
-            CasAction::Abort(calls.to_string())
-        })));
-        assert!(done.is_ready());
-        assert_eq!(*store.actions.lock(), taken.map(|call| format!("{:?}", CasAction::Abort(call.to_string()))));
+    let actions = || [CasAction::Write(a_value()), CasAction::Join(a_value()), CasAction::Keep];
+    assert_eq!(taken(&seen, Some(seen.clone()), actions()), ["Write", "Join"]);
+    for other in [Some(a_value()), None] {
+        assert_eq!(taken(&seen, other, actions()), ["Join", "Keep"]);
+    }
+}
+
+#[test]
+fn a_callback_that_wrote_nothing_beforehand_is_not_asked_about_a_newer_value() {
+    for (action, kind) in [(CasAction::Keep, "Keep"), (CasAction::Abort("no".to_owned()), "Abort")] {
+        let actions = [action, CasAction::Join(a_value()), CasAction::Join(a_value())];
+        assert_eq!(taken(&a_value(), Some(a_value()), actions)[0], kind);
     }
 }
 
