@@ -612,12 +612,10 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     let refused = agent.ask(&["migrate", "flip", "--canary", "zone=nowhere"]);
     assert_ends(&refused, 1, &["no node is in zone nowhere"]);
     let flipped = agent.text(&["migrate", "flip", "--reason", "it is time", "--canary", "5%", "--soak", "1s"]);
-    for part in [
-        "wired → dual: all go",
-        "shadow → flipped: n1 first",
-        "shadow → flipped: all go",
-        "next: annulus migrate seal\nor: annulus migrate rollback",
-    ] {
+    // The command shows what it finds when it asks, so only what lasts is sure to be there. The log has every step.
+    for part in
+        ["shadow → flipped: n1 first", "all are at flipped", "next: annulus migrate seal\nor: annulus migrate rollback"]
+    {
         assert!(flipped.contains(part), "{flipped}");
     }
     assert_eq!(agent.json(&["migrate", "status"])["primary"], "memberlist");
@@ -648,7 +646,8 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     says(&["finished since 20", "the migration is over", "kv.store: memberlist"]);
     assert_eq!(agent.json(&["migrate", "status"])["guided"]["over"], true);
     let log = lines_of(&agent.text(&["migrate", "log", "--verify"])).join("\n");
-    for part in ["n1 shadow → flipped done in", ", n1 first: it is time", "flipped → shadow", "many errors"] {
+    let steps = ["n1 wired → dual done in", "n1 shadow → flipped done in", "flipped → shadow"];
+    for part in steps.into_iter().chain([", n1 first: it is time", "many errors"]) {
         assert!(log.contains(part), "{part:?} is not in\n{log}");
     }
     assert!(agent.json(&["migrate", "log"])["epochs"][0]["previous"].is_string());
