@@ -22,9 +22,10 @@ import (
 
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
+	policyv1 "k8s.io/api/policy/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	serializer "k8s.io/apimachinery/pkg/runtime/serializer/json"
-	"k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/pod-security-admission/api"
 	"k8s.io/pod-security-admission/policy"
 	"sigs.k8s.io/kustomize/api/krusty"
@@ -32,6 +33,17 @@ import (
 	"sigs.k8s.io/kustomize/kyaml/filesys"
 	"sigs.k8s.io/yaml"
 )
+
+// scheme knows the API groups that the kit uses; an object of another group is refused until it is added here. The
+// scheme of client-go knows all of them, and takes minutes to compile.
+var scheme = func() *runtime.Scheme {
+	known := runtime.NewScheme()
+	groups := runtime.NewSchemeBuilder(appsv1.AddToScheme, corev1.AddToScheme, networkingv1.AddToScheme, policyv1.AddToScheme)
+	if err := groups.AddToScheme(known); err != nil {
+		panic(err)
+	}
+	return known
+}()
 
 // rendered is what is printed of a folder.
 type rendered struct {
@@ -72,7 +84,7 @@ func build(folder string) (*rendered, error) {
 		return nil, err
 	}
 	strict := serializer.NewSerializerWithOptions(
-		serializer.DefaultMetaFactory, scheme.Scheme, scheme.Scheme, serializer.SerializerOptions{Yaml: true, Strict: true})
+		serializer.DefaultMetaFactory, scheme, scheme, serializer.SerializerOptions{Yaml: true, Strict: true})
 	restricted, err := policy.NewEvaluator(policy.DefaultChecks(), nil)
 	if err != nil {
 		return nil, err
@@ -156,7 +168,7 @@ func blocks(path string) (*page, error) {
 
 // write is the object as its type has it: in the order of the fields, without what nobody set.
 func write(object runtime.Object) (json.RawMessage, error) {
-	encoder := serializer.NewSerializerWithOptions(serializer.DefaultMetaFactory, scheme.Scheme, scheme.Scheme, serializer.SerializerOptions{})
+	encoder := serializer.NewSerializerWithOptions(serializer.DefaultMetaFactory, scheme, scheme, serializer.SerializerOptions{})
 	var text bytes.Buffer
 	if err := encoder.Encode(object, &text); err != nil {
 		return nil, err

@@ -27,7 +27,8 @@ pub fn build(name: &str, package: &str, options: &[&str]) -> Option<PathBuf> {
     // Go does not link again, which takes seconds, where it finds the program up to date; else it replaces the file.
     let _ = fs::hard_link(&program, &fresh);
     let built = Command::new("go")
-        .args(["build", "-trimpath", "-buildvcs=false", "-o"])
+        // Nobody debugs them, and what a debugger reads takes a good part of the time to compile and link.
+        .args(["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", "-o"])
         .arg(&fresh)
         .args(options)
         .arg(package)

@@ -43,9 +43,10 @@ pub fn guide(page: &str) -> Option<Guide> {
 }
 
 fn read(paths: &[String]) -> Option<impl Iterator<Item = String>> {
-    // It is linked anew each time, which takes seconds.
+    // It runs for a moment, and Kubernetes' types take long to optimise.
+    const PLAIN: &[&str] = &["-gcflags=k8s.io/...=-dwarf=false -N -l", "-gcflags=sigs.k8s.io/...=-dwarf=false -N -l"];
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let Some(program) = PROGRAM.get_or_init(|| go::build("manifests", "manifests", &["-ldflags=-s -w"])) else {
+    let Some(program) = PROGRAM.get_or_init(|| go::build("manifests", "manifests", PLAIN)) else {
         skip_or_fail("there is no Go here, which builds what renders deploy/kubernetes");
         return None;
     };
