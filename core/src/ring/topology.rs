@@ -11,7 +11,7 @@ mod settled;
 use smallvec::SmallVec;
 
 use self::claims::Claims;
-use self::index::Index;
+use self::index::{INLINE, Index};
 use self::settled::Settled;
 use super::desc::InstanceState;
 use super::operation::{Operation, bit_of, has_bit};
@@ -164,10 +164,10 @@ impl Topology {
 
     /// The same for nearly all keys, and quickly: the first ones count, as many as the number says.
     #[inline(always)]
-    pub(super) fn glance(&self, key: u32) -> Option<([u32; 3], usize)> {
+    pub(super) fn glance(&self, key: u32) -> Option<([u32; INLINE], usize)> {
         let index = self.index.as_ref()?;
         // It is no more, but only so does the compiler know that the answer needs no allocation.
-        Some((index.glance(key)?, index.width().min(3)))
+        Some((index.glance(key)?, index.width().min(INLINE)))
     }
 
     /// These keys will be looked up next.

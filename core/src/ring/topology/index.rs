@@ -29,7 +29,7 @@ const TOKENS: usize = 11;
 const USUAL: usize = 6;
 
 /// Replicas that a line has room for.
-const INLINE: usize = 3;
+pub(super) const INLINE: usize = 3;
 
 /// Most replicas of a key that are kept ready.
 pub(super) const WIDEST: usize = 16;
@@ -263,13 +263,19 @@ impl Index {
         listed.sort_unstable_by_key(|(token, _)| *token);
     }
 
+    /// The line of this number, and the chunk that it lies in.
+    #[inline(always)]
+    fn line(&self, number: usize) -> Option<(&Chunk, &Line)> {
+        let chunk = &**self.chunks.get(number / LINES)?;
+        Some((chunk, &chunk.lines[number % LINES]))
+    }
+
     /// Where the replicas of a key are to be found. `None` where it lies so near to a token that the line cannot tell
     /// on which side.
     #[inline(always)]
     fn look(&self, key: u32) -> Option<Found<'_>> {
         let (number, part) = self.place_of(key);
-        let chunk = &**self.chunks.get(number / LINES)?;
-        let line = &chunk.lines[number % LINES];
+        let (chunk, line) = self.line(number)?;
         // Where a key falls cannot be guessed, so there is no branch for a token. The highest bit of each difference
         // says whether the token is before the key.
         let lanes = (part + END) * ONES;
@@ -293,8 +299,8 @@ impl Index {
 
     /// Has the lines of these keys fetched from memory, all at once.
     pub(super) fn prefetch(&self, keys: &[u32]) {
-        let line = |number: usize| Some(&self.chunks.get(number / LINES)?.lines[number % LINES]);
-        prefetch(keys.iter().filter_map(|key| line(self.line_of(*key))).map(|line| usize::from(line.others[0])));
+        let lines = keys.iter().filter_map(|key| self.line(self.line_of(*key)));
+        prefetch(lines.map(|(_, line)| usize::from(line.others[0])));
     }
 
     /// The replicas of a key that is behind all tokens that its line has room for.
