@@ -21,6 +21,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 
+use crate::task;
+
 #[cfg(any(feature = "consul", feature = "etcd", feature = "_tls"))]
 pub(crate) use self::reread::Reread;
 
@@ -77,7 +79,7 @@ impl Env {
     pub fn spawn_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
         match &self.0 {
             None => tokio::task::spawn_blocking(work),
-            Some(_) => tokio::spawn(async move { work() }),
+            Some(_) => task::spawn(async move { work() }),
         }
     }
 }
@@ -91,7 +93,7 @@ impl Env {
                 let runtime = tokio::runtime::Handle::current();
                 tokio::task::spawn_blocking(move || runtime.block_on(work))
             }
-            Some(_) => tokio::spawn(work),
+            Some(_) => task::spawn(work),
         }
     }
 }

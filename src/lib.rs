@@ -66,6 +66,7 @@ pub mod node;
 #[cfg(feature = "routing")]
 pub mod routing;
 pub mod stores;
+mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(feature = "_tls")]

@@ -74,6 +74,7 @@ use crate::actors::system::{Command, System};
 use crate::config::Config;
 #[cfg(feature = "http")]
 use crate::env::Env;
+use crate::task;
 use annulus_core::kv::cbor::CborCodec;
 use annulus_core::kv::typed::Kv;
 use annulus_core::kv::{Codec, Codecs, Mergeable, SharedStore};
@@ -301,7 +302,7 @@ impl Node {
     /// Runs a task for as long as the node runs.
     #[cfg(feature = "http")]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.system.handle.spawn(task);
+        task::spawn_on(&self.system.handle, task);
     }
 
     /// The supervision tree: each actor's state and restarts.

@@ -62,6 +62,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
             ),
             ("env", &["clock"]),
             ("histogram", &[]),
+            ("task", &[]),
             // Plain data: whoever needs it turns it into its own types.
             ("config", &[CORE]),
             ("tls", &["env"]),
@@ -76,8 +77,8 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
     ),
 ];
 
-/// Small tools of the core that every room may use.
-const TOOLS: &[&str] = &["backoff", "hash", "names", "prefetch", "rate", "shared_map"];
+/// Small tools that every room may use.
+const TOOLS: &[&str] = &["backoff", "hash", "names", "prefetch", "rate", "shared_map", "task"];
 
 /// All of `annulus-core`.
 const CORE: &str = "core";

@@ -10,6 +10,8 @@ use actix::{Actor, Message, Recipient};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
+use crate::task;
+
 /// Why there is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unanswered {
@@ -77,7 +79,7 @@ impl<A: Actor, M: Message> MessageResponse<A, M> for Later<M::Result> {
         match answer.try_recv() {
             Ok(answer) => drop(asker.send(answer)),
             Err(TryRecvError::Closed) => {}
-            Err(TryRecvError::Empty) => drop(tokio::task::spawn_local(async move {
+            Err(TryRecvError::Empty) => drop(task::spawn_local(async move {
                 tokio::select! {
                     biased;
                     // Without an answer the sender was dropped, and so is whoever waits for it.

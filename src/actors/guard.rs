@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::env::Env;
+use crate::task;
 
 /// How often an actor may die, and how long to wait before it is started again.
 #[derive(Clone, Copy, Debug)]
@@ -208,7 +209,7 @@ where
     let (control, controls) = mpsc::unbounded_channel();
     let (env, deaths) = (env.clone(), VecDeque::new());
     let guard = Guard { future, env, status: status.clone(), policy, events, controls, deaths };
-    let done = tokio::task::spawn_local(guard.run());
+    let done = task::spawn_local(guard.run());
     (address, Guarded { status, control, done })
 }
 

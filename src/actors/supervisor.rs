@@ -21,6 +21,7 @@ use super::exit::Exit;
 use super::guard::{ActorState, ChildEvent, ChildStatus, Control, Death, Decision, Guarded, panic_message, unharmed};
 use super::problems::Severity;
 use super::protocol::drillable;
+use crate::task;
 
 /// Escalations after which the node is given up, within [`ESCALATION_WINDOW`].
 const MAX_ESCALATIONS: usize = 3;
@@ -68,7 +69,7 @@ impl Tree {
         let Guarded { status, control, done } = child;
         self.statuses.lock().push(status.clone());
         let (tree, watched) = (self.clone(), status.clone());
-        let done = tokio::task::spawn_local(async move {
+        let done = task::spawn_local(async move {
             let ended = ended(done).await;
             let cause = match (ended, watched.state()) {
                 (Ok(()), _) if tree.stopping.load(Ordering::Relaxed) => return,
@@ -85,8 +86,8 @@ impl Tree {
     /// Runs a task of the tree itself, without which it does not work: when the task ends before the tree does, the
     /// node ends.
     pub(crate) fn depend_on(self: &Arc<Self>, name: &'static str, task: impl Future<Output = ()> + 'static) {
-        let (tree, task) = (self.clone(), tokio::task::spawn_local(task));
-        tokio::task::spawn_local(async move {
+        let (tree, task) = (self.clone(), task::spawn_local(task));
+        task::spawn_local(async move {
             let ended = ended(task).await;
             if !tree.stopping.load(Ordering::Relaxed) {
                 tree.fail(name, ended.err().unwrap_or_else(|| "a task of it ended".to_owned()));

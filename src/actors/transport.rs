@@ -26,6 +26,7 @@ use super::protocol::{OpenStream, StreamRequest, drillable};
 use super::strangers::Strangers;
 use super::streams::{self, StreamCounts};
 use crate::env::Env;
+use crate::task;
 use crate::transport::io::ReadLimits;
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 
@@ -68,7 +69,7 @@ impl TransportActor {
     /// the transport was closed because the node is ending: without the loop the node would be deaf, and show itself
     /// running.
     fn attend(&self, work: impl Future<Output = io::Error> + 'static, ctx: &mut Context<Self>) {
-        let task = AbortOnDropHandle::new(tokio::task::spawn_local(work));
+        let task = AbortOnDropHandle::new(task::spawn_local(work));
         ctx.spawn(task.into_actor(self).map(|ended, _, ctx| match ended.map_err(JoinError::try_into_panic) {
             Err(Ok(panic)) => resume_unwind(panic),
             Ok(error) if error.kind() != io::ErrorKind::NotConnected => {
@@ -154,7 +155,7 @@ async fn accept(shared: Arc<TransportShared>) -> io::Error {
             Err(error) => return error,
         };
         let (shared, active) = (shared.clone(), shared.streams.begin());
-        tokio::task::spawn_local(async move {
+        task::spawn_local(async move {
             let _active = active;
             let timeout = shared.stream_timeout;
             match tokio::time::timeout(timeout, serve(&shared, stream, from)).await {

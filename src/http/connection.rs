@@ -29,6 +29,7 @@ use tokio_util::task::TaskTracker;
 use super::places::{Answering, Places, Taken};
 use super::response::{Body, Response};
 use super::security::{Io, Security};
+use crate::task;
 
 /// Connections at a time: twice as many as streams of events are allowed.
 const MAX_CONNECTIONS: usize = 512;
@@ -107,7 +108,7 @@ pub(super) async fn serve<F, Answer>(
             crowded();
         }
         let (closing, answer, security) = (closing.clone(), answer.clone(), security.clone());
-        open.spawn(async move {
+        task::spawn(open.track_future(async move {
             let lost = taken.place().lost.clone();
             // Events are small and rare: each should go out when it happens.
             let _ = stream.set_nodelay(true);
@@ -122,7 +123,7 @@ pub(super) async fn serve<F, Answer>(
                 () = talk => {}
                 () = lost.cancelled() => tracing::debug!(%peer, "an HTTP connection gave up its place to another"),
             }
-        });
+        }));
     }
     // Who comes now is refused, and another may have the port.
     drop(listener);

@@ -14,6 +14,7 @@ use super::response::{Response, json};
 use super::shared::LastLook;
 use super::types::{Fleet, FleetNode, MemberState, RingSummary, Summary};
 use crate::node::{Node, RingHandle};
+use crate::task;
 
 /// How long all nodes together have to answer.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -83,7 +84,7 @@ impl LastLook {
         }
         // It goes on when this page waits no longer, for the next one.
         let (look, asking) = (self.clone(), node.clone());
-        let looked = tokio::spawn(async move { look.look(&asking).await });
+        let looked = task::spawn(async move { look.look(&asking).await });
         if let Ok(Ok(fleet)) = tokio::time::timeout(GLANCE, looked).await {
             return fleet;
         }

@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::server::{ServeError, Server};
 use crate::node::{Node, NodeBuilder};
+use crate::task;
 
 /// How long a port that is in use is waited for: a node that has just ended in this process gives its own back a moment
 /// later.
@@ -50,7 +51,7 @@ impl NodeBuilder {
         if let Some(server) = server {
             let (serving, served) = (node.clone(), node.clone());
             let ended = async move { drop(served.closed().await) };
-            tokio::spawn(server.run(serving, ended));
+            task::spawn(server.run(serving, ended));
         }
         Ok(node)
     }

@@ -23,6 +23,7 @@ use super::security::Security;
 use super::token::AdminError;
 use crate::config::HttpConfig;
 use crate::node::{Node, StartError};
+use crate::task;
 
 /// How long requests that are being answered have after the server was asked to end.
 const GRACE: Duration = Duration::from_secs(5);
@@ -140,7 +141,7 @@ impl Server {
         if let Some(url) = advertised(&node, self.local, scheme) {
             let node = node.clone();
             // Nobody waits for it, and a node that does not gossip has nobody to tell.
-            tokio::spawn(async move { node.announce_api(url).await });
+            task::spawn(async move { node.announce_api(url).await });
         }
         let api = Api::with_admin(node, admin);
         let (answering, listener) = (api.clone(), self.local.ip());

@@ -21,6 +21,7 @@ use crate::actors::system::{Extras, System};
 use crate::config::Config;
 use crate::env::Env;
 use crate::stores::memory::Memory;
+use crate::task;
 use crate::transport::Transport;
 
 /// Builds a [`Node`]. Begin with [`Node::builder`].
@@ -224,7 +225,7 @@ impl NodeBuilder {
     pub fn start_local(self) -> Result<Node, StartError> {
         let (config, extras) = self.prepared()?;
         let (node, running) = launch(config, extras)?;
-        tokio::task::spawn_local(running);
+        task::spawn_local(running);
         Ok(node)
     }
 

@@ -14,6 +14,7 @@ use super::Node;
 use crate::actors::gossip::confirmations::Kept;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::protocol::SayInShort;
+use crate::task;
 
 /// Time after which further nodes are asked.
 const AGAIN: Duration = Duration::from_millis(250);
@@ -131,7 +132,7 @@ impl Node {
         let sending = Sending { gossip: gossip.clone(), message: gossip.to_keep(key, delta, id), witnesses, kept };
         let silent: Vec<String> = count.zones.keys().filter(|node| **node != count.own).cloned().collect();
         // On the node's own runtime, as every wait: the caller's need not be tokio's.
-        let waiting = self.system.handle.spawn(sending.until_enough(count, within));
+        let waiting = task::spawn_on(&self.system.handle, sending.until_enough(count, within));
         waiting.await.unwrap_or(Err(Unconfirmed { concern, by: Vec::new(), silent }))
     }
 

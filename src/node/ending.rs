@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use super::{Node, blocking};
 use crate::actors::exit::{Exit, ended};
 use crate::actors::system::{Command, LeaveReport};
+use crate::task;
 
 impl Node {
     /// Leaves: signs off from every ring, brings the mirror's outbox to the other store, says goodbye to the members,
@@ -75,7 +76,7 @@ impl Node {
     /// # Errors
     /// [`Exit`], when the node has ended.
     pub async fn pulse(&self) -> Result<(), Exit> {
-        let task = self.system.handle.spawn(async {});
+        let task = task::spawn_on(&self.system.handle, async {});
         tokio::select! {
             biased;
             // A runtime that others use as well goes on without the node.

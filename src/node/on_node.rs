@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use crate::actors::exit::Exit;
+use crate::task;
 
 pub(super) struct OnNode {
     inner: SharedStore,
@@ -34,7 +35,7 @@ impl OnNode {
         T: Send + 'static,
     {
         let kind = self.inner.kind();
-        let task = self.handle.spawn(work(self.inner.clone()));
+        let task = task::spawn_on(&self.handle, work(self.inner.clone()));
         let mut exit = self.exit.clone();
         Box::pin(async move {
             tokio::select! {

@@ -12,7 +12,13 @@ const fn fill(most: usize) -> usize {
 /// Of several entries with one key the last one counts.
 impl<K: Ord + Clone, V> FromIterator<(K, V)> for SharedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
-        let mut entries: Vec<(K, V)> = entries.into_iter().collect();
+        Self::from_vec(entries.into_iter().collect())
+    }
+}
+
+impl<K: Ord + Clone, V> SharedMap<K, V> {
+    /// Apart from `from_iter`, so that the sort is not compiled anew for each type of iterator.
+    fn from_vec(mut entries: Vec<(K, V)>) -> Self {
         if !entries.is_sorted_by(|one, next| one.0 < next.0) {
             entries.sort_by(|one, other| one.0.cmp(&other.0));
             entries.dedup_by(|later, earlier| {

@@ -29,6 +29,7 @@ use crate::actors::tokens_file;
 use crate::config::spread::{self, SpreadPlace};
 use crate::config::{Config, RingConfig, TokenStrategy};
 use crate::stores::timed::NodeStore;
+use crate::task;
 
 /// One ring of the node.
 pub(crate) struct RingEntry {
@@ -230,7 +231,7 @@ fn start_heartbeat(
     });
     let address = spawner.spawn(format!("heartbeat/{}", ring.name), Heartbeat::new(shared.clone()));
     if shared.hand_over.is_some() {
-        tokio::task::spawn_local(hand_over::follow(shared.clone()));
+        task::spawn_local(hand_over::follow(shared.clone()));
     }
     (shared, address)
 }

@@ -41,6 +41,7 @@ use crate::actors::user_code;
 use crate::config::runtime::RuntimeLoader;
 use crate::config::{Config, JSON_PREFIX, StoreKind};
 use crate::stores::timed::{BOTH_STORES, NodeStore, PRIMARY, Requests, SECONDARY};
+use crate::task;
 use crate::transport::Transport;
 
 impl System {
@@ -90,15 +91,15 @@ impl System {
         let spawner = Spawner::new(env.clone(), Tree::new(events.clone()));
         spawner.spawn_supervisor();
         if let Some((name, own)) = extras.advertised_name.zip(own) {
-            tokio::task::spawn_local(own_name::look_after(name, own.ip(), events.clone(), spawner.tree.exit()));
+            task::spawn_local(own_name::look_after(name, own.ip(), events.clone(), spawner.tree.exit()));
         }
         for (_, store) in others.iter().filter(|(kind, _)| *kind == StoreKind::Etcd) {
             let (store, exit) = (store.clone(), spawner.tree.exit());
-            tokio::task::spawn_local(look_after(store, events.clone(), exit));
+            task::spawn_local(look_after(store, events.clone(), exit));
         }
         let handshakes = tls.as_ref().map(|tls| tls.handshakes.clone());
         if let Some(tls) = tls {
-            tokio::task::spawn_local(tls.look_after(spawner.tree.exit()));
+            task::spawn_local(tls.look_after(spawner.tree.exit()));
         }
         let gossip = sockets.map(|(transport, own)| {
             let (meta, dns_server) = (extras.meta, extras.dns_server);
@@ -110,7 +111,7 @@ impl System {
         let propagation = gossip.as_ref().filter(|_| tracker.enabled || config.migration.enabled).map(|gossip| {
             let propagation = Propagation::new(env.clone(), &config.node.id, tracker);
             let (store, exit) = (gossip.client.clone(), spawner.tree.exit());
-            tokio::task::spawn_local(propagation.clone().track(store, exit));
+            task::spawn_local(propagation.clone().track(store, exit));
             propagation
         });
         let known = gossip.is_some().then(|| members.clone());
@@ -152,7 +153,7 @@ impl System {
             let (contents, exit) = (gossip.contents.clone(), spawner.tree.exit());
             let (name, members) = (gossip.shared.local.name.clone(), members.clone());
             let look = lone_ring::look_after(joined_rings(&rings), name, members, contents, events.clone(), exit);
-            tokio::task::spawn_local(look);
+            task::spawn_local(look);
         }
         let goes_by_file = match (&guide, &two_stores) {
             (Some((_, guide)), _) => Some(Recipient::<Runtime>::from(guide.clone())),

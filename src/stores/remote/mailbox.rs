@@ -18,6 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::env::Env;
+use crate::task;
 
 struct Mailbox {
     slots: Mutex<Slots>,
@@ -74,7 +75,7 @@ where
 {
     let started = stream::once(async move {
         let (sender, receiver) = watches.open(env.now());
-        let task = AbortOnDropHandle::new(tokio::spawn(run(sender)));
+        let task = AbortOnDropHandle::new(task::spawn(run(sender)));
         receiver.map(move |change| {
             let _ends_with_the_stream = &task;
             change

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::counters::Counted;
 use super::{Shared, Stream};
+use crate::task;
 use crate::transport::accepted::Accepted;
 use crate::transport::budget::StreamRefused;
 use crate::transport::counters::add;
@@ -42,7 +43,7 @@ pub(super) async fn attend(shared: Arc<Shared>) {
 /// Does it again for as long as it panics.
 async fn revive<F: Future<Output = ()> + Send + 'static>(mut work: impl FnMut() -> F) {
     let mut backoff = RETRY;
-    while let Err(error) = tokio::spawn(work()).await
+    while let Err(error) = task::spawn(work()).await
         && error.is_panic()
     {
         tracing::error!(%error, "accepting connections begins anew");
@@ -69,7 +70,7 @@ async fn accept(shared: Arc<Shared>) {
                 None => return Ok(()),
                 Some(Ok((None, _))) => {}
                 Some(Ok((Some(stream), from))) => {
-                    tokio::spawn(serve(shared.clone(), stream, from));
+                    task::spawn(serve(shared.clone(), stream, from));
                 }
                 Some(Err(error)) => {
                     add(&shared.counters.stream_errors, 1);

@@ -51,6 +51,7 @@ use super::{
     BoxFuture, ByteBudget, InboundPacket, Limits, MemberAddresses, PacketQueue, Rates, Stream, Transport, canonical,
     closed_error,
 };
+use crate::task;
 
 /// What a [`TcpTransport`] allows itself and others.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -200,7 +201,7 @@ impl TcpTransport {
             counters: Counters::default(),
             tcp: Arc::default(),
         });
-        runtime.spawn(inbound::attend(shared.clone()));
+        task::spawn_on(&runtime, inbound::attend(shared.clone()));
         Ok(Self { addrs, to_accept: tokio::sync::Mutex::new(to_accept), shared, runtime })
     }
 

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Shared;
 use super::outbox::{Delivery, ReadyPacket};
+use crate::task;
 use crate::transport::Stream;
 use crate::transport::counters::add;
 use crate::transport::secure::{Dialed, Refusal};
@@ -25,7 +26,10 @@ pub(super) fn pump(shared: &Arc<Shared>, runtime: &Handle) {
         let (job, too_old) = shared.outbox.lock().next(Instant::now());
         dropped(shared, too_old);
         let Some(job) = job else { return };
-        runtime.spawn(deliver(shared.clone(), runtime.clone(), Writing { shared: shared.clone(), job, outcome: None }));
+        task::spawn_on(
+            runtime,
+            deliver(shared.clone(), runtime.clone(), Writing { shared: shared.clone(), job, outcome: None }),
+        );
     }
 }
 
