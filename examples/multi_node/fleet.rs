@@ -95,7 +95,7 @@ impl Timings {
                 heartbeat_period: ms(1_000),
                 heartbeat_timeout: ms(6_000),
                 probe_interval: ms(1_000),
-                pause: ms(4_000),
+                pause: ms(3_500),
             }
         }
     }
