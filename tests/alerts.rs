@@ -7,7 +7,6 @@
 //! alert.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -196,7 +195,7 @@ fn metrics_that_nobody_looks_at_are_listed() {
     let list = format!(
         "# Metrics that nobody looks at
 
-<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test alerts. Do not edit. -->
+<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test command alerts:: (do not edit) -->
 
 No alert and no dashboard of `deploy/` uses these. They are there for dashboards of Grafana's databases, or for whoever looks for something in particular.
 

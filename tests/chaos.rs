@@ -1,7 +1,5 @@
 //! Every actor is killed at work, in every way, under load: nothing may be lost and nobody may notice.
 
-#![allow(clippy::unwrap_used)]
-
 use annulus::kv::StoreKind;
 use annulus::node::ActorState;
 use annulus::swim::MemberState;

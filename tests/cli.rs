@@ -2,7 +2,6 @@
 //! can be relied on: 0 done, 1 refused or failed, 2 wrong usage.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used)]
 
 use std::fmt::Write as _;
 use std::fs;
@@ -1073,13 +1072,13 @@ fn the_help_leads_to_every_command() {
     assert!(!commands.iter().any(|command| command.ends_with("help")), "{commands:?}");
 }
 
-/// `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test cli` writes the page anew.
+/// `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test command cli::` writes the page anew.
 #[test]
 fn the_page_in_the_documentation_is_the_help() {
     let mut page = "\
 # The command line
 
-<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test cli. Do not edit: change cli/src. -->
+<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test command cli:: (do not edit: change cli/src) -->
 
 `annulus agent` runs one node. `config` reads files, `decode` explains bytes. The other commands ask a running node over HTTP: `--node URL`.
 

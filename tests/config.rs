@@ -1,4 +1,3 @@
-#![allow(clippy::unwrap_used)]
 //! The promise: a wrong configuration is refused at start, with the place, the key and what to do; a right one is
 //! loaded from file, environment and `--set`, each over the one before; and no secret is ever printed.
 

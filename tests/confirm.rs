@@ -1,7 +1,5 @@
 //! The promise: a write is confirmed by those who have it, and who does not is named; the write stands either way.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use annulus::kv::{CasOutcome, LwwMap};

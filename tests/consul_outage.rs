@@ -1,5 +1,4 @@
 //! A Consul that goes away, comes back, refuses, or holds nonsense: the ring goes on from what was known last.
-#![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
 //! TLS to a real Consul: it is proven both ways, what is wrong is said with what to do about it, and certificates can
 //! be replaced under a running node.
-#![allow(clippy::unwrap_used)]
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,8 +1,6 @@
 //! The main job, as a user runs it: the demonstration in this process, with five `annulus agent` processes on a real
 //! Consul, and on a real etcd. It exits 1 if anything was lost.
 
-#![allow(clippy::unwrap_used)]
-
 use std::path::PathBuf;
 use std::process::{Command, Output};
 

@@ -5,7 +5,6 @@
 //! A dozen nodes and the members that they join take some eight seconds to start.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::fs;

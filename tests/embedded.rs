@@ -1,8 +1,6 @@
 //! The promise: the servers to begin from do what they say, together as well, and the pages of their nodes work below a
 //! path and behind a proxy.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! Nodes that encrypt their gossip, over real sockets: who is let in, and how a running cluster moves to encryption.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

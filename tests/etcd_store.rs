@@ -1,5 +1,4 @@
 //! The etcd store against a real etcd, directly and through a relay that breaks connections.
-#![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,6 @@
 //! a heartbeat timeout before it is dead, and clocks are read again once a second.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read as _, Write as _};

@@ -2,7 +2,6 @@
 //! the key, the reason and what to do.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::process::Stdio;

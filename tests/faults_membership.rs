@@ -4,8 +4,6 @@
 //! Real nodes on a network in memory, so that every address and every fault is chosen. The tests wait for probes and
 //! for attempts to join, which takes a few seconds each.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -2,7 +2,6 @@
 //! difference that stays, a node that the others do not see.
 //!
 //! Longer than ten seconds in all, because what must not happen is looked for over several heartbeat timeouts.
-#![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

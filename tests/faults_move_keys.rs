@@ -1,6 +1,5 @@
 //! The promise: a move between two stores takes keys for what they are. A name that begins like a ring's is no ring, a
 //! key that Consul can never hold is known before anything waits for it, and what was refused appears nowhere.
-#![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 

@@ -3,8 +3,6 @@
 //!
 //! Together about half a minute: heartbeats count in whole seconds, and some of this takes a few.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;

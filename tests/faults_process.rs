@@ -3,7 +3,6 @@
 //! come that mean something else to other programs.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used)]
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Write as _};

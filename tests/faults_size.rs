@@ -3,8 +3,6 @@
 //!
 //! Some 30 s: a store that hangs has to hang for longer than a heartbeat timeout.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::time::Duration;
 

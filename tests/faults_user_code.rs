@@ -4,8 +4,6 @@
 //! Takes some 15 s: five nodes hear thirty rounds of values that panic, and two are started and started again beside a
 //! Consul.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! The promise: one node is enough to see how all of them are, also where some speak TLS; and what they do not agree on
 //! is said with who is on which side.
-#![allow(clippy::unwrap_used)]
 
 use std::process::Output;
 

@@ -2,12 +2,10 @@
 //!
 //! The suite asks for what two nodes that gossip can keep: what one wrote is awaited before the other relies on it.
 
-#![allow(clippy::unwrap_used)]
-
 use annulus::Node;
 use annulus::config::Config;
 use annulus::kv::StoreKind;
-use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, RuntimeFile, two_stores};
+use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, RING_KEY, RuntimeFile, two_stores, until};
 use annulus_testkit::store_suite::{self, Map};
 use std::sync::Arc;
 
@@ -40,6 +38,8 @@ async fn one_node_that_gossips_with_nobody_keeps_the_contract() {
     let node = &fleet.nodes[0];
     node.codecs().register("suite/", Arc::new(Map::codec()));
     store_suite::run(node.store(), node.store()).await;
+    // Without it every compare-and-swap still works, and takes twice as long.
+    until("the ring is at hand through all wrappers", async || node.store().at_hand(RING_KEY).is_some()).await;
     fleet.stop().await;
 }
 

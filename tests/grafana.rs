@@ -1,7 +1,5 @@
 //! Annulus and Grafana's own code in one cluster, over the TCP transport of the Grafana databases.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use annulus::Node;

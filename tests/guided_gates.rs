@@ -1,7 +1,5 @@
 //! Gates hold a guided move back on whole nodes, for as long as their cause lasts. In virtual time.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 

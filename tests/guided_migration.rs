@@ -1,7 +1,5 @@
 //! One node moves the fleet from store to store, whoever dies on the way. In virtual time.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 

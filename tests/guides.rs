@@ -2,7 +2,6 @@
 //! steps speak of, a node starts with it, and stages are called what commands call them.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::process::Stdio;

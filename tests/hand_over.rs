@@ -1,7 +1,5 @@
 //! What an application does while its instance joins and leaves a ring, and what its instance says of itself.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

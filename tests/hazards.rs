@@ -2,7 +2,6 @@
 //! nodes join (a copy of an older ring marks them as LEFT), and a node that gossip does not reach (its copies make
 //! everybody stale in Consul). Here: nobody is LEFT, nothing is stale. `cargo bench -p annulus-testkit --bench hazards`
 //! does it at length, beside dskit.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

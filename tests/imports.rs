@@ -9,8 +9,6 @@
 //! That the core has no runtime is what its `Cargo.toml` says; that it reads no clock, starts no thread and draws no
 //! random numbers is what clippy forbids by `core/clippy.toml`.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -182,15 +180,18 @@ fn an_import_upwards_is_found_in_every_form_it_can_take() {
     assert!(check(core, "cellar/mod.rs", "").1[0].contains("`cellar` is not in the table"));
 }
 
-/// The root package has `autotests = false`, so a file that no manifest names would never run.
+/// The root package has `autotests = false`, so a file that nobody names would never run.
 #[test]
-fn every_file_of_tests_belongs_to_a_package() {
+fn every_file_of_tests_belongs_to_a_program() {
     let root = annulus_testkit::root();
-    let manifests = ["testkit", "cli"].map(|name| std::fs::read_to_string(root.join(name).join("Cargo.toml")).unwrap());
-    for entry in std::fs::read_dir(root.join("tests")).unwrap().map(Result::unwrap) {
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
+    let modules = read("tests/library.rs") + &read("tests/command.rs");
+    let manifests = read("testkit/Cargo.toml") + &read("cli/Cargo.toml");
+    for entry in fs::read_dir(root.join("tests")).unwrap().map(Result::unwrap) {
         let name = entry.file_name().into_string().unwrap();
         let is_test = name.ends_with(".rs") || entry.path().join("main.rs").exists();
-        let is_named = manifests.iter().any(|manifest| manifest.contains(&format!("\"../tests/{name}")));
-        assert!(is_named || !is_test, "tests/{name} needs a [[test]] in testkit/Cargo.toml");
+        let is_module = modules.lines().any(|line| line == format!("mod {};", name.trim_end_matches(".rs")));
+        let is_program = manifests.contains(&format!("\"../tests/{name}"));
+        assert!(is_module || is_program || !is_test, "tests/{name} needs a `mod` in tests/library.rs or command.rs");
     }
 }

@@ -3,8 +3,6 @@
 //! What servers say to each other is theirs: nodes of ours get a silence from one of them and bring it, unchanged, to
 //! another that has never been in its cluster.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,5 @@
 //! Batches as dskit's `DoBatch` ends them: the same keys, replicas and errors, in the same order.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, HashMap};
 use std::io::Write as _;
 use std::process::{Command, Stdio};

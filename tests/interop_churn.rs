@@ -1,8 +1,6 @@
 //! A minute of coming and going: members of several programs join, leave, are killed and return, and in the end all
 //! views agree.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

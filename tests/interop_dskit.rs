@@ -2,8 +2,6 @@
 //! states of several megabytes. `tests/grafana.rs` has what is no question of either side's wire, and
 //! `tests/mixed_migration.rs` a migration.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::{Duration, Instant};
 
 use annulus::clock::Now;

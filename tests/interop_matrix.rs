@@ -1,7 +1,5 @@
 //! `docs/interop.md` says what the interop tests do, no more and no less.
 
-#![allow(clippy::unwrap_used)]
-
 use annulus_testkit::interop::matrix::{self, Peer, Scenario};
 
 #[test]

@@ -1,7 +1,5 @@
 //! Mixed clusters of Annulus and of memberlist itself: HashiCorp's library and Grafana's fork of it.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::{Duration, Instant};
 
 use annulus::swim::MemberState;

@@ -1,8 +1,6 @@
 //! Whole nodes of Annulus, as a server embeds them, in clusters of other programs: a ring whose instances know each
 //! other only through a member that has never heard of rings.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

@@ -4,8 +4,6 @@
 //! Takes a quarter of a minute: dskit looks at its partitions once a second, and its compare-and-swaps wait a second
 //! when two meet.
 
-#![allow(clippy::unwrap_used)]
-
 use annulus::ring::Operation;
 use annulus::ring::partition::{PartitionError, PartitionRingDesc, PartitionState};
 use annulus_testkit::fleet::{until, until_seen};

@@ -5,8 +5,6 @@
 //! Takes a quarter of a minute: dskit dates by the second and waits for the next one when two changes meet, and a
 //! goodbye of its takes four.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use annulus::ring::{Desc, InstanceState};

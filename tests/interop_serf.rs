@@ -3,8 +3,6 @@
 //! Serf puts its own messages on top of memberlist. What a node must say to be shown rightly by `serf members`
 //! (versions, tags, a word before its goodbye) is in `support/interop/serf.rs`, and in docs/interop.md.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::{Duration, Instant};
 
 use annulus::swim::MemberState;

@@ -3,8 +3,6 @@
 //!
 //! dskit asks nobody for a certificate who dials it, but shows its own when it dials a node of ours.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::{Duration, Instant, SystemTime};
 
 use annulus::Node;

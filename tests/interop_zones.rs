@@ -4,8 +4,6 @@
 //! It takes a minute: a zone that is cut off must be missed before it comes back, and dskit probes every five seconds,
 //! whatever it is told.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -1,8 +1,6 @@
 //! The promise: how a node comes to its cluster, and under which name and address, is as it was configured; and where
 //! that does not work, it says so or ends. Mostly in virtual time.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,6 @@
 //! Labels of real nodes over real sockets: a cluster gets a label, and another, under load and without an outage; two
 //! clusters stay two.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,7 +1,5 @@
 //! What a node lets others do to it, over real sockets: the allow-list of networks, and refusals in the metrics.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::IpAddr;
 
 use annulus::swim::MemberState;

@@ -1,7 +1,5 @@
 //! The in-memory store keeps the contract of every store, and can be put out of reach.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,6 @@
 //! The promise of `docs/reference/metrics.md`: it names every metric that dskit registers, and those that it says
 //! are here are on the page of a node of ours, with the type and the labels that they have on one of dskit's.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -242,5 +240,9 @@ fn the_metrics_of_the_store_count_what_happens_to_it() {
     let of_ring = |name: &str| shows(&format!("memberlist_client_kv_store_value_{name}{{key=\"{RING_KEY}\"}}"));
     cluster.leave(1);
     cluster.until("the tombstone is counted", || of_ring("tombstones") == 1.0);
-    cluster.until("it is forgotten", || (of_ring("tombstones"), of_ring("tombstones_removed_total")) == (0.0, 1.0));
+    cluster.until("it is forgotten", || {
+        // It takes minutes, and each look writes the whole page.
+        cluster.advance(second);
+        (of_ring("tombstones"), of_ring("tombstones_removed_total")) == (0.0, 1.0)
+    });
 }

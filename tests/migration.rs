@@ -1,5 +1,4 @@
 //! A live ring moves from a real Consul into gossip, and back, and again, under load.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

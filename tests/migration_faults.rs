@@ -3,7 +3,6 @@
 //!
 //! In every test a checker knows each write that was acknowledged, and a witness looks at all nodes all the time: no
 //! living instance is LEFT or missing anywhere, no owner changes, and no node sees an older ring than before.
-#![allow(clippy::unwrap_used)]
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};

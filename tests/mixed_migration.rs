@@ -1,6 +1,5 @@
 //! A ring moves from Consul into gossip in a fleet of Annulus nodes and of Grafana's own code, driven by the same
 //! runtime files: dskit reads them with the code with which Mimir and Loki do.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,5 @@
 //! Nodes as an application holds them: start, leave, end, restart; several clusters side by side in one process.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::{SocketAddr, UdpSocket};

@@ -1,6 +1,5 @@
 //! The promise: whatever a Consul, or what stands in its place, answers, no lookup fails, nobody is removed, no actor
 //! dies, and what cannot be used is an error.
-#![allow(clippy::unwrap_used)]
 
 use annulus::clock::Now;
 use annulus::config::StoreKind;

@@ -1,7 +1,5 @@
 //! The promise: no bytes that are sent to the HTTP port do more than get an error, and the next client is served.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
 //! The promise: what a node knows can be looked at with a browser, in every server and under every path, and no name
 //! that comes from the network does anything there.
-#![allow(clippy::unwrap_used)]
 
 use std::net::SocketAddr;
 use std::time::Duration;

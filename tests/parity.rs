@@ -1,7 +1,5 @@
 //! Knowing that a flip is safe: real nodes with two stores, compared, gated, asked.
 
-#![allow(clippy::unwrap_used)]
-
 use annulus::kv::{Codec, StoreKind, Value};
 use annulus::migration::{Phase, Rollback};
 use annulus::node::ShadowStatus;

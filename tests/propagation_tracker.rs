@@ -1,7 +1,5 @@
 //! The promise: Grafana's nodes and ours measure by each other's beacons how long gossip takes.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use annulus_testkit::dskit_peer::{DskitPeer, gossip_like_grafana};

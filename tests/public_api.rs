@@ -1,10 +1,9 @@
 //! What `annulus` promises to keep is a list that people review: `docs/reference/public-api.txt`. A change of it is a
 //! decision.
 //!
-//! `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test public_api` writes the list anew.
+//! `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test library public_api:: -- --ignored` writes the list anew.
 
 #![cfg(unix)]
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -86,8 +85,8 @@ fn behind_modules((number, mut part): (usize, &str)) -> &str {
     part
 }
 
-/// Takes a minute: both crates are documented.
 #[test]
+#[ignore = "`.ci/run` does it behind the documentation: by itself it has all dependencies checked, for minutes"]
 fn the_public_face_is_the_one_that_was_reviewed() {
     document();
     let (Some(ours), Some(core)) = (items("annulus"), items("annulus-core")) else { return };

@@ -6,8 +6,6 @@
 //! that both keep on talking to the other. How far it goes depends on labels alone: merged without, apart with them,
 //! and at each step of a rollout of labels what the table in docs/labels.md says.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,5 @@
 //! What changes hands in a ring, as its nodes are told.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 
 use annulus::node::RangeChange;

@@ -1,5 +1,4 @@
 //! The ring against dskit: its bytes, its merge, and its look-ups, as its own ring package printed them.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,5 @@
 //! Requests are served where their keys live, whichever node they arrive at, and whoever dies.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;

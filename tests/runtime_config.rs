@@ -1,7 +1,5 @@
 //! The runtime file during a migration: whatever is wrong with it changes nothing, and is told.
 
-#![allow(clippy::unwrap_used)]
-
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::{Arc, Mutex};

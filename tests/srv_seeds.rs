@@ -1,7 +1,5 @@
 //! Nodes that find each other by SRV records, asked of a small DNS server over real sockets.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 
 use annulus::{Config, Node};

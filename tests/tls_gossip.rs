@@ -4,7 +4,6 @@
 //!
 //! It takes some fifteen seconds: the move to TLS restarts each of three nodes three times, and files are read once a
 //! second.
-#![allow(clippy::unwrap_used)]
 
 use std::io::Write as _;
 use std::sync::Arc;

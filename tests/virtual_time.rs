@@ -1,8 +1,6 @@
 //! Whole nodes in virtual time: sockets, actors, stores and rings on one thread, under a clock that moves when all of
 //! them wait.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
