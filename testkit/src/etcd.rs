@@ -111,7 +111,10 @@ impl Etcd {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return Err(format!("it ended with {status}: {}", self.log()));
             }
-            if self.exchange(2, "GET", "/health", "").is_ok_and(|answer| answer.contains(r#""health":"true""#)) {
+            let health = self.exchange(2, "GET", "/health", "");
+            // Another test's server may have taken that port first, and answer in place of this one.
+            let listens = || TcpStream::connect(("127.0.0.1", self.ports[0])).is_ok();
+            if health.is_ok_and(|answer| answer.contains(r#""health":"true""#)) && listens() {
                 return Ok(());
             }
             std::thread::sleep(Duration::from_millis(20));
