@@ -74,6 +74,7 @@ use crate::actors::system::{Command, System};
 use crate::config::Config;
 #[cfg(feature = "http")]
 use crate::env::Env;
+#[cfg(feature = "http")]
 use crate::task;
 use annulus_core::kv::cbor::CborCodec;
 use annulus_core::kv::typed::Kv;
