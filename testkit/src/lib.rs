@@ -42,6 +42,7 @@ pub mod etcd;
 pub mod fleet;
 pub mod go;
 pub mod growth;
+#[cfg(feature = "virtual-time")]
 pub mod guided;
 pub mod interop;
 pub mod keeping_notes;
@@ -57,6 +58,7 @@ pub mod port;
 pub mod problems;
 pub mod process;
 pub mod prometheus;
+#[cfg(feature = "virtual-time")]
 pub mod propagation;
 pub mod proxy;
 pub mod relay;

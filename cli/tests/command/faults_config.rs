@@ -366,7 +366,7 @@ async fn the_documented_policy_is_enough_and_a_token_file_is_read_again() {
         }
     };
     // Word for word what the reference says.
-    let page = include_str!("../docs/operations.md");
+    let page = include_str!("../../../docs/operations.md");
     let rules = page.split("```hcl\n").nth(1).unwrap().split("```").next().unwrap();
     assert!(rules.contains("key_prefix"), "{rules}");
     manage("policy", serde_json::json!({ "Name": "annulus", "Rules": rules })).await;
