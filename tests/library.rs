@@ -1,14 +1,14 @@
-//! The tests of the library from outside: each file named below is a suite.
+//! Tests of the library through its public interface. Each module is a suite.
 //!
-//! They are one program because each program takes five seconds to compile and link, however little it tests.
-//! `scripts/test` still runs each suite in a process of its own. One by hand:
-//! `cargo test -p annulus-testkit --test library memory_store::`.
+//! They share one program because each program takes five seconds to link. To run one suite:
+//! `cargo test --test library memory_store::`.
 
 #![allow(clippy::unwrap_used)]
 
 mod balance;
 mod browser;
 mod chaos;
+mod compatibility;
 mod config;
 mod confirm;
 mod consul_outage;
@@ -59,7 +59,6 @@ mod parity;
 mod partition_vectors;
 mod propagation;
 mod propagation_tracker;
-mod public_api;
 mod ring_ranges;
 mod ring_vectors;
 mod routing;

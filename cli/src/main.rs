@@ -28,6 +28,8 @@ mod beside;
 mod canary;
 mod check;
 mod client;
+#[cfg(test)]
+mod compatibility;
 mod config;
 mod debug;
 mod decisions;

@@ -26,6 +26,7 @@
 //! | `timing`, `process` | how long something takes; what Linux counts for a process |
 //! | `large_ring`, `comparison` | the ring that benches measure with; tables with dskit beside us |
 //! | `ring_in_consul` | the ring as somebody reads it who looks into Consul |
+//! | `releases` | the baselines of released interfaces and data |
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, clippy::unwrap_used, reason = "test support: a panic fails the test that called")]
@@ -62,6 +63,7 @@ pub mod prometheus;
 pub mod propagation;
 pub mod proxy;
 pub mod relay;
+pub mod releases;
 pub mod ring_in_consul;
 pub mod runbook;
 pub mod running;
@@ -73,6 +75,8 @@ pub mod watched;
 pub mod witness;
 pub mod zone_lines;
 
+use std::fs::File;
+use std::io::Write as _;
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -117,13 +121,20 @@ pub fn figure(metrics: &str, name: &str) -> f64 {
     line.map_or(0.0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
 }
 
-/// Says that a test does not run here, and why. Where everything is required, that is a failure.
+/// Reports that the current test is skipped, and why. The caller then returns.
+///
+/// The test harness counts such a test as passed and hides its output, so the report bypasses the harness's capture. It
+/// is also appended to the file `ANNULUS_TEST_SKIPS`, from which `scripts/test` makes its summary.
 ///
 /// # Panics
 /// When `ANNULUS_TEST_REQUIRE` is `all`.
 pub fn skip_or_fail(reason: &str) {
     assert!(std::env::var("ANNULUS_TEST_REQUIRE").as_deref() != Ok("all"), "required, but missing: {reason}");
-    println!("SKIPPED: {reason}");
+    let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
+    if let Some(path) = std::env::var_os("ANNULUS_TEST_SKIPS") {
+        File::options().append(true).create(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
+    }
 }
 
 /// Free ports of 127.0.0.1, for TCP and UDP, that nobody else gets before [`PortLease::release`].

@@ -12,4 +12,5 @@ mod faults_config;
 mod faults_process;
 mod fleet_status;
 mod guides;
+mod json_fields;
 mod reused_address;
