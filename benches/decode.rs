@@ -1,4 +1,4 @@
-//! What a packet costs its receiver: time, packets a second, allocations. `cargo bench -p annulus-testkit --bench
+//! What a packet costs its receiver: time, packets a second, allocations. `cargo bench --bench
 //! decode`
 #![allow(clippy::unwrap_used)]
 

@@ -2,7 +2,7 @@
 //! do for it.
 //!
 //! ```text
-//! cargo bench -p annulus-testkit --bench pages
+//! cargo bench --bench pages
 //! ```
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]

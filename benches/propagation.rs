@@ -1,7 +1,7 @@
 //! How long an update takes to reach every node, in virtual time.
 //!
 //! ```text
-//! cargo bench -p annulus-testkit --bench propagation
+//! cargo bench --bench propagation
 //! ```
 
 use annulus_testkit::propagation::measure;

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! ```text
-//! cargo bench -p annulus-testkit --bench routing
+//! cargo bench --bench routing
 //! ```
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]

@@ -1,9 +1,9 @@
 //! How large a cluster may be, on one thread and in virtual time.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench scale                                         # whole nodes, 100 and 300
-//! cargo bench -p annulus-testkit --bench scale -- --nodes 1000 --tokens 0              # a storm of joins, no ring
-//! cargo bench -p annulus-testkit --bench scale -- --cores --nodes 1000 --tokens 128    # without actors and lookups
+//! cargo bench --bench scale                                         # whole nodes, 100 and 300
+//! cargo bench --bench scale -- --nodes 1000 --tokens 0              # a storm of joins, no ring
+//! cargo bench --bench scale -- --cores --nodes 1000 --tokens 128    # without actors and lookups
 //! ```
 //!
 //! Whole nodes start at once and join through the first one. Then every node keeps an instance in the ring.

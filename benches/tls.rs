@@ -2,7 +2,7 @@
 //! there is TLS.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench tls
+//! cargo bench --bench tls
 //! ```
 //!
 //! In memory and on one thread, with settings like those of `src/tls/members.rs`.

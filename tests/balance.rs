@@ -2,7 +2,7 @@
 //!
 //! Only the smaller rings are looked at each time: those of up to half a million tokens are a minute's work.
 //!
-//! `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test library balance::` writes both anew.
+//! `ANNULUS_WRITE_DOCS=1 cargo test --test library balance::` writes both anew.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -167,7 +167,7 @@ fn the_reference_shows_how_evenly_keys_are_spread() {
     }
 
     let text = format!(
-        "<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test library balance:: -->\n\
+        "<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test --test library balance:: -->\n\
          # How evenly tokens spread the keys\n\n\
          `annulus ring plan` shows it of a ring that there is, and after a change.\n\n\
          ## By `token_generation_strategy`\n\n\

@@ -2,7 +2,7 @@
 //!
 //! Longer than ten seconds: a browser is started, and looks at each page in light and in dark.
 //!
-//! `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test library browser::` takes the pictures in `docs/pages`.
+//! `ANNULUS_WRITE_DOCS=1 cargo test --test library browser::` takes the pictures in `docs/pages`.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The fuzz targets over what is known: seeds made from the golden bytes, and every input that ever broke something.
 //!
 //! The targets are those that the fuzzer runs (`fuzz/src/lib.rs`); here they run on stable, over a few hundred inputs.
-//! `ANNULUS_WRITE_CORPUS=1 cargo test -p annulus-testkit --test library fuzz_corpus::` writes the seeds to
+//! `ANNULUS_WRITE_CORPUS=1 cargo test --test library fuzz_corpus::` writes the seeds to
 //! `fuzz/corpus/`, for the fuzzer to begin with. What the fuzzer finds goes to `fuzz/regressions/`, and stays there.
 
 #[path = "../fuzz/src/lib.rs"]

@@ -1,6 +1,6 @@
 //! The two hazards of a live migration that were measured with Grafana's dskit, on a real Consul: late answers while
 //! nodes join (a copy of an older ring marks them as LEFT), and a node that gossip does not reach (its copies make
-//! everybody stale in Consul). Here: nobody is LEFT, nothing is stale. `cargo bench -p annulus-testkit --bench hazards`
+//! everybody stale in Consul). Here: nobody is LEFT, nothing is stale. `cargo bench --bench hazards`
 //! does it at length, beside dskit.
 
 use std::collections::BTreeSet;

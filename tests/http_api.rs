@@ -1007,7 +1007,7 @@ async fn a_port_in_use_is_a_clear_error_before_anything_starts() {
     assert!(matches!(foreign, ServeError::AddressNotAvailable { .. }), "{foreign}");
 }
 
-/// `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test library http_api::the_reference` writes the table anew.
+/// `ANNULUS_WRITE_DOCS=1 cargo test --test library http_api::the_reference` writes the table anew.
 #[test]
 fn the_reference_describes_every_route() {
     const HEAD: &str = "| method | path | what |\n|---|---|---|\n";

@@ -185,13 +185,15 @@ fn an_import_upwards_is_found_in_every_form_it_can_take() {
 fn every_file_of_tests_belongs_to_a_program() {
     let root = annulus_testkit::root();
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
-    let modules = read("tests/library.rs") + &read("tests/command.rs");
-    let manifests = read("testkit/Cargo.toml") + &read("cli/Cargo.toml");
-    for entry in fs::read_dir(root.join("tests")).unwrap().map(Result::unwrap) {
-        let name = entry.file_name().into_string().unwrap();
-        let is_test = name.ends_with(".rs") || entry.path().join("main.rs").exists();
-        let is_module = modules.lines().any(|line| line == format!("mod {};", name.trim_end_matches(".rs")));
-        let is_program = manifests.contains(&format!("\"../tests/{name}"));
-        assert!(is_module || is_program || !is_test, "tests/{name} needs a `mod` in tests/library.rs or command.rs");
+    let (library, manifest) = (read("tests/library.rs"), read("tests/Cargo.toml"));
+    let command = read("cli/tests/command/main.rs");
+    for (folder, main, text) in [("tests", "library.rs", library), ("cli/tests/command", "main.rs", command)] {
+        for entry in fs::read_dir(root.join(folder)).unwrap().map(Result::unwrap) {
+            let name = entry.file_name().into_string().unwrap();
+            let is_test = name != main && (name.ends_with(".rs") || entry.path().join("main.rs").exists());
+            let is_module = text.lines().any(|line| line == format!("mod {};", name.trim_end_matches(".rs")));
+            let is_program = folder == "tests" && manifest.contains(&format!("path = \"{name}"));
+            assert!(is_module || is_program || !is_test, "{folder}/{name} needs a `mod` line in {folder}/{main}");
+        }
     }
 }

@@ -96,7 +96,7 @@ impl Batch {
 #[test]
 fn a_batch_ends_as_dskit_ends_it() {
     let Some(program) = go::build("dskit-batch", "dskit-batch", &[]) else {
-        return skip_or_fail("there is no go here to build interop/ with");
+        return skip_or_fail("Go is not installed, so interop/ cannot be built");
     };
     let mut rng = StdRng::seed_from_u64(17);
     let batches = (0..5000).map(|_| Batch::random(&mut rng));

@@ -1,6 +1,6 @@
 //! The promise: an update reaches every node within moments, and no node is left behind, also where packets get lost.
 //!
-//! In virtual time, with the gossip of the LAN profile. `cargo bench -p annulus-testkit --bench propagation` has the
+//! In virtual time, with the gossip of the LAN profile. `cargo bench --bench propagation` has the
 //! table.
 
 use std::time::Duration;

@@ -16,6 +16,6 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      # The version whose rustdoc `tests/public_api.rs` can read.
+      # The version whose rustdoc `tests/compatibility/rustdoc.rs` can read.
       - run: curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95
       - run: . "$HOME/.cargo/env" && .ci/run

@@ -2,8 +2,8 @@
 //! that gossip does not reach.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench hazards    # everything: some 40 minutes, mostly idle
-//! cargo bench -p annulus-testkit --bench hazards -- --runs 1 --hazard late    # a look: two minutes
+//! cargo bench --bench hazards    # everything: some 40 minutes, mostly idle
+//! cargo bench --bench hazards -- --runs 1 --hazard late    # a look: two minutes
 //! ```
 //!
 //! In dskit's multi store, a write to the primary is copied to the secondary whole, in place of what is there. Two

@@ -2,8 +2,8 @@
 //! Ours send each other compact heartbeats, or with `--whole` dskit's own format.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench kv                                      # everything: some four minutes
-//! cargo bench -p annulus-testkit --bench kv -- --instances 100 --seconds 10      # a look: a minute
+//! cargo bench --bench kv                                      # everything: some four minutes
+//! cargo bench --bench kv -- --instances 100 --seconds 10      # a look: a minute
 //! ```
 //!
 //! Each side is a process of its own in a network namespace of its own (needs root), one after the other. The instances
@@ -110,7 +110,7 @@ fn main() -> Result<()> {
     }
     report.print();
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    println!("\n`cargo bench -p annulus-testkit --bench kv -- {}`", arguments.join(" "));
+    println!("\n`cargo bench --bench kv -- {}`", arguments.join(" "));
     Ok(())
 }
 

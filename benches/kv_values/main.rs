@@ -1,7 +1,7 @@
 //! What a store does with the value of a ring: merge, copy, encode, decode; beside dskit doing the same.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench kv_values      # two minutes
+//! cargo bench --bench kv_values      # two minutes
 //! ```
 //!
 //! The second table is ours alone: what one heartbeat of another node costs a store, by the size of the ring it goes

@@ -1,8 +1,8 @@
 //! Membership side by side with Go's memberlist: N nodes in one process, the same N and profile, the same machine.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench membership    # everything: some eight minutes
-//! cargo bench -p annulus-testkit --bench membership -- --nodes 20 --profiles lan --no-busy # a look: two minutes
+//! cargo bench --bench membership    # everything: some eight minutes
+//! cargo bench --bench membership -- --nodes 20 --profiles lan --no-busy # a look: two minutes
 //! ```
 //!
 //! What is measured on our side is what is shipped: whole [`annulus::Node`]s with their actors and the gossip store,

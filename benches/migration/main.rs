@@ -1,8 +1,8 @@
 //! A flip under load, and what mirroring costs, beside dskit doing the same: N nodes in one process, a real Consul.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench migration                                   # everything: some six minutes
-//! cargo bench -p annulus-testkit --bench migration -- --sizes 100 --seconds 5        # a look: a minute
+//! cargo bench --bench migration                                   # everything: some six minutes
+//! cargo bench --bench migration -- --sizes 100 --seconds 5        # a look: a minute
 //! ```
 //!
 //! Each side is a process with N nodes, each with a multi store over Consul and gossip, with its own defaults. The ring

@@ -1,8 +1,8 @@
 //! Who owns a key, and what a change of the ring costs its readers; beside dskit answering the same.
 //!
 //! ```sh
-//! cargo bench -p annulus-testkit --bench ring                        # all sizes: some ten minutes
-//! cargo bench -p annulus-testkit --bench ring -- --sizes 60x128      # a look
+//! cargo bench --bench ring                        # all sizes: some ten minutes
+//! cargo bench --bench ring -- --sizes 60x128      # a look
 //! ```
 //!
 //! Both sides have the same ring, token by token, in three zones, with a replication factor of 3; and they have to name

@@ -1,6 +1,6 @@
 // dskit-kv-bench is dskit's side of two benches.
 //
-// As it is, it stands beside `cargo bench -p annulus-testkit --bench kv`: N nodes with dskit's memberlist store in one process, under the
+// As it is, it stands beside `cargo bench --bench kv`: N nodes with dskit's memberlist store in one process, under the
 // heartbeats of a ring (benches/kv/fleet.rs does the same with ours). With -values it times what dskit does with the
 // value of a ring, for the bench kv_values. It prints one line of JSON and ends.
 package main

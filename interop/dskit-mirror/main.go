@@ -1,4 +1,4 @@
-// dskit-mirror is many nodes with dskit's multi store in one process, for `cargo bench -p annulus-testkit --bench migration`: each has a
+// dskit-mirror is many nodes with dskit's multi store in one process, for `cargo bench --bench migration`: each has a
 // Consul client, a memberlist store over dskit's TCP transport, a ring, and an instance whose heartbeat it writes.
 //
 // It obeys commands on its standard input, one a line, and answers each with a line of JSON: `measure SECONDS`,

@@ -1,5 +1,5 @@
 // dskit-ring-bench measures look-ups in dskit's ring and changes of it, through its public methods, for
-// `cargo bench -p annulus-testkit --bench ring`; benches/ring/annulus.rs does the same with ours. It prints one line of JSON and
+// `cargo bench --bench ring`; benches/ring/annulus.rs does the same with ours. It prints one line of JSON and
 // ends. Times are in nanoseconds.
 package main
 

@@ -75,7 +75,7 @@ impl Consul {
 
     fn start_with(settings: &[String]) -> Option<Self> {
         let Some(program) = program() else {
-            skip_or_fail("there is no consul here; scripts/fetch-peers gets one");
+            skip_or_fail("consul is missing; run scripts/fetch-peers");
             return None;
         };
         let mut problem = String::new();
@@ -253,7 +253,7 @@ impl Consul {
 /// When there is a Consul and it makes none, or when there is none and everything is required.
 pub fn certificates() -> Option<tempfile::TempDir> {
     let Some(program) = program() else {
-        skip_or_fail("there is no consul here to make certificates; scripts/fetch-peers gets one");
+        skip_or_fail("consul is missing; run scripts/fetch-peers");
         return None;
     };
     let directory = tempfile::tempdir().unwrap();

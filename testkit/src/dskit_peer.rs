@@ -32,7 +32,7 @@ pub fn program() -> Option<&'static Path> {
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
     let program = PROGRAM.get_or_init(|| go::build("dskit-peer", "dskit-peer", &[]));
     if program.is_none() {
-        skip_or_fail("there is no go here to build interop/ with");
+        skip_or_fail("Go is not installed, so interop/ cannot be built");
     }
     program.as_deref()
 }

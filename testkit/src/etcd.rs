@@ -52,7 +52,7 @@ impl Etcd {
     /// As [`Etcd::start_version`].
     pub fn start_with(version: &str, arguments: &[String]) -> Option<Self> {
         let Some(program) = program(version) else {
-            skip_or_fail(&format!("there is no {version} here; scripts/fetch-peers gets one"));
+            skip_or_fail(&format!("{version} is missing; run scripts/fetch-peers"));
             return None;
         };
         let mut problem = String::new();

@@ -47,7 +47,7 @@ fn read(paths: &[String]) -> Option<impl Iterator<Item = String>> {
     const PLAIN: &[&str] = &["-gcflags=k8s.io/...=-dwarf=false -N -l", "-gcflags=sigs.k8s.io/...=-dwarf=false -N -l"];
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
     let Some(program) = PROGRAM.get_or_init(|| go::build("manifests", "manifests", PLAIN)) else {
-        skip_or_fail("there is no Go here, which builds what renders deploy/kubernetes");
+        skip_or_fail("Go is not installed, so deploy/kubernetes cannot be rendered");
         return None;
     };
     let output = Command::new(program).args(paths).current_dir(crate::root()).output().unwrap();

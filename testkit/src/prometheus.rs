@@ -18,7 +18,7 @@ fn program(name: &str) -> Option<PathBuf> {
     let fetched = crate::root().join("target/peers").join(name).join("usr/bin").join(name);
     let found = given.or_else(|| fetched.is_file().then_some(fetched));
     if found.is_none() {
-        skip_or_fail(&format!("there is no {name} here; scripts/fetch-peers gets one"));
+        skip_or_fail(&format!("{name} is missing; run scripts/fetch-peers"));
     }
     found
 }

@@ -44,7 +44,7 @@ pub fn libfaketime() -> Option<PathBuf> {
     };
     let found = given.filter(|path| path.exists()).or_else(fetched);
     if found.is_none() {
-        skip_or_fail("there is no libfaketime here; scripts/fetch-peers gets one");
+        skip_or_fail("libfaketime is missing; run scripts/fetch-peers");
     }
     found
 }

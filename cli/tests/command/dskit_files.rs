@@ -112,7 +112,7 @@ fn every_setting_of_their_blocks_is_taken_over_or_named() {
 #[test]
 fn the_list_of_their_settings_is_that_of_dskit_itself() {
     let Some(program) = go::build("dskit-keys", "dskit-keys", &[]) else {
-        return skip_or_fail("there is no go here to build interop/ with");
+        return skip_or_fail("Go is not installed, so interop/ cannot be built");
     };
     let (path, printed) = (data().join("keys.tsv"), text(&Command::new(program).output().unwrap()));
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {

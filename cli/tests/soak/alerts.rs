@@ -1,7 +1,7 @@
 //! Every alert of `deploy/prometheus`: made to fire at five real nodes in the middle of a move, looked into and ended
 //! as its runbook says. A real Prometheus watches, and the times of the rules are a sixtieth of the usual ones.
 //!
-//! The short share is `tests/alerts.rs`, which runs beside other tests.
+//! The short share is `cli/tests/command/alerts.rs`, which runs beside other tests.
 //!
 //! `ANNULUS_WRITE_DOCS=1 scripts/soak alerts` puts what was printed into the runbooks.
 
@@ -25,7 +25,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_annulus");
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_alert_fires_for_real_and_ends_by_its_runbook() {
     if !is_whole() {
-        return println!("the short share of this is tests/alerts.rs");
+        return println!("the short share of this is cli/tests/command/alerts.rs");
     }
     let Some(watched) = Watched::start(PROGRAM, "0.0167").await else { return };
     let mut duty = Duty { watched, told: BTreeSet::new(), page: read_page() };

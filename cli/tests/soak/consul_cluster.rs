@@ -27,7 +27,7 @@ impl ConsulCluster {
     /// `None`, with a message, where there is no Consul.
     pub(crate) async fn start() -> Option<Self> {
         let Some(program) = consul::program() else {
-            skip_or_fail("there is no consul here; scripts/fetch-peers gets one");
+            skip_or_fail("consul is missing; run scripts/fetch-peers");
             return None;
         };
         let lease = PortLease::new(3 * SERVERS).release();

@@ -45,7 +45,8 @@ async fn there_and_back(mut agents: Agents, store: &str, is_well: impl AsyncFn(&
     for version in [&ours, &before] {
         agents.program.clone_from(version);
         // 0.1.0-alpha.1 does not say that it understands what only Annulus has, and knows no such setting.
-        agents.shell = if *version == before { "" } else { "export ANNULUS__MEMBERLIST__OWN_TYPES_TO_ALL=true;" };
+        let is_beside_alpha = *version != before && std::env::var_os("ANNULUS_BEFORE_IS_ALPHA").is_some();
+        agents.shell = if is_beside_alpha { "export ANNULUS__MEMBERLIST__OWN_TYPES_TO_ALL=true;" } else { "" };
         for _ in 0..count {
             // The first one goes, and comes back as the last. Writes go to the one that is the last to go.
             writer.write_to(&agents.list[count - 1]);

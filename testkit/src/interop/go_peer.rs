@@ -47,7 +47,7 @@ impl Library {
         };
         let program = cell.get_or_init(|| go::build(name, "memberlist-peer", options));
         if program.is_none() {
-            skip_or_fail("there is no go here to build interop/ with");
+            skip_or_fail("Go is not installed, so interop/ cannot be built");
         }
         program.as_deref()
     }

@@ -1,7 +1,7 @@
 //! The table of `docs/interop.md`: what was tried with whom, and how long it took.
 //!
 //! The plan is here: every scenario, and the peers that it is tried with. A test that measures what is not in the plan
-//! fails. `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test 'interop_*'` fills the table anew; without that,
+//! fails. `ANNULUS_WRITE_DOCS=1 cargo test --test library interop_` fills the table anew; without that,
 //! the results are only printed, and `tests/interop_matrix.rs` compares the page with the plan.
 
 use std::path::PathBuf;
@@ -202,8 +202,7 @@ fn read(peer: Peer, scenario: Scenario) -> Option<(String, String)> {
 }
 
 /// What stands before the table and after it.
-pub const BEGIN: &str =
-    "<!-- The table is generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test 'interop_*' -->\n";
+pub const BEGIN: &str = "<!-- The table is generated: ANNULUS_WRITE_DOCS=1 cargo test --test library interop_ -->\n";
 /// See [`BEGIN`].
 pub const END: &str = "<!-- End of the table. -->\n";
 

@@ -71,7 +71,7 @@ pub fn fetched(name: &str, program: &str) -> Option<PathBuf> {
     if path.is_file() {
         return Some(path);
     }
-    skip_or_fail(&format!("there is no {name} here; scripts/fetch-peers gets one"));
+    skip_or_fail(&format!("{name} is missing; run scripts/fetch-peers"));
     None
 }
 
