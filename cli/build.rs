@@ -1,4 +1,4 @@
-//! Says which commit the command is built from, for `annulus --version` and the metric `annulus_build_info`.
+//! Determines the commit being built, for `annulus --version` and the metric `annulus_build_info`.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ fn main() {
     println!("cargo::rustc-env=ANNULUS_VERSION={version}{commit}");
 }
 
-/// The commit that whoever builds names in `ANNULUS_COMMIT`: the Dockerfile has neither a repository nor a package.
+/// Reads the commit from `ANNULUS_COMMIT`. The Docker build needs this: it has no repository and no package metadata.
 fn named() -> Option<String> {
     println!("cargo::rerun-if-env-changed=ANNULUS_COMMIT");
     let commit = std::env::var("ANNULUS_COMMIT").ok()?;
@@ -20,14 +20,14 @@ fn named() -> Option<String> {
     commit.get(..12).filter(|_| is_commit).map(str::to_owned)
 }
 
-/// The commit that a published package was made of: cargo puts it in.
+/// Reads the commit that Cargo records in a packaged crate.
 fn packaged() -> Option<String> {
     let text = std::fs::read_to_string(".cargo_vcs_info.json").ok()?;
     let commit = text.split('"').find(|part| part.len() == 40 && part.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
     commit.get(..12).map(str::to_owned)
 }
 
-/// The commit that is checked out, where this is the project's own repository and not one that has a copy of it.
+/// Reads the checked-out commit, unless the source is vendored into another repository.
 fn of_repository() -> Option<String> {
     let git = |arguments: &[&str]| {
         let output = Command::new("git").args(arguments).output().ok()?;
@@ -37,7 +37,8 @@ fn of_repository() -> Option<String> {
     if git(&["rev-parse", "--show-prefix"])? != "cli/" {
         return None;
     }
-    // Changes with each commit and each checkout. Cargo would start this anew every time for a file that is not there.
+    // The reflog changes with every commit and checkout. Watch it only if it exists: a missing file would make Cargo
+    // rerun this script on every build.
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists());
     log.iter().for_each(|log| println!("cargo::rerun-if-changed={log}"));
     git(&["rev-parse", "--short=12", "HEAD"])

@@ -1,5 +1,5 @@
-//! The server that an agent stands beside. The ring names it, so the instances of the agent's node wait for it before
-//! they serve: until then they are JOINING.
+//! `--wait-for-port`: waits for the server that a sidecar agent represents. The ring advertises that server's address,
+//! so the agent's instances stay JOINING until the server accepts connections.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How often it is tried, and how long an attempt may take.
+/// Interval between connection attempts, and the timeout of each attempt.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The problem of a node that waits.
+/// Problem code raised while the node waits for the server.
 const AWAITED: &str = "server_awaited";
 
-/// A server that need not be there yet.
+/// A server that may not have started yet.
 pub(crate) struct Beside {
     /// `HOST:PORT`.
     address: String,
@@ -27,7 +27,7 @@ impl Beside {
         Self { address, accepts: watch::Sender::new(false) }
     }
 
-    /// Has instances that join wait for it, for the `hand_over_timeout` of their ring at most.
+    /// Makes joining instances wait for the server, for at most their ring's `hand_over_timeout`.
     pub(crate) fn awaited_by(&self, mut builder: NodeBuilder) -> NodeBuilder {
         let joined = builder.config().rings.iter().filter(|ring| ring.join).map(|ring| ring.name.clone());
         for ring in joined.collect::<Vec<_>>() {
@@ -35,7 +35,7 @@ impl Beside {
             builder = builder.hand_over(ring, move |change: RangeChange| {
                 let mut accepts = accepts.clone();
                 async move {
-                    // One that was there before serves already, or goes.
+                    // An instance that was already in the ring is serving or leaving, so it does not wait.
                     if change.before.instance(&change.id).is_none() {
                         drop(accepts.wait_for(|accepts| *accepts).await);
                     }
@@ -45,12 +45,12 @@ impl Beside {
         builder
     }
 
-    /// Tries until it accepts a connection. The log and the problems of the node say meanwhile what is waited for.
+    /// Retries until the server accepts a connection, and reports a problem in the meantime.
     pub(crate) async fn look_for(self, node: Node) {
         while let Err(reason) = self.dial().await {
             let text = format!(
-                "the server at {}, for which --wait-for-port has this node wait, accepts no connections ({reason}): an instance \
-                 that joins stays JOINING until it does, for hand_over_timeout at most; start that server, or mend the address",
+                "the server at {} (--wait-for-port) accepts no connections ({reason}). A joining instance stays \
+                 JOINING until it does, for at most hand_over_timeout. Start the server or correct the address",
                 self.address
             );
             node.raise_problem(AWAITED, &self.address, Severity::Warning, text);
@@ -63,12 +63,12 @@ impl Beside {
     async fn dial(&self) -> Result<(), String> {
         match timeout(LOOK, TcpStream::connect(&self.address)).await {
             Ok(connected) => connected.map(drop).map_err(|error| error.to_string()),
-            Err(_) => Err("no answer".to_owned()),
+            Err(_) => Err("connection timed out".to_owned()),
         }
     }
 }
 
-/// An address that can be dialled.
+/// Validates a `HOST:PORT` argument.
 pub(crate) fn address(text: &str) -> Result<String, String> {
     let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
     match text.rsplit_once(':') {

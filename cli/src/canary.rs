@@ -1,16 +1,16 @@
-//! Who flips first: nodes by name, those of a zone, or a share of all.
+//! Selects the canaries, the nodes that flip first: by name, by zone, or as a percentage of the fleet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use crate::output::escape;
 
-/// Some of the nodes.
+/// One entry of `--canary`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Pick {
     Node(String),
     Zone(String),
-    /// Per cent.
+    /// A percentage of the fleet.
     Share(f64),
 }
 
@@ -24,16 +24,16 @@ impl FromStr for Pick {
         let Some(share) = text.strip_suffix('%') else { return Ok(Self::Node(text.to_owned())) };
         match share.trim().parse() {
             Ok(share) if share > 0.0 && share < 100.0 => Ok(Self::Share(share)),
-            _ => Err("a share is more than 0 % and less than 100 %".to_owned()),
+            _ => Err("the percentage must be a number above 0 and below 100".to_owned()),
         }
     }
 }
 
-/// The nodes that are meant. `zones` has the zone of each. A share leaves the `leader` out: it has to outlive those who
-/// go first, to send the fleet back.
+/// Resolves `picks` to node ids. `zones` maps each node to its zone. A percentage excludes the `leader`, which must
+/// survive a failure of the canaries to roll the fleet back.
 ///
 /// # Errors
-/// When a zone has no node, or there is none at all.
+/// Fails if `nodes` is empty or a requested zone has no node.
 pub(crate) fn pick(
     picks: &[Pick],
     nodes: &[&str],
@@ -41,8 +41,8 @@ pub(crate) fn pick(
     zones: &BTreeMap<String, String>,
 ) -> Result<BTreeSet<String>, String> {
     if nodes.is_empty() {
-        // Nobody first would be all at once.
-        return Err("the node sees no nodes that could go first: see `annulus members`".to_owned());
+        // An empty set of canaries would flip all nodes at once.
+        return Err("cannot select a canary: this node sees no nodes. Check `annulus members`".to_owned());
     }
     let mut picked = BTreeSet::new();
     for one in picks {
@@ -57,7 +57,8 @@ pub(crate) fn pick(
                 }
                 picked.extend(there.map(ToString::to_string));
             }
-            // Spread over the list: names often go by zone or by host. A share is neither nobody nor everybody.
+            // Spread the picks over the list, because names are often sorted by zone or host. Pick at least one node,
+            // and not all of them.
             Pick::Share(share) => {
                 let count = (nodes.len() as f64 * share / 100.0).ceil() as usize;
                 let count = count.min(nodes.len() - 1).max(1);

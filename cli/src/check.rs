@@ -1,4 +1,4 @@
-//! A check of the operator's own, which watches over a flip: a command, or a query in PromQL.
+//! A user-supplied health check that monitors a flip: a shell command or a PromQL query.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -10,37 +10,37 @@ use tokio::time::timeout;
 use crate::output::escape;
 use crate::promql::{Query, QueryArgs};
 
-/// How often it is run, and how long it may take.
+/// Interval between runs of the check, and the timeout of each run.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// After so many failures in a row the fleet goes back. One may be chance.
+/// Consecutive failures that trigger a rollback. A single failure may be noise.
 const FAILURES: u32 = 3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
-    /// A command for the shell here that ends with 0 while all is well, such as a query for your error rate. It is run
-    /// before the flip, which does not begin when it fails, and every five seconds during it and after it. When it
-    /// fails three times in a row, the fleet goes back.
+    /// Shell command that checks your service's health and exits with 0 if it is healthy. It runs on this machine: once
+    /// before the flip, which does not start if it fails, then every 5 seconds. Three consecutive failures roll the
+    /// fleet back.
     #[arg(long, value_name = "COMMAND", group = "checks")]
     check: Option<String>,
     #[command(flatten)]
     query: QueryArgs,
-    /// How long the check goes on after all nodes have flipped.
+    /// How long to keep running the check after all nodes have flipped.
     #[arg(long, default_value = "5m", value_parser = parse_duration, requires = "checks")]
     check_for: Duration,
 }
 
-/// What is asked.
+/// The kind of check.
 enum Hook {
     Command(String),
     Query(Box<Query>),
 }
 
-/// How it went so far.
+/// A check and its recent results.
 pub(crate) struct Check {
     hook: Hook,
     lasts: Duration,
-    /// Since when the fleet is where it is to be.
+    /// When the fleet reached the target stage.
     arrived: Option<Instant>,
     last: Option<Instant>,
     failures: u32,
@@ -59,24 +59,24 @@ impl Hook {
             Self::Command(command) => timeout(PERIOD, run(command)).await,
             Self::Query(query) => timeout(PERIOD, query.run()).await,
         };
-        let answer = answer.map_err(|_| format!("it gave no answer within {}", humantime::format_duration(PERIOD)))?;
-        // It goes into a decision, which all nodes keep.
+        let answer = answer.map_err(|_| format!("timed out after {}", humantime::format_duration(PERIOD)))?;
+        // Truncated because the reason goes into a decision, which every node stores.
         answer.map_err(|reason| reason.chars().take(240).collect())
     }
 }
 
 impl Check {
-    /// Runs it before anything has begun. One that fails then, for a mistake in it or for want of a shell, as in
-    /// the container image, would have the fleet go there and back.
+    /// Runs the check once before the flip. A check that can never pass (it has a typo, or there is no shell, as in the
+    /// container image) would otherwise cause a flip and an immediate rollback.
     pub(crate) async fn try_out(&self) -> anyhow::Result<()> {
         let tried = self.hook.ask().await;
-        tried.map_err(|reason| anyhow::anyhow!("nothing was changed: the check fails already: {}", escape(&reason)))
+        tried.map_err(|reason| anyhow::anyhow!("nothing was changed: the check already fails: {}", escape(&reason)))
     }
 
-    /// Runs it when it is time.
+    /// Runs the check if it is due.
     ///
     /// # Errors
-    /// What it said when it had failed too often.
+    /// Returns the latest failure once the check has failed `FAILURES` times in a row.
     pub(crate) async fn look(&mut self) -> Result<(), String> {
         if self.last.is_some_and(|last| last.elapsed() < PERIOD) {
             return Ok(());
@@ -91,7 +91,7 @@ impl Check {
         if self.failures < FAILURES { Ok(()) } else { Err(reason) }
     }
 
-    /// The fleet is where it is to be. How much longer it is watched.
+    /// Returns the remaining monitoring time. The first call starts the clock, so call it once the fleet has flipped.
     pub(crate) fn left(&mut self) -> Duration {
         self.lasts.saturating_sub(self.arrived.get_or_insert_with(Instant::now).elapsed())
     }
@@ -100,7 +100,7 @@ impl Check {
 async fn run(command: &str) -> Result<(), String> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).stdin(Stdio::null()).kill_on_drop(true);
-    let output = shell.output().await.map_err(|error| format!("there is no shell to run it: {error}"))?;
+    let output = shell.output().await.map_err(|error| format!("cannot start the shell `sh`: {error}"))?;
     if output.status.success() {
         return Ok(());
     }

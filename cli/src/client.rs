@@ -1,4 +1,4 @@
-//! The HTTP client of the commands that ask a running node.
+//! The HTTP client for commands that query a running node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -21,16 +21,17 @@ use tokio::time::timeout;
 use crate::http::{Endpoint, Failed, deepest};
 use crate::output::escape;
 
-/// How long an answer may take, streams left out.
+/// Timeout for a response. Does not apply to event streams.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Longest line of a stream: a value of 16 MiB, every byte of it escaped.
+/// Maximum line length in an event stream: enough for a 16 MiB value with every byte escaped.
 const MAX_LINE: usize = 128 << 20;
 
-/// Which node is asked.
+/// Options that select the nodes to query.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeArgs {
-    /// The node to ask. `keys` and `migrate preflight` ask several: name each, separate them by commas, or give --all.
+    /// URL of the node's HTTP API. `keys`, `wait`, `migrate preflight` and `debug bundle` accept several nodes: repeat
+    /// the option, separate URLs with commas, or use --all.
     #[arg(
         long,
         global = true,
@@ -42,37 +43,36 @@ pub(crate) struct NodeArgs {
     )]
     node: Vec<String>,
 
-    /// Ask every node that the named one knows: members say where their API is. Only for what shows something; the
-    /// admin token goes to nodes that were named.
+    /// Also query every live member known to the nodes given with --node. For read-only commands: the admin token is
+    /// sent only to nodes given with --node.
     #[arg(long, global = true)]
     all: bool,
 
-    /// File with the authorities, in PEM, that the certificates of nodes behind https:// are checked by, in place of
-    /// those of the system.
+    /// PEM file with the CA certificates used to verify https:// nodes. Replaces the system's CA certificates.
     #[arg(long, global = true, env = "ANNULUS_CA_CERT", hide_env_values = true, value_name = "FILE")]
     ca_cert: Option<PathBuf>,
 
-    /// File with the admin token, which a node that has one wants for every change.
+    /// File containing the admin token. A node that has a token requires it for every change.
     #[arg(long, global = true, env = "ANNULUS_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
 
-/// Which nodes must have been named.
+/// Options for commands that expect every node of the cluster in `--node`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct FleetArgs {
-    /// Go on although members of the cluster were not named with --node, because they are changed in another way.
+    /// Continue even if some cluster members are missing from --node. Use this if you update those members separately.
     #[arg(long)]
     pub(crate) partial: bool,
 }
 
-/// Asks one node.
+/// A client for one node.
 pub(crate) struct Client {
     url: String,
     endpoint: Endpoint,
     token: Option<String>,
 }
 
-/// What a node answered: as it came, for `--output json`, and as it is understood here.
+/// A node's response, both as raw JSON for `--output json` and parsed.
 pub(crate) struct Answer<T> {
     json: Value,
     read: T,
@@ -93,16 +93,15 @@ impl<T> Serialize for Answer<T> {
 }
 
 impl NodeArgs {
-    /// For a command that asks one node.
+    /// Returns the client for a command that queries exactly one node.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         match self.node.as_slice() {
             [node] => self.client_of(node),
-            _ => bail!("this command asks one node: give --node once"),
+            _ => bail!("this command queries one node: give --node once"),
         }
     }
 
-    /// For a command that shows something of several nodes: those that were named, and with `--all` those that they
-    /// know.
+    /// Returns clients for a read-only command: the nodes in `--node` and, with `--all`, their live members.
     pub(crate) async fn asked(&self) -> anyhow::Result<Vec<Client>> {
         let mut clients = self.named()?;
         if !self.all {
@@ -116,23 +115,24 @@ impl NodeArgs {
             urls.extend(live.filter_map(|member| Some((member.name.clone(), member.api.clone()?))));
         }
         for (_, url) in urls.into_iter().filter(|(name, _)| !known.contains(name)) {
-            // What members announce is a claim of whoever gossips: no token goes there.
+            // Any gossip member can announce any URL, so the admin token is never sent to one.
             clients.push(Client { token: None, ..self.client_of(&url)? });
         }
         Ok(clients)
     }
 
-    /// For a command that changes all the nodes that were named.
+    /// Returns clients for a command that changes nodes. Rejects `--all`.
     pub(crate) fn clients(&self) -> anyhow::Result<Vec<Client>> {
         if self.all {
             bail!(
-                "name every node that is changed with --node: the admin token is not sent to addresses that members announce"
+                "--all cannot be used for changes, because the admin token is not sent to addresses that members \
+                 announce; name every node with --node"
             );
         }
         self.named()
     }
 
-    /// Those that were named, whether they answer or not.
+    /// Returns clients for the nodes in `--node`, without contacting them.
     pub(crate) fn named(&self) -> anyhow::Result<Vec<Client>> {
         self.node.iter().map(|node| self.client_of(node)).collect()
     }
@@ -140,7 +140,7 @@ impl NodeArgs {
     fn client_of(&self, node: &str) -> anyhow::Result<Client> {
         let url = node.trim_end_matches('/');
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-        // The node stands beside us or in our network: a proxy of the environment is for other things.
+        // Nodes are on this host or the local network, so proxy environment variables are ignored.
         let endpoint = Endpoint::new("--node", &url, self.ca_cert.as_deref())?;
         let token = match &self.token_file {
             None => None,
@@ -157,7 +157,7 @@ impl NodeArgs {
 }
 
 impl Client {
-    /// Where this node is.
+    /// Returns the node's base URL.
     pub(crate) fn url(&self) -> &str {
         &self.url
     }
@@ -166,7 +166,7 @@ impl Client {
         self.ask(Method::GET, path, None).await
     }
 
-    /// Asks, and reads the answer.
+    /// Sends a request and parses the JSON response.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -177,16 +177,17 @@ impl Client {
         let json: Value = serde_json::from_slice(&text)
             .with_context(|| format!("{} did not answer with JSON; is it an annulus node?", self.url))?;
         let read = T::deserialize(&json);
-        let read = read.with_context(|| format!("{} answered something else; has it another version?", self.url))?;
+        let read =
+            read.with_context(|| format!("unexpected response from {}; does it run another version?", self.url))?;
         Ok(Answer { json, read })
     }
 
-    /// As [`get`](Self::get), for what need not be JSON.
+    /// Like [`get`](Self::get), but returns the body as text.
     pub(crate) async fn text(&self, path: &str) -> anyhow::Result<String> {
         Ok(String::from_utf8_lossy(&self.read(Method::GET, path, None).await?).into_owned())
     }
 
-    /// Asks, and waits for the whole answer.
+    /// Sends a request and reads the whole response body.
     async fn read(&self, method: Method, path: &str, body: Option<String>) -> anyhow::Result<Bytes> {
         let answered = async {
             let response = self.send(method, path, body).await?;
@@ -202,7 +203,7 @@ impl Client {
         Ok(Events { client: self, body: response.into_body(), buffer: Vec::new() })
     }
 
-    /// Sends a request, and returns a good answer; any other is an error with what the node says.
+    /// Sends a request. A status other than 2xx becomes an error with the node's message.
     async fn send(&self, method: Method, path: &str, json: Option<String>) -> anyhow::Result<Response<Incoming>> {
         let mut request = Request::builder().method(method).uri(path);
         if json.is_some() {
@@ -221,7 +222,7 @@ impl Client {
         let text = text.map(|body| body.to_bytes()).unwrap_or_default();
         match serde_json::from_slice::<Failure>(&text) {
             Ok(Failure { error }) if status == StatusCode::UNAUTHORIZED => {
-                bail!("{}; give the file with it as --token-file", escape(&error))
+                bail!("{}; pass the token's file with --token-file", escape(&error))
             }
             Ok(Failure { error }) => bail!("{}", escape(&error)),
             Err(_) => bail!("{} answered {status}; is it an annulus node?", self.url),
@@ -234,7 +235,7 @@ impl Client {
             Failed::Connect(cause) => {
                 anyhow::anyhow!("cannot reach the node at {url}: {cause}; is it running? Name another with --node URL")
             }
-            Failed::Broken(cause) => anyhow::anyhow!("the node at {url} broke off: {cause}"),
+            Failed::Broken(cause) => anyhow::anyhow!("the request to the node at {url} failed: {cause}"),
         }
     }
 
@@ -252,23 +253,22 @@ pub(crate) struct Events<'a> {
 }
 
 impl Events<'_> {
-    /// The next item.
+    /// Waits for the next event.
     pub(crate) async fn next<T: DeserializeOwned>(&mut self) -> anyhow::Result<T> {
         let mut searched = 0;
         loop {
             if let Some(end) = self.buffer.get(searched..).and_then(|new| new.iter().position(|byte| *byte == b'\n')) {
                 let line: Vec<u8> = self.buffer.drain(..=searched + end).collect();
                 searched = 0;
-                // Comments and empty lines keep the connection open and say nothing.
+                // Comments and empty lines are only keep-alives.
                 if let Some(data) = line.strip_prefix(b"data: ") {
-                    return serde_json::from_slice(data)
-                        .context("the node sent something that is no event of this kind");
+                    return serde_json::from_slice(data).context("cannot parse an event from the node");
                 }
                 continue;
             }
             searched = self.buffer.len();
             if searched > MAX_LINE {
-                bail!("the node sent an event without an end");
+                bail!("the node sent an event larger than 128 MiB");
             }
             let frame = self.body.frame().await.transpose();
             let broken = |error| self.client.explain(&Failed::Broken(deepest(&error)));
@@ -280,8 +280,8 @@ impl Events<'_> {
     }
 }
 
-/// All but what needs no encoding anywhere (RFC 3986, section 2.3). A slash is encoded as well: `a/../b` is a key, not
-/// a way through directories.
+/// Every character except the unreserved ones (RFC 3986, section 2.3). Slashes are encoded too, because `a/../b` is a
+/// key and must not be normalised as a path.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Percent-encodes a name for one segment of a path, or for a query.
@@ -289,11 +289,11 @@ pub(crate) fn encode(name: &str) -> impl Display {
     utf8_percent_encode(name, ENCODED)
 }
 
-/// As [`encode`], for names that stand alone in a segment: there `.` and `..` are not names, whatever their encoding.
+/// Like [`encode`], for a name that is a whole path segment. Rejects `.` and `..`, which no encoding can protect.
 pub(crate) fn segment(name: &str) -> anyhow::Result<String> {
     match name {
         "" => bail!("the name is empty"),
-        "." | ".." => bail!("{name:?} cannot be named in a URL"),
+        "." | ".." => bail!("{name:?} cannot be used as a name in a URL"),
         _ => Ok(encode(name).to_string()),
     }
 }

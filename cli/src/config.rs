@@ -1,4 +1,4 @@
-//! `annulus config`: configuration files, without a node.
+//! `annulus config`: checks, prints and converts configuration files. Needs no running node.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,50 +12,55 @@ use serde_json::json;
 use crate::log::complain;
 use crate::output::{Format, escape};
 
-/// Where the agent answers when nobody says anything else: it is there to be asked.
+/// The agent's default HTTP address. The other commands need the API, so the agent serves it by default.
 const LISTEN: &str = "http.listen=127.0.0.1:8080";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Check a configuration and print everything that is wrong with it.
+    /// Validate a configuration and print all errors and warnings.
+    #[command(after_help = "Example:\n  annulus config check --config annulus.yaml")]
     Check(ConfigSource),
-    /// Print the effective configuration with the origin of each value; secrets are hidden.
+    /// Print the effective configuration with the origin of each value. Secrets are hidden.
+    #[command(after_help = "Example:\n  annulus config print --config annulus.yaml --set node.zone=zone-b")]
     Print(ConfigSource),
-    /// Print all keys with type, default and meaning, as Markdown.
+    /// Print every configuration key with its type, default and description, as Markdown.
+    #[command(after_help = "Example:\n  annulus config reference > configuration.md")]
     Reference,
-    /// Turn a configuration of Mimir, Loki or Tempo into one of ours, secrets included; comments say what became of the
-    /// rest.
+    /// Convert a Mimir, Loki or Tempo configuration to an Annulus configuration.
+    ///
+    /// The output includes secrets. Comments in it explain the settings that were not converted.
+    #[command(after_help = "Example:\n  annulus config convert --from mimir mimir.yaml > annulus.yaml")]
     Convert(Theirs),
 }
 
-/// A configuration of theirs.
+/// The configuration to convert.
 #[derive(Debug, Args)]
 pub(crate) struct Theirs {
-    /// Whose it is.
+    /// The program that the configuration belongs to.
     #[arg(long, value_name = "PROGRAM", value_parser = program)]
     from: Program,
 
-    /// Their file: YAML, or the arguments of their command line, one a line.
+    /// The program's YAML file, or a file with its command-line arguments, one per line.
     #[arg(value_name = "FILE", required_unless_present = "flags")]
     file: Option<PathBuf>,
 
-    /// Replace ${NAME} by variables of this process now, instead of leaving it for --expand-env.
+    /// Replace ${NAME} with environment variables during conversion. By default the references stay in the output.
     #[arg(long, alias = "config.expand-env")]
     expand_env: bool,
 
-    /// Arguments of their command line, which go over the file: -- -memberlist.join=gossip-ring:7946
+    /// The program's command-line flags, which override the file: -- -memberlist.join=gossip-ring:7946
     #[arg(last = true, value_name = "FLAG", allow_hyphen_values = true)]
     flags: Vec<String>,
 }
 
 fn program(text: &str) -> Result<Program, String> {
-    text.parse().map_err(|_| format!("there are {}", Program::ALL.map(|one| one.to_string()).join(", ")))
+    text.parse().map_err(|_| format!("expected one of {}", Program::ALL.map(|one| one.to_string()).join(", ")))
 }
 
-/// Where settings come from: the files, over them the environment (ANNULUS__SECTION__KEY), over it --set.
+/// Configuration sources. Environment variables (ANNULUS__SECTION__KEY) override files, and --set overrides both.
 #[derive(Debug, Args)]
 pub(crate) struct ConfigSource {
-    /// The configuration file: YAML, TOML or JSON, by its extension. May be repeated: later files go over earlier ones.
+    /// Configuration file: YAML, TOML or JSON, chosen by extension. May be repeated; later files override earlier ones.
     #[arg(long, required = true, value_name = "FILE")]
     config: Vec<PathBuf>,
 
@@ -63,7 +68,7 @@ pub(crate) struct ConfigSource {
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
 
-    /// Replace ${NAME} and ${NAME:-text} in the file by environment variables, as Grafana's -config.expand-env does.
+    /// Replace ${NAME} and ${NAME:-text} in the file with environment variables, like Grafana's -config.expand-env.
     #[arg(long, alias = "config.expand-env")]
     expand_env: bool,
 }
@@ -76,7 +81,7 @@ impl ConfigSource {
         self.set.iter().fold(loader, |loader, assignment| loader.set(assignment)).load()
     }
 
-    /// The names of the files.
+    /// Returns the file names, separated by commas.
     fn files(&self) -> String {
         let files: Vec<_> = self.config.iter().map(|file| file.display().to_string()).collect();
         files.join(", ")
@@ -97,7 +102,7 @@ impl ConfigCommand {
             }
             Self::Convert(theirs) => {
                 let converted = theirs.convert()?;
-                // The file is on its way to another one; people see this.
+                // Standard output is usually redirected to a file, so remaining work goes to standard error.
                 for problem in &converted.problems {
                     eprintln!("still to do: {}: {}", escape(&problem.key), escape(&problem.reason));
                 }
@@ -126,7 +131,7 @@ fn check(source: &ConfigSource, output: Format) -> anyhow::Result<ExitCode> {
         Err(error) => (Vec::new(), problems(&error)),
     };
     let report = Report { file: source.files(), ok: problems.is_empty(), problems, warnings };
-    // On stderr, where a script that only looks for `ok` leaves them to people.
+    // Warnings go to standard error, so that a script can look for `ok` on standard output.
     for warning in &report.warnings {
         eprintln!("warning: {}: {}", escape(&warning.key), escape(&warning.reason));
     }
@@ -146,7 +151,7 @@ fn check(source: &ConfigSource, output: Format) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// What is printed of a configuration.
+/// The output of `config check`.
 #[derive(Serialize)]
 struct Report {
     file: String,
@@ -155,7 +160,7 @@ struct Report {
     warnings: Vec<ConfigProblem>,
 }
 
-/// Why a configuration cannot be used, and which key is to blame, if it is one.
+/// A configuration error, with the offending key if there is one.
 #[derive(Serialize)]
 struct Refused {
     key: Option<String>,

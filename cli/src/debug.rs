@@ -1,4 +1,4 @@
-//! `annulus debug`: what somebody needs who looks into a cluster from afar.
+//! `annulus debug`: collects diagnostics for remote troubleshooting.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -13,7 +13,7 @@ use crate::client::{Client, NodeArgs};
 use crate::log::complain;
 use crate::output::{Format, escape};
 
-/// What every node is asked. No secret is in any of it, nor a value of the store.
+/// The paths fetched from every node. None of them exposes a secret or a stored value.
 const PATHS: [&str; 19] = [
     "/",
     "/ready",
@@ -38,12 +38,14 @@ const PATHS: [&str; 19] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DebugCommand {
-    /// Write everything that nodes say about themselves into one file, to send to whoever helps. Secrets are hidden,
-    /// and values of the store are not in it; names and addresses are. Of the whole cluster: --all.
+    /// Write the nodes' status, configuration and metrics to one file, for a bug report or support request.
+    ///
+    /// The file contains names and addresses, but no secrets and no stored values. Use --all for the whole cluster.
+    #[command(after_help = "Example:\n  annulus debug bundle --all --file bundle.jsonl")]
     Bundle {
-        /// The file, of JSON lines: the first says when and by whom it was made, each other one is a node with its
-        /// answers by path. Default: annulus-debug-TIME.jsonl here. `-` is standard output, for a container whose files
-        /// nobody can fetch.
+        /// Output file, in JSON Lines: a header with the time and version, then one line per node with its responses by
+        /// path. Use `-` for standard output, for example in a container. Default: annulus-debug-TIME.jsonl in the
+        /// current directory.
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
     },
@@ -68,7 +70,7 @@ impl DebugCommand {
         }
         file.flush().with_context(|| format!("cannot write {}", path.display()))?;
         if printed {
-            // Nothing else goes between its lines.
+            // Standard output must contain only the bundle.
             silent.iter().for_each(|url| complain(&format!("annulus: did not answer: {}", escape(url))));
             return Ok(());
         }
@@ -81,17 +83,17 @@ impl DebugCommand {
     }
 }
 
-/// A new file. Names and addresses of a cluster are not for everybody on this machine.
+/// Creates a file that only its owner can read, because it will hold the cluster's names and addresses.
 fn create(path: &Path) -> anyhow::Result<BufWriter<File>> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let file = options.open(path).with_context(|| format!("cannot make {}", path.display()))?;
+    let file = options.open(path).with_context(|| format!("cannot create {}", path.display()))?;
     Ok(BufWriter::new(file))
 }
 
-/// What a node says, by path; where it refuses, why. And whether it answered at all.
+/// Returns a node's response or error for each path, and whether any request succeeded.
 async fn answers(client: &Client) -> (Map<String, Value>, bool) {
     let (mut answers, mut answered) = (Map::new(), false);
     for path in PATHS {

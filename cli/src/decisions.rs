@@ -1,5 +1,5 @@
-//! `annulus migrate log`: what was decided in a guided migration. Several decisions make a step; people see a row for
-//! each step, with when it began, who led, and what became of it. JSON has the decisions themselves.
+//! `annulus migrate log`: the decisions of a guided migration. A step consists of several decisions. Text output has
+//! one row per step, with its start time, leaders and outcome. JSON output has the individual decisions.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -11,10 +11,10 @@ use crate::client::{Answer, Client};
 use crate::guide::with_next_steps;
 use crate::output::{Format, columns, date, escape, whole_seconds};
 
-/// Fewer columns than this for what became of a step, and it stands below the rest.
+/// Minimum width of the outcome column. On a narrower terminal, the outcome goes on its own line.
 const NARROW: usize = 30;
 
-/// Shows what was decided.
+/// Prints the decision log.
 pub(crate) async fn log(client: &Client, verify: bool, output: Format) -> anyhow::Result<ExitCode> {
     let log: Answer<GuideLog> = client.get("/api/v1/migration/log").await?;
     output.print(&with_next_steps(client, &log, output).await, || text(&log, columns()))?;
@@ -23,27 +23,27 @@ pub(crate) async fn log(client: &Client, verify: bool, output: Format) -> anyhow
 
 fn text(log: &GuideLog, width: Option<usize>) -> String {
     let rows = rows(&log.epochs);
-    let mut text = if rows.is_empty() { "nothing was decided yet\n".to_owned() } else { table(&rows, width) };
+    let mut text = if rows.is_empty() { "no decisions yet\n".to_owned() } else { table(&rows, width) };
     for one in &log.breaks {
         let at = log.epochs.iter().find(|epoch| epoch.id() == one.at);
         let which = at.map_or(String::new(), |epoch| format!(" at {} by {}", date(epoch.unix_ms), epoch.issuer));
-        text += &format!("\nnot as it should be: what was decided{}: {}\n", escape(&which), escape(&one.reason));
+        text += &format!("\ninconsistent decision{}: {}\n", escape(&which), escape(&one.reason));
     }
     text
 }
 
-/// What happened, in its columns.
+/// Time, leaders, step and outcome.
 type Row = [String; 4];
 
-/// One step on the way, from the question whether all could take it.
+/// One attempt to move to the next stage, starting with its `Prepare` decision.
 struct Attempt<'a> {
     began: &'a Epoch,
     next: Stage,
-    /// Those who led, one after the other.
+    /// The nodes that led the attempt, in order.
     leaders: Vec<&'a str>,
-    /// Who went before the others.
+    /// The canaries, if any.
     first: Option<&'a BTreeSet<String>>,
-    /// Whether all were called back.
+    /// Whether the attempt was rolled back.
     returns: bool,
 }
 
@@ -63,7 +63,7 @@ impl<'a> Attempt<'a> {
         let mut outcome = became.to_owned();
         outcome += &first.map_or(String::new(), |first| format!(", {first} first"));
         for (gate, why) in &self.began.overrides {
-            outcome += &format!(", without the gate {gate} ({why})");
+            outcome += &format!(", gate {gate} overridden ({why})");
         }
         if !reason.is_empty() {
             outcome += &format!(": {reason}");
@@ -72,19 +72,19 @@ impl<'a> Attempt<'a> {
         [date(self.began.unix_ms), escape(&self.leaders.join(", ")), what, escape(&outcome)]
     }
 
-    /// The fleet rests again, where it was or where it was to go.
+    /// Returns the row of a finished attempt. `epoch` is the `Rest` decision that ended it.
     fn ended(&self, epoch: &Epoch) -> Row {
         let took = u64::try_from(epoch.unix_ms.saturating_sub(self.began.unix_ms)).unwrap_or_default();
-        let called_off = if epoch.is_released() { ", and the move is called off" } else { "" };
+        let called_off = if epoch.is_released() { ", migration aborted" } else { "" };
         match (epoch.stage == self.next, self.returns) {
             (true, _) => self.row(&format!("done in {}{called_off}", whole_seconds(took)), &epoch.reason),
-            (false, true) => self.row("TAKEN BACK", &epoch.reason),
+            (false, true) => self.row("ROLLED BACK", &epoch.reason),
             (false, false) => self.row("NOT DONE", &epoch.reason),
         }
     }
 }
 
-/// The steps, the oldest first.
+/// Returns one row per step, oldest first.
 fn rows(epochs: &[Epoch]) -> Vec<Row> {
     let (mut rows, mut running) = (Vec::new(), None::<Attempt<'_>>);
     for epoch in epochs {
@@ -93,12 +93,12 @@ fn rows(epochs: &[Epoch]) -> Vec<Row> {
         }
         match &epoch.step {
             Step::Prepare { next } => {
-                // Only where two led at once.
-                rows.extend(running.take().map(|attempt| attempt.row("given up for another decision", "")));
+                // An attempt is still running here only if two nodes led at the same time.
+                rows.extend(running.take().map(|attempt| attempt.row("superseded by another decision", "")));
                 running = Some(Attempt::new(epoch, *next));
             }
             Step::Commit { next, only } => {
-                // Of a long log the beginning is not kept.
+                // A long log is truncated, so the attempt's `Prepare` may be missing.
                 let attempt = running.get_or_insert_with(|| Attempt::new(epoch, *next));
                 attempt.first = only.as_ref().or(attempt.first);
             }
@@ -112,29 +112,29 @@ fn rows(epochs: &[Epoch]) -> Vec<Row> {
                 None if epoch.is_released() => {
                     let what = format!("at {}", epoch.stage);
                     let reason = if epoch.reason.is_empty() { String::new() } else { format!(": {}", epoch.reason) };
-                    let outcome = format!("the move is called off{reason}");
+                    let outcome = format!("migration aborted{reason}");
                     rows.push([date(epoch.unix_ms), escape(&epoch.issuer), what, escape(&outcome)]);
                 }
-                // An order. What became of it follows.
+                // A new order. The following decisions show its outcome.
                 None => {}
             },
         }
     }
     if let (Some(attempt), Some(latest)) = (running, epochs.last()) {
         let does = match &latest.step {
-            Step::Prepare { .. } => "every node is asked",
-            Step::Commit { only: Some(_), .. } => "goes on",
-            Step::Commit { only: None, .. } | Step::Rest => "all go",
-            Step::Return => "all go back",
+            Step::Prepare { .. } => "checking gates",
+            Step::Commit { only: Some(_), .. } => "in progress",
+            Step::Commit { only: None, .. } | Step::Rest => "switching all nodes",
+            Step::Return => "rolling back",
         };
         rows.push(attempt.row(does, &latest.reason));
     }
     rows
 }
 
-const HEAD: [&str; 4] = ["TIME (UTC)", "WHO", "WHAT", "OUTCOME"];
+const HEAD: [&str; 4] = ["TIME (UTC)", "LEADER", "STEP", "OUTCOME"];
 
-/// The rows below each other. What is longer than the terminal is wide goes on in the next line, below itself.
+/// Formats the rows as a table, wrapping the outcome column to the terminal's width.
 fn table(rows: &[Row], width: Option<usize>) -> String {
     let length = |text: &str| text.chars().count();
     let widest = |column: usize| {
@@ -162,7 +162,7 @@ fn table(rows: &[Row], width: Option<usize>) -> String {
     text
 }
 
-/// Breaks a text between words into lines of this width at most. All but the first begin with so many blanks.
+/// Wraps `text` between words at `width` characters, and indents continuation lines by `indent` spaces.
 fn folded(text: &str, width: usize, indent: usize) -> String {
     let (mut folded, mut used) = (String::new(), 0);
     for word in text.split(' ') {
@@ -189,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    /// Half past two, and so many seconds.
+    /// Returns a decision made `seconds` after 02:30.
     fn epoch(seconds: i64, issuer: &str, stage: Stage, step: Step, goal: Stage, reason: &str) -> Epoch {
         Epoch {
             number: 1,
@@ -209,7 +209,7 @@ mod tests {
         }
     }
 
-    /// A flip that is taken back, as a node does not come, and one that another leader brings to its end.
+    /// A flip that is rolled back because a node does not respond, then a flip that a second leader completes.
     fn story() -> Vec<Epoch> {
         use Stage::{Flipped, Shadow};
         let commit = |only: Option<&str>| Step::Commit {
@@ -235,23 +235,23 @@ mod tests {
     fn a_step_is_a_row_with_who_led_and_what_became_of_it() {
         let log = GuideLog { epochs: story(), breaks: Vec::new() };
         let expected = "\
-TIME (UTC)           WHO             WHAT              OUTCOME
-2027-01-31 02:30:01  node-1          shadow → flipped  TAKEN BACK: given up, as it waited for: node-3 has not answered
+TIME (UTC)           LEADER          STEP              OUTCOME
+2027-01-31 02:30:01  node-1          shadow → flipped  ROLLED BACK: given up, as it waited for: node-3 has not answered
 2027-01-31 02:31:41  node-1, node-2  shadow → flipped  done in 33s, node-2 first: the Consul move
 ";
         assert_eq!(text(&log, None), expected);
         assert_eq!(text(&log, Some(200)), expected);
-        assert_eq!(text(&GuideLog { epochs: Vec::new(), breaks: Vec::new() }, None), "nothing was decided yet\n");
+        assert_eq!(text(&GuideLog { epochs: Vec::new(), breaks: Vec::new() }, None), "no decisions yet\n");
     }
 
     #[test]
     fn what_goes_on_and_what_was_called_off_is_told_as_well() {
         let under_way = rows(&story()[..9]);
-        assert_eq!(under_way.last().unwrap()[3], "all go, node-2 first: the Consul move");
-        // Its beginning is not kept.
+        assert_eq!(under_way.last().unwrap()[3], "switching all nodes, node-2 first: the Consul move");
+        // The start of the attempt was truncated.
         assert_eq!(rows(&story()[8..]).len(), 1);
         let off = Epoch { releases: true, ..epoch(0, "a", Stage::Wired, Step::Rest, Stage::Wired, "not now") };
-        assert_eq!(rows(&[off])[0][2..], ["at wired".to_owned(), "the move is called off: not now".to_owned()]);
+        assert_eq!(rows(&[off])[0][2..], ["at wired".to_owned(), "migration aborted: not now".to_owned()]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `annulus decode`: bytes from a capture, explained by the decoders that run a cluster.
+//! `annulus decode`: decodes captured gossip traffic with the same decoders that a node uses.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -15,53 +15,54 @@ use serde_json::{Value, json};
 use crate::log::complain;
 use crate::output::{Format, escape, pretty};
 
-/// Most bytes that are read: the longest stream as hex, and spaces between.
+/// Maximum input size in bytes: enough for the longest stream as hex with spaces.
 const MAX_INPUT: u64 = 256 << 20;
-/// Most pairs of the store that are listed.
+/// Maximum number of key-value pairs listed.
 const MAX_PAIRS: usize = 1_000;
 
 #[derive(Debug, Args)]
+#[command(after_help = "Example:\n  annulus decode --transport grafana --label prod packet.hex")]
 pub(crate) struct Decode {
-    /// The label that must be there, as text. Without it, any label is shown and accepted.
+    /// Require this cluster label. By default any label is accepted and shown.
     #[arg(long, value_name = "LABEL")]
     label: Option<String>,
 
-    /// A key to decrypt with, in base64. May be repeated.
+    /// Decryption key in base64. May be repeated.
     #[arg(long, value_name = "BASE64")]
     key: Vec<String>,
 
-    /// What carried the bytes. Grafana's transport has a framing of its own around packets and streams.
+    /// The transport that carried the bytes. Grafana's transport adds its own framing to packets and streams.
     #[arg(long, value_enum, default_value_t, value_name = "TRANSPORT")]
     transport: Transport,
 
-    /// The bytes are what one side wrote on a stream, and not a packet. With `--transport tcp` they always are; with
-    /// `grafana`, their first byte says so.
+    /// Decode the input as one direction of a stream instead of a packet. Implied by `--transport tcp`. With
+    /// `--transport grafana`, the first byte decides.
     #[arg(long)]
     stream: bool,
 
-    /// The bytes are the answer on a stream: it has no label header, and is encrypted under the label of who asked.
+    /// Decode the input as the reply on a stream. A reply has no label header and is encrypted with the requester's
+    /// label.
     #[arg(long)]
     reply: bool,
 
-    /// The input is the bytes themselves, and not hex. Input that is no text is taken so by itself.
+    /// Treat the input as raw bytes instead of hex. Input that is not text is always treated as raw.
     #[arg(long)]
     raw: bool,
 
-    /// File with the bytes, in hex: spaces, line breaks, commas and 0x between them do not matter. Default: standard
-    /// input.
+    /// File with the bytes in hex. Spaces, line breaks, commas and 0x prefixes are ignored. Default: standard input.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
 }
 
-/// What carries packets and streams.
+/// The transport that carried the input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Transport {
-    /// Packets, one a datagram.
+    /// One packet per datagram.
     #[default]
     Udp,
     /// Streams.
     Tcp,
-    /// dskit's TCP transport: one packet or one stream a connection.
+    /// dskit's TCP transport: one packet or one stream per connection.
     Grafana,
 }
 
@@ -115,11 +116,11 @@ impl Decode {
             }
             _ => return Ok(input.into()),
         };
-        unhex(text).with_context(|| format!("{name} is not hex; give --raw when it is the bytes themselves"))
+        unhex(text).with_context(|| format!("{name} is not hex; use --raw for raw bytes"))
     }
 }
 
-/// Hex digits two by two, whatever stands between the pairs.
+/// Parses pairs of hex digits, ignoring separators and `0x` prefixes.
 fn unhex(text: &str) -> anyhow::Result<Bytes> {
     let mut bytes = Vec::with_capacity(text.len() / 2);
     let words = text.split(|symbol: char| symbol.is_whitespace() || matches!(symbol, ',' | ':' | ';'));
@@ -127,7 +128,7 @@ fn unhex(text: &str) -> anyhow::Result<Bytes> {
         let digits = word.strip_prefix("0x").or_else(|| word.strip_prefix("0X")).unwrap_or(word);
         let values = digits.chars().map(|symbol| match symbol.to_digit(16) {
             Some(digit) => Ok(digit as u8),
-            None => bail!("{symbol:?} is no hex digit"),
+            None => bail!("{symbol:?} is not a hex digit"),
         });
         let values = values.collect::<anyhow::Result<Vec<u8>>>()?;
         let (pairs, rest) = values.as_chunks::<2>();
@@ -139,7 +140,7 @@ fn unhex(text: &str) -> anyhow::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// The inspection as JSON, and beside what the gossip carries for a store what it is.
+/// Returns the inspection as JSON, adding a `kv` field to each message that carries store data.
 fn json(seen: &Inspection) -> Value {
     let mut answer = seen.to_json();
     let shown = answer.get_mut("messages").and_then(Value::as_array_mut).into_iter().flatten();
@@ -151,7 +152,7 @@ fn json(seen: &Inspection) -> Value {
     answer
 }
 
-/// What a message carries for the store, if it does.
+/// Returns the key-value pairs in a message, if it has any.
 fn pairs(message: &Inspected) -> Option<Value> {
     match message {
         Inspected::Packet(Message::User(payload)) | Inspected::Stream(StreamMessage::User(payload)) => {
@@ -186,7 +187,7 @@ mod tests {
             assert_eq!(unhex(text).unwrap(), b"\x08hi!"[..], "{text}");
         }
         assert_eq!(unhex(" \n").unwrap(), b""[..]);
-        assert_eq!(unhex("08 6g").unwrap_err().to_string(), "'g' is no hex digit");
+        assert_eq!(unhex("08 6g").unwrap_err().to_string(), "'g' is not a hex digit");
         assert_eq!(unhex("08 686").unwrap_err().to_string(), "\"686\" has an odd number of digits");
         assert!(unhex("ä").is_err());
     }

@@ -1,8 +1,8 @@
-//! `annulus deploy`: alerts, recording rules and dashboards of this very version, fitted to a fleet.
+//! `annulus deploy`: prints this version's alerts, recording rules and dashboards, adapted to a fleet.
 //!
-//! They are the files in `deploy/`, which can be used as they stand where the job is called `annulus`. What differs
-//! between fleets is spelt in one way in them, so text is replaced here, and their comments stay. `tests/alerts.rs` has
-//! promtool and a real Prometheus read what comes out.
+//! The sources are the files in `deploy/`, which work unchanged if the Prometheus job is named `annulus`. Those files
+//! spell each fleet-specific part in exactly one way, so plain text replacement is enough and preserves their comments.
+//! The `alerts` tests load the output into promtool and a real Prometheus.
 
 use std::process::ExitCode;
 
@@ -12,58 +12,60 @@ use serde_json::{Value, json};
 
 use crate::output::Format;
 
-// Links to the files, which cargo follows when it packs the crate.
+// These are symbolic links, which Cargo follows when it packages the crate.
 const ALERTS: &str = include_str!("deploy/alerts.yaml");
 const RECORDING: &str = include_str!("deploy/recording.yaml");
 const RING: &str = include_str!("deploy/ring.json");
 const GOSSIP: &str = include_str!("deploy/gossip.json");
 const MIGRATION: &str = include_str!("deploy/migration.json");
 
-/// How each selector of a metric begins, in all of the files.
+/// The start of every metric selector in the files.
 const SELECTOR: &str = "{job=~";
 const JOB: &str = r#"{job=~"annulus""#;
-/// What tells fleets apart.
+/// The labels that identify a fleet.
 const FLEET: &str = "cluster, namespace, job";
-/// Where the runbooks are.
+/// The runbook URL used in the files.
 const RUNBOOKS: &str = "https://docs.rs/annulus/latest/annulus/runbooks/index.html";
-/// What Prometheus itself makes.
+/// Metrics that Prometheus generates itself.
 const OF_PROMETHEUS: [&str; 2] = ["ALERTS", "up"];
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeployCommand {
-    /// Print the alerts and recording rules for Prometheus, fitted to a fleet. Each alert has a runbook.
+    /// Print Prometheus alerts and recording rules for your fleet. Each alert links to a runbook.
+    #[command(after_help = "Example:\n  annulus deploy rules --job 'ingester|distributor' > annulus-rules.yaml")]
     Rules(Rules),
-    /// Print a dashboard for Grafana, to be imported.
+    /// Print a Grafana dashboard as JSON, ready to import.
+    #[command(after_help = "Example:\n  annulus deploy dashboard ring > ring.json")]
     Dashboard {
-        /// Which one.
+        /// The dashboard to print.
         name: Dashboard,
         #[command(flatten)]
         names: Names,
     },
 }
 
-/// What nodes call their metrics.
+/// Prefixes of the nodes' metric names.
 #[derive(Debug, Args)]
 pub(crate) struct Names {
-    /// What `http.metrics_prefix` is on the nodes, as `cortex_`.
+    /// The nodes' `http.metrics_prefix`, for example `cortex_`.
     #[arg(long, default_value = "", value_name = "TEXT", value_parser = prefix)]
     metrics_prefix: String,
 
-    /// What a server puts before every name that shows the metrics of its node among its own.
+    /// The prefix that your server adds to every metric name, if it exports the node's metrics with its own.
     #[arg(long, default_value = "", value_name = "TEXT", value_parser = prefix)]
     host_prefix: String,
 }
 
 impl Names {
-    /// What a metric is called that has this name where nothing is set. `Exposition` does the same on the other side;
-    /// the test `alerts` looks whether nodes have what comes out.
+    /// Returns the host prefix and the metrics prefix that apply to the metric `name`. This must match `Exposition` on
+    /// the node; the `alerts` tests check that nodes export the resulting names.
     fn prefixes(&self, name: &str) -> [&str; 2] {
-        // Recorded by our own rules, made by Prometheus, or a server's own.
+        // Recording rules, Prometheus's own metrics and process metrics have no prefix.
         if name.contains(':') || OF_PROMETHEUS.contains(&name) || name.starts_with("process_") {
             return ["", ""];
         }
         let begins = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
-        // What Grafana's databases have, and prefix: Mimir all but what is about members.
+        // Only metrics shared with Grafana's databases are prefixed. Mimir does not prefix its memberlist metrics.
         let theirs = match self.metrics_prefix.as_str() {
             "cortex_" => !begins(&["annulus_", "memberlist_"]),
             _ => begins(&["memberlist_client_", "memberlist_tcp_"]) || !begins(&["annulus_", "memberlist_"]),
@@ -72,31 +74,30 @@ impl Names {
     }
 }
 
-/// What can be different in rules.
+/// Options of `deploy rules`.
 #[derive(Debug, Args)]
 pub(crate) struct Rules {
-    /// The jobs that Prometheus scrapes the nodes as: a regular expression, such as `ingester|distributor`.
+    /// Regular expression that matches the Prometheus jobs of the nodes, for example `ingester|distributor`.
     #[arg(long, default_value = "annulus", value_name = "REGEX", value_parser = one_word)]
     job: String,
 
     #[command(flatten)]
     names: Names,
 
-    /// The labels that tell one fleet from another. Leave out `job` where members of several jobs gossip with each
-    /// other.
+    /// The labels that identify a fleet. Omit `job` if nodes of several jobs form one gossip cluster.
     #[arg(long, default_value = "cluster,namespace,job", value_delimiter = ',', value_name = "LABELS")]
     #[arg(value_parser = label)]
     by: Vec<String>,
 
-    /// Where you keep the runbooks, if not where the crate's documentation is. The name of the alert is put behind it.
+    /// URL of the runbooks page. The alert's name is appended to it.
     #[arg(long, default_value = RUNBOOKS, value_name = "URL", value_parser = one_word)]
     runbooks: String,
 
-    /// Print a resource of kind PrometheusRule, for the operator of Prometheus in Kubernetes.
+    /// Print a PrometheusRule resource for the Prometheus Operator in Kubernetes.
     #[arg(long)]
     prometheus_rule: bool,
 
-    /// Multiply all times by this. For drills and tests, in which nobody wants to wait for ten minutes.
+    /// Multiply every duration in the rules by this factor, for example to make alerts fire sooner in a test.
     #[arg(long, default_value_t = 1.0, value_name = "FACTOR")]
     time_scale: f64,
 }
@@ -104,11 +105,11 @@ pub(crate) struct Rules {
 /// The dashboards.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Dashboard {
-    /// What is wrong, and the rings: instances, heartbeats, look-ups.
+    /// Problems and rings: instances, heartbeats and lookups.
     Ring,
-    /// Members, packets, and what is refused.
+    /// Members, packets and rejected traffic.
     Gossip,
-    /// The move from one store to the other.
+    /// Migration between stores.
     Migration,
 }
 
@@ -139,20 +140,20 @@ impl Dashboard {
 }
 
 impl Rules {
-    /// Both files as one, with these parameters.
+    /// Returns the alerts and recording rules as one file, with the options applied.
     fn text(&self) -> anyhow::Result<String> {
         ensure!(self.time_scale.is_finite() && self.time_scale > 0.0, "--time-scale must be above 0");
         let mut recorded = self.by.clone();
         if !recorded.iter().any(|label| label == "job") {
-            // The dashboards choose by it.
+            // The dashboards filter by `job`.
             recorded.push("job".to_owned());
         }
         let recording = RECORDING.replace(FLEET, &recorded.join(", "));
-        // One list of groups goes on with the other.
+        // Append the recording groups to the list of alert groups.
         let (about, groups) = recording.split_once("groups:\n").context("the recording rules have no groups")?;
         let text = format!("{}\n{about}{groups}", ALERTS.replace(FLEET, &self.by.join(", ")));
         let text = named(&text, &self.names);
-        // In a text in quotes, a backslash and a quote are written with a backslash.
+        // Escape backslashes and quotes for a quoted PromQL string.
         let job = self.job.replace('\\', r"\\").replace('"', r#"\""#);
         let text = text.replace(JOB, &format!(r#"{SELECTOR}"{job}""#)).replace(RUNBOOKS, &self.runbooks);
         let text = if (self.time_scale - 1.0).abs() < f64::EPSILON { text } else { scaled(&text, self.time_scale) };
@@ -160,7 +161,7 @@ impl Rules {
     }
 }
 
-/// Calls every metric as the nodes do.
+/// Adds the configured prefixes to every metric name.
 fn named(text: &str, names: &Names) -> String {
     let mut out = String::with_capacity(text.len() * 5 / 4);
     let mut parts = text.split(SELECTOR).peekable();
@@ -177,7 +178,7 @@ fn named(text: &str, names: &Names) -> String {
     out
 }
 
-/// Makes every `for`, `interval` and range so much longer or shorter.
+/// Multiplies every `for`, `interval` and range by `factor`.
 fn scaled(text: &str, factor: f64) -> String {
     let scale = |time: &str| {
         let time = humantime::parse_duration(time).ok()?;
@@ -204,7 +205,7 @@ fn scaled(text: &str, factor: f64) -> String {
     text.lines().map(line).collect()
 }
 
-/// Rules as a resource of the operator.
+/// Wraps the rules in a `PrometheusRule` resource.
 fn resource(rules: &str) -> String {
     let indent = |line: &str| if line.is_empty() { "\n".to_owned() } else { format!("  {line}\n") };
     let rules: String = rules.lines().map(indent).collect();
@@ -220,7 +221,7 @@ fn label(text: &str) -> Result<String, String> {
     let known = |symbol: char| symbol.is_ascii_alphanumeric() || symbol == '_';
     match text.chars().all(known) && !text.is_empty() && !text.starts_with(|symbol: char| symbol.is_ascii_digit()) {
         true => Ok(text.to_owned()),
-        false => Err("is no name of a label: letters, digits and _".to_owned()),
+        false => Err("must contain only letters, digits and _, and must not start with a digit".to_owned()),
     }
 }
 

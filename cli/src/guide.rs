@@ -1,4 +1,5 @@
-//! `annulus migrate mirror`, `flip` and the like: one node leads the whole fleet, and this shows how it gets on.
+//! Guided migration commands (`annulus migrate mirror`, `flip` and so on): send an order to one node, which leads the
+//! fleet, and show its progress.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -22,54 +23,57 @@ use crate::table::Table;
 
 const PATH: &str = "/api/v1/migration/guide";
 
-/// How often the node is asked how it gets on.
+/// Interval between progress requests.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// After so many looks at a fleet that nobody leads, whoever did is gone.
+/// Consecutive polls without a leader after which the leader is considered gone.
 const LEADERLESS: u32 = 30;
 
-/// How long a node that answered before may be silent. It may be busy with its own flip, and leads on.
+/// How long to keep retrying a node that stops responding. It may be busy with its own flip and still be leading.
 const SILENT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LeadArgs {
-    /// Why; it stands in the log.
+    /// Reason to record in the migration log.
     #[arg(long, default_value = "")]
     reason: String,
-    /// Let a gate count as open, with the reason: `size=one value, which nobody needs`. May be given several times.
+    /// Treat a closed gate as open and record why, for example 'size=the large value is unused'. May be repeated.
     #[arg(long = "override", value_name = "GATE=REASON", value_parser = gate)]
     overrides: Vec<(String, String)>,
-    /// Only show what would be done.
+    /// Show the plan without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Give the order at this time, for example 2027-01-31T02:00:00Z, and wait here until then.
+    /// Wait until this time before starting, for example 2027-01-31T02:00:00Z. The command must keep running.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_rfc3339)]
     at: Option<SystemTime>,
-    /// Return when it is decided, and do not wait for the fleet.
+    /// Return as soon as the node accepts the order, without waiting for the fleet.
     #[arg(long)]
     no_wait: bool,
 }
 
-/// Who flips before all others.
+/// Canary options of `migrate flip`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CanaryArgs {
-    /// Who flips first, and is watched before the others follow: ids of nodes, `zone=NAME`, or a share such as `5%`;
-    /// separated by commas. When one of them is not ready for a while, or the two stores no longer agree there, all go
-    /// back.
+    /// Flip these nodes first and monitor them before the rest follow. A comma-separated list of node ids, `zone=NAME`,
+    /// or a percentage such as `5%`. The fleet rolls back if a canary stays unready or its two stores diverge.
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     canary: Vec<Pick>,
-    /// How long those are watched. Default: half a minute.
+    /// How long to monitor the canaries. Default: 30s.
     #[arg(long, value_name = "DURATION", requires = "canary", value_parser = parse_duration)]
     soak: Option<Duration>,
 }
 
 fn gate(text: &str) -> Result<(String, String), String> {
-    let (gate, reason) = text.split_once('=').ok_or("write it as gate=reason")?;
-    if reason.trim().is_empty() { Err("say why".to_owned()) } else { Ok((gate.to_owned(), reason.to_owned())) }
+    let (gate, reason) = text.split_once('=').ok_or("expected GATE=REASON")?;
+    if reason.trim().is_empty() {
+        Err("the reason must not be empty".to_owned())
+    } else {
+        Ok((gate.to_owned(), reason.to_owned()))
+    }
 }
 
 impl LeadArgs {
-    /// Has the fleet go to a stage, and shows how it gets there. Exits with 1 when it does not.
+    /// Moves the fleet to a stage and shows its progress. Exits with 1 if the fleet does not reach the stage.
     pub(crate) async fn run(
         self,
         target: &NodeArgs,
@@ -79,7 +83,7 @@ impl LeadArgs {
         self.lead(target, direction, None, None, output).await
     }
 
-    /// Has the fleet read the new store: some nodes first, and all only while a check says that they are well.
+    /// Flips the fleet to the new store, canaries first, and rolls back if `check` fails.
     pub(crate) async fn flip(
         self,
         target: &NodeArgs,
@@ -89,7 +93,7 @@ impl LeadArgs {
     ) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(
             !(self.no_wait && check.is_some()),
-            "--check watches over the flip, and --no-wait does not stay"
+            "--no-wait cannot be used with --check or --check-query: the command must keep running to run the check"
         );
         if let Some(check) = check.as_ref().filter(|_| !self.dry_run) {
             check.try_out().await?;
@@ -127,12 +131,12 @@ impl LeadArgs {
             let wait = at
                 .duration_since(SystemTime::now())
                 .ok()
-                .context("the time of --at is over: leave it out to begin now")?;
-            // What is wrong with the order is said while somebody is there.
+                .context("the time given with --at is in the past; omit --at to start now")?;
+            // Validate the order now, while the operator is still at the terminal.
             give(&client, &GuideOrder { check_only: true, ..order.clone() }).await?;
             complain(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
             tokio::time::sleep(wait).await;
-            // Nodes may have come and gone.
+            // Membership may have changed during the wait.
             order.canary = first(&client, &picks).await?;
         }
         let status = give(&client, &order).await?;
@@ -144,22 +148,22 @@ impl LeadArgs {
     }
 }
 
-/// Nobody gives the old store up by a command that was given too early: what leads there is watched, and can be undone.
+/// Rejects a premature `seal` or `finish`. Sealing is irreversible, so it must not implicitly run the earlier steps,
+/// which the operator should monitor and can still undo.
 fn has_come_to(goal: Stage, stage: Stage) -> anyhow::Result<()> {
     anyhow::ensure!(
         goal != Stage::Clean || stage >= Stage::Sealed,
-        "the fleet is at {stage}, where the old store is still in use: `annulus migrate seal` gives it up first, \
-         without a way back"
+        "the fleet is at {stage} and still uses the old store. Run `annulus migrate seal` first, which cannot be undone"
     );
     anyhow::ensure!(
         stage >= Stage::Flipped,
-        "the fleet is at {stage}, where the old store is still read: `annulus migrate flip` has it read the new one \
-         first, with a way back"
+        "the fleet is at {stage} and still reads the old store. Run `annulus migrate flip` first, which can be rolled \
+         back"
     );
     Ok(())
 }
 
-/// The nodes that are to flip first.
+/// Resolves `--canary` to node ids.
 async fn first(client: &Client, picks: &[Pick]) -> anyhow::Result<BTreeSet<String>> {
     if picks.is_empty() {
         return Ok(BTreeSet::new());
@@ -172,8 +176,8 @@ async fn first(client: &Client, picks: &[Pick]) -> anyhow::Result<BTreeSet<Strin
     let picked = pick(picks, &nodes, &status.node, &zones).map_err(anyhow::Error::msg)?;
     if picked.contains(&status.node) && picked.len() < nodes.len() {
         complain(&format!(
-            "annulus: {} leads and goes first: if it dies of the flip, nobody sends the fleet back. Better name another \
-             one with --node",
+            "annulus: {} is both the leader and a canary. If the flip crashes it, no node will roll the fleet back. \
+             Choose another leader with --node",
             escape(&status.node)
         ));
     }
@@ -184,7 +188,7 @@ async fn give(client: &Client, order: &GuideOrder) -> anyhow::Result<Answer<Guid
     client.ask(Method::POST, PATH, Some(serde_json::to_string(order)?)).await
 }
 
-/// What a command prints as JSON, with the commands that make sense now.
+/// A command's JSON output, extended with the suggested next commands.
 #[derive(Serialize)]
 pub(crate) struct WithNextSteps<'a, T> {
     #[serde(flatten)]
@@ -192,7 +196,8 @@ pub(crate) struct WithNextSteps<'a, T> {
     next_steps: Vec<String>,
 }
 
-/// Adds the next steps to an answer: none where the node is not guided, and text is not worth the question.
+/// Adds the next steps to JSON output. The list is empty if the node has no guided migration. Text output does not use
+/// the list, so the request is skipped.
 pub(crate) async fn with_next_steps<'a, T>(client: &Client, answer: &'a T, output: Format) -> WithNextSteps<'a, T> {
     let status = match output {
         Format::Json => client.get::<GuideStatus>(PATH).await.ok(),
@@ -201,7 +206,7 @@ pub(crate) async fn with_next_steps<'a, T>(client: &Client, answer: &'a T, outpu
     WithNextSteps { answer, next_steps: status.map(|status| status.next_steps.clone()).unwrap_or_default() }
 }
 
-/// Shows how the fleet gets on, until nobody leads any more.
+/// Shows the fleet's progress until no node is leading.
 pub(crate) async fn watch(client: &Client, output: Format) -> anyhow::Result<ExitCode> {
     follow(client, None, None, output).await
 }
@@ -220,14 +225,14 @@ async fn follow(
             None => None,
         };
         if let Some(reason) = failed {
-            complain(&format!("annulus: the check failed, so the fleet goes back: {}", escape(&reason)));
+            complain(&format!("annulus: the check failed, rolling back: {}", escape(&reason)));
             let ordered = call_back(client, &reason).await;
             let stage = ordered
-                .context("the fleet is not led back yet; have another node do it: `annulus migrate rollback`")?;
+                .context("the rollback could not be started; run `annulus migrate rollback` against another node")?;
             (check, called_back, goal) = (None, true, Some(stage));
         }
         let status: Answer<GuideStatus> = match client.get(PATH).await {
-            // A check goes on watching.
+            // Retry, so that the check keeps running.
             Err(_) if heard.is_some_and(|heard: Instant| heard.elapsed() < SILENT) => {
                 tokio::time::sleep(LOOK).await;
                 continue;
@@ -236,7 +241,7 @@ async fn follow(
         };
         heard = Some(Instant::now());
         let line = progress(&status);
-        // Programs are told of the end alone.
+        // JSON output has only the final status.
         if matches!(output, Format::Text) && line != shown {
             bar.suspend(|| say(&escape(&line)))?;
             shown = line;
@@ -248,7 +253,8 @@ async fn follow(
         alone = if leads { 0 } else { alone + 1 };
         anyhow::ensure!(
             is_over || alone < LEADERLESS,
-            "nobody leads the fleet any more: give the command again, to any node; `annulus migrate log` has what was decided"
+            "the migration has no leader. Run the command again against any node; `annulus migrate log` shows the \
+             decisions so far"
         );
         let is_there = status.epoch.as_ref().is_some_and(|epoch| goal.is_none_or(|goal| epoch.stage == goal));
         let is_watched = is_over && is_there && check.as_mut().is_some_and(|check| !check.left().is_zero());
@@ -261,8 +267,8 @@ async fn follow(
     }
 }
 
-/// Has the fleet read the old store again, wherever it is in its flip. Returns the stage that it goes to. It is tried
-/// more than once: one lost answer must not leave the fleet where it fares badly.
+/// Orders a rollback from any point of the flip and returns the target stage. Retries, so that one lost response does
+/// not leave an unhealthy fleet on the new store.
 async fn call_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
     let begun = Instant::now();
     loop {
@@ -275,14 +281,15 @@ async fn call_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
 
 async fn order_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
     let status: Answer<GuideStatus> = client.get(PATH).await?;
-    // Before Shadow it stays where it is: an order to go back to what is ahead is refused, and the flip would go on.
+    // A fleet that has not reached Shadow stays at its stage. A rollback to a later stage would be rejected, and the
+    // flip would continue.
     let goal = status.epoch.as_ref().map_or(Stage::Shadow, |epoch| epoch.stage.min(Stage::Shadow));
     let reason = format!("the check failed: {reason}");
     give(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }).await?;
     Ok(goal)
 }
 
-/// On a terminal a bar below the lines; elsewhere it is not seen.
+/// Returns a progress bar that is visible only on a terminal.
 fn bar(output: Format) -> ProgressBar {
     if matches!(output, Format::Json) {
         return ProgressBar::hidden();
@@ -291,7 +298,7 @@ fn bar(output: Format) -> ProgressBar {
     ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
-/// How many nodes are where the fleet goes.
+/// Updates the bar with the number of nodes that have reached the next stage.
 fn show_progress(bar: &ProgressBar, status: &GuideStatus) {
     let Some(epoch) = &status.epoch else { return };
     let next = match &epoch.step {
@@ -301,30 +308,30 @@ fn show_progress(bar: &ProgressBar, status: &GuideStatus) {
     let there = status.fleet.nodes.values().flatten().filter(|ack| ack.stage == next).count();
     bar.set_length(status.fleet.nodes.len() as u64);
     bar.set_position(there as u64);
-    bar.set_message(format!("{there} of {} at {next}, to {}", status.fleet.nodes.len(), epoch.goal));
+    bar.set_message(format!("{there} of {} at {next}, target {}", status.fleet.nodes.len(), epoch.goal));
 }
 
-/// What the fleet does now, in one line.
+/// Describes the fleet's current step in one line.
 fn progress(status: &GuideStatus) -> String {
-    let Some(epoch) = &status.epoch else { return "nothing was decided yet".to_owned() };
+    let Some(epoch) = &status.epoch else { return "no decisions yet".to_owned() };
     let what = match &epoch.step {
-        Step::Rest => format!("all are at {}", epoch.stage),
-        Step::Prepare { next } => format!("{} → {next}: every node is asked", epoch.stage),
+        Step::Rest => format!("all nodes are at {}", epoch.stage),
+        Step::Prepare { next } => format!("{} → {next}: checking gates", epoch.stage),
         Step::Commit { next, only: Some(only) } => {
             format!("{} → {next}: {} first", epoch.stage, only.iter().cloned().collect::<Vec<_>>().join(", "))
         }
-        Step::Commit { next, only: None } => format!("{} → {next}: all go", epoch.stage),
-        Step::Return => format!("back to {}", epoch.stage),
+        Step::Commit { next, only: None } => format!("{} → {next}: switching all nodes", epoch.stage),
+        Step::Return => format!("rolling back to {}", epoch.stage),
     };
     let waits = status.waits.iter().take(3).cloned().collect::<Vec<_>>().join("; ");
-    if waits.is_empty() { what } else { format!("{what}; waits for {waits}") }
+    if waits.is_empty() { what } else { format!("{what}; waiting for {waits}") }
 }
 
 fn text(status: &GuideStatus) -> String {
-    let mut table = Table::new(&["NODE", "AT", "GATES CLOSED"]);
+    let mut table = Table::new(&["NODE", "STAGE", "GATES CLOSED"]);
     for (node, ack) in &status.fleet.nodes {
         let closed = ack.as_ref().map(|ack| ack.closed.keys().cloned().collect::<Vec<_>>().join(", "));
-        let at = ack.as_ref().map_or("not heard of", |ack| ack.stage.as_str());
+        let at = ack.as_ref().map_or("no response", |ack| ack.stage.as_str());
         table.row([cell(node), cell(at), cell(closed.unwrap_or_default())]);
     }
     for node in &status.fleet.gone {
@@ -343,7 +350,7 @@ fn text(status: &GuideStatus) -> String {
     text
 }
 
-/// What an order would do.
+/// Prints the plan for reaching `goal`.
 pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
     let status: Answer<GuideStatus> = client.get(PATH).await?;
     let order = GuideOrder { back: goal < reached(&status), ..GuideOrder::to(goal) };

@@ -1,4 +1,4 @@
-//! One request to a node, over a connection of its own: a command asks few.
+//! A minimal HTTP client. Each request opens its own connection, because a command sends only a few.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,29 +22,29 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::output::escape;
 
-/// How long a connection may take, TLS included.
+/// Timeout for connecting, including the TLS handshake.
 const TO_CONNECT: Duration = Duration::from_secs(5);
 
-/// Where an API is, and how it is reached.
+/// The address and TLS settings of an HTTP API.
 pub(crate) struct Endpoint {
-    /// Scheme, host, and the path below which everything is.
+    /// Scheme, host and path prefix.
     base: Uri,
     host: String,
     port: u16,
     tls: Option<(TlsConnector, ServerName<'static>)>,
 }
 
-/// Why there is no answer.
+/// The reason that a request got no response.
 pub(crate) enum Failed {
-    /// Nobody was reached.
+    /// No connection could be established.
     Connect(String),
-    /// Somebody was, and it went wrong.
+    /// The request failed for another reason, such as a broken connection.
     Broken(String),
 }
 
 impl Endpoint {
-    /// `ca_cert` names the authorities for `https://`; without it they are those of the system.
-    /// `option` is what errors call the URL.
+    /// Parses `url`. `ca_cert` replaces the system's CA certificates for `https://`. `option` is the name of the
+    /// command-line option, for error messages.
     pub(crate) fn new(option: &str, url: &str, ca_cert: Option<&Path>) -> anyhow::Result<Self> {
         let shown = || format!("{option} {} is not a URL", escape(url));
         let base: Uri = url.parse().with_context(shown)?;
@@ -53,16 +53,15 @@ impl Endpoint {
             Some("http") => (80, None),
             Some("https") => {
                 let name = ServerName::try_from(host.clone());
-                let name = name.with_context(|| format!("no certificate can be for {}", escape(&host)))?;
+                let name = name.with_context(|| format!("{} is not a valid TLS server name", escape(&host)))?;
                 (443, Some((TlsConnector::from(Arc::new(client_config(ca_cert)?)), name)))
             }
-            _ => bail!("{option} {}: neither http:// nor https://", escape(url)),
+            _ => bail!("{option} {}: the URL must start with http:// or https://", escape(url)),
         };
         Ok(Self { port: base.port_u16().unwrap_or(port), base, host, tls })
     }
 
-    /// Sends a request whose target is a path below this endpoint, and returns the head of the answer; the body
-    /// follows.
+    /// Sends a request whose path is relative to this endpoint. Returns as soon as the response headers arrive.
     pub(crate) async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Failed> {
         let broken = |error: &dyn std::error::Error| Failed::Broken(deepest(error));
         let below = request.uri().path_and_query().map_or("/", |path| path.as_str());
@@ -80,9 +79,9 @@ impl Endpoint {
         let Some((connector, name)) = &self.tls else { return Connection::over(TokioIo::new(stream)).await };
         let stream = connector.connect(name.clone(), stream).await;
         let hint = |error: std::io::Error| match error.to_string() {
-            reason if reason.contains("InvalidContentType") => "it speaks no TLS; ask it with http://".to_owned(),
+            reason if reason.contains("InvalidContentType") => "the server does not use TLS; use http://".to_owned(),
             reason if reason.contains("UnknownIssuer") => {
-                format!("{reason}; name the authority of its certificate with --ca-cert FILE")
+                format!("{reason}; pass the server's CA certificate with --ca-cert FILE")
             }
             reason => reason,
         };
@@ -97,7 +96,7 @@ impl Connection {
     async fn over(stream: impl Read + Write + Send + Unpin + 'static) -> Result<Self, Failed> {
         let shaken = http1::handshake(stream).await;
         let (sender, connection) = shaken.map_err(|error| Failed::Connect(deepest(&error)))?;
-        // It carries the answer; what goes wrong with it is seen there.
+        // Drives the connection. Its errors surface when the response is read.
         tokio::spawn(connection);
         Ok(Self(sender))
     }
@@ -107,7 +106,7 @@ impl Connection {
     }
 }
 
-/// What an error comes from: the rest says that there was a request.
+/// Returns the root cause of an error. The outer errors only say that a request failed.
 pub(crate) fn deepest(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(deeper) = cause.source() {
@@ -124,11 +123,11 @@ fn client_config(ca_cert: Option<&Path>) -> anyhow::Result<ClientConfig> {
             for certificate in CertificateDer::pem_slice_iter(&pem) {
                 roots.add(certificate?).with_context(|| format!("{} cannot be used", file.display()))?;
             }
-            anyhow::ensure!(!roots.is_empty(), "{}: there is no certificate in PEM", file.display());
+            anyhow::ensure!(!roots.is_empty(), "{} contains no PEM certificate", file.display());
         }
         None => {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            anyhow::ensure!(!roots.is_empty(), "this system has no authorities; name one with --ca-cert FILE");
+            anyhow::ensure!(!roots.is_empty(), "this system has no CA certificates; pass one with --ca-cert FILE");
         }
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));

@@ -1,8 +1,8 @@
-//! `annulus keygen` and `annulus keys`: gossip keys, and their change on running nodes.
+//! `annulus keygen` and `annulus keys`: generate gossip encryption keys and rotate them on running nodes.
 //!
-//! A cluster changes its key in three rounds: `install` on every node, `use` on every node, `remove` on every node. A
-//! round that begins before the one before is over cuts nodes off, so each of these commands looks at all nodes before
-//! it changes one, and refuses when a member of the cluster was not named.
+//! A rotation has three rounds: `install`, `use` and `remove`, each on every node. Starting a round before the previous
+//! one is complete cuts nodes off. So each command checks all nodes before it changes any, and fails if a cluster
+//! member is missing from `--node`.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -21,15 +21,16 @@ use crate::client::{Answer, Client, FleetArgs, NodeArgs, segment};
 use crate::output::{Format, cell, escape};
 use crate::table::Table;
 
-/// Make a gossip key.
+/// Generate a gossip encryption key.
 #[derive(Debug, Args)]
+#[command(after_help = "Example:\n  annulus keygen > gossip.key")]
 pub(crate) struct Keygen {
-    /// Its length.
+    /// Key length in bits.
     #[arg(long, default_value = "256", value_parser = ["128", "192", "256"], value_name = "BITS")]
     bits: String,
 }
 
-/// What is printed of a new key.
+/// The output of `keygen`.
 #[derive(Serialize)]
 struct NewKey {
     key: String,
@@ -40,7 +41,7 @@ struct NewKey {
 impl Keygen {
     pub(crate) fn run(&self, output: Format) -> anyhow::Result<ExitCode> {
         let mut key = vec![0; self.bits.parse::<usize>()? / 8];
-        rand::rngs::SysRng.try_fill_bytes(&mut key).context("the operating system gives no random bytes")?;
+        rand::rngs::SysRng.try_fill_bytes(&mut key).context("cannot get random bytes from the operating system")?;
         let text = base64::engine::general_purpose::STANDARD.encode(&key);
         let made = NewKey { id: Key::new(&key)?.id(), bits: key.len() * 8, key: text };
         output.print(&made, || made.key.clone())?;
@@ -50,34 +51,39 @@ impl Keygen {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
-    /// Show the keys of each node by their ids; the keys themselves are never shown.
+    /// List the ids of each node's keys. The keys themselves are never shown.
+    #[command(after_help = "Example:\n  annulus keys list --all")]
     List,
-    /// Install a key behind the others. It is read from standard input, or from a file: not from the command line,
-    /// where others see it.
+    /// Add a key that nodes accept for decryption. Step 1 of a key rotation.
+    ///
+    /// The key is read from standard input or a file, because other users can see command-line arguments.
+    #[command(after_help = "Example:\n  annulus keys install --key-file gossip.key --node node-1:8080,node-2:8080")]
     Install {
-        /// A file that holds the key in base64.
+        /// File containing the key in base64. Default: standard input.
         #[arg(long, value_name = "FILE")]
         key_file: Option<std::path::PathBuf>,
         #[command(flatten)]
         scope: FleetArgs,
     },
-    /// Encrypt with an installed key. Refused while a node does not have it.
+    /// Encrypt with an installed key. Step 2 of a key rotation. Fails if any node lacks the key.
+    #[command(after_help = "Example:\n  annulus keys use \"$NEW_KEY_ID\" --node node-1:8080,node-2:8080")]
     Use {
-        /// The id of the key.
+        /// The key's id, as shown by `annulus keys list`.
         id: String,
         #[command(flatten)]
         scope: FleetArgs,
     },
-    /// Remove a key. Refused while a node encrypts with it.
+    /// Remove a key. Step 3 of a key rotation. Fails if any node still encrypts with the key.
+    #[command(after_help = "Example:\n  annulus keys remove \"$OLD_KEY_ID\" --node node-1:8080,node-2:8080")]
     Remove {
-        /// The id of the key.
+        /// The key's id, as shown by `annulus keys list`.
         id: String,
         #[command(flatten)]
         scope: FleetArgs,
     },
 }
 
-/// A node and what it said about its keys.
+/// A node and the keys it reported.
 struct Node {
     client: Client,
     said: Answer<types::Keys>,
@@ -89,7 +95,7 @@ impl Node {
     }
 }
 
-/// What is printed: the keys of all nodes. Who their members are is another command's business.
+/// The JSON output: every node's keys, without its member list.
 #[derive(Serialize)]
 struct Shown<'a> {
     nodes: Vec<ShownNode<'a>>,
@@ -123,7 +129,7 @@ impl KeysCommand {
                         text
                     }
                 };
-                Key::from_base64(&text).context("this is no key")?;
+                Key::from_base64(&text).context("invalid key")?;
                 let body = serde_json::to_string(&InstallKey { key: text.trim().to_owned() })?;
                 change(&mut nodes, Method::POST, "/api/v1/keys", Some(&body)).await?;
             }
@@ -135,8 +141,8 @@ impl KeysCommand {
             Self::Remove { id, scope } => {
                 all_named(&nodes, scope)?;
                 let primary = |node: &Node| node.key(id).is_some_and(|key| key.primary);
-                refuse_where(&nodes, primary, "encrypts with this key; use another there first")?;
-                // A node that is without it already is as we want it.
+                refuse_where(&nodes, primary, "encrypts with this key; run `annulus keys use` with another key first")?;
+                // Skip nodes that no longer have the key.
                 let mut with_key: Vec<Node> = Vec::new();
                 for node in nodes.extract_if(.., |node| node.key(id).is_some()) {
                     with_key.push(node);
@@ -158,7 +164,7 @@ impl KeysCommand {
     }
 }
 
-/// Refuses to change some nodes of a cluster and leave out others by mistake.
+/// Fails if a cluster member is missing from `--node`, unless `--partial` is set.
 fn all_named(nodes: &[Node], scope: &FleetArgs) -> anyhow::Result<()> {
     let named: BTreeSet<&String> = nodes.iter().map(|node| &node.said.node).collect();
     let members = nodes.iter().flat_map(|node| &node.said.members);
@@ -166,8 +172,8 @@ fn all_named(nodes: &[Node], scope: &FleetArgs) -> anyhow::Result<()> {
     if !missing.is_empty() && !scope.partial {
         let missing: Vec<String> = missing.into_iter().collect();
         bail!(
-            "nothing was changed: {} also in the cluster; name every node with --node, or give --partial when they are \
-             changed in another way",
+            "nothing was changed: {} also in the cluster; name every node with --node, or use --partial if you update \
+             the others separately",
             match missing.as_slice() {
                 [one] => format!("{one} is"),
                 many => format!("{} are", many.join(", ")),
@@ -184,20 +190,20 @@ fn refuse_where(nodes: &[Node], refuse: impl Fn(&Node) -> bool, reason: &str) ->
     }
 }
 
-/// Changes node after node, and stops at the first that refuses: the command can be given again.
+/// Sends the change to one node at a time and stops at the first error. The command is safe to repeat.
 async fn change(nodes: &mut [Node], method: Method, path: &str, body: Option<&str>) -> anyhow::Result<()> {
     let all = nodes.len();
     for (done, node) in nodes.iter_mut().enumerate() {
         let said = node.client.ask(method.clone(), path, body.map(str::to_owned)).await;
         node.said = said.with_context(|| {
-            format!("{} was not changed ({done} of {all} were); give the command again", escape(&node.said.node))
+            format!("{} was not changed ({done} of {all} were); run the command again", escape(&node.said.node))
         })?;
     }
     Ok(())
 }
 
 fn text(nodes: &[Node]) -> String {
-    let mut table = Table::new(&["NODE", "KEY", "BITS", "ENCRYPTS", "IN ITS CONFIGURATION"]);
+    let mut table = Table::new(&["NODE", "KEY", "BITS", "ENCRYPTS", "CONFIGURED"]);
     for Node { said, .. } in nodes {
         if said.keys.is_empty() {
             table.row([cell(&said.node), "none: not encrypted".to_owned()]);

@@ -1,4 +1,4 @@
-//! `annulus kv`: the store, through a node.
+//! `annulus kv`: reads and writes the store through a node.
 
 use std::io::Read;
 
@@ -14,36 +14,43 @@ use crate::output::{Format, cell, escape, optional, pretty, shown};
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
     /// Print the value of a key.
+    #[command(after_help = "Example:\n  annulus kv get annulus/kv/settings")]
     Get {
-        /// The key. Keys below annulus/kv/ hold maps of JSON values.
+        /// The key. Keys under annulus/kv/ hold maps of JSON values.
         key: String,
     },
-    /// Write a key. For a map of JSON values: writes the given entries, removes those that are null, keeps the others.
+    /// Write a key.
+    ///
+    /// For a map of JSON values, sets the given entries, removes entries that are null, and keeps all others.
+    #[command(after_help = "Example:\n  annulus kv put annulus/kv/settings '{\"colour\": \"red\"}'")]
     Put {
         /// The key.
         key: String,
-        /// JSON, for example '{"colour": "red"}'; `-` reads it from standard input.
+        /// The value as JSON, or `-` to read it from standard input.
         value: String,
         /// Write only if the key has this version; 0 means that it must not exist.
         #[arg(long, value_name = "N")]
         if_version: Option<u64>,
-        /// Wait until others have it: majority (of all members), zones (a node in most zones), or a number of nodes,
-        /// the one that is asked included. Exits with 1 when they do not say so in time; the write stands.
+        /// Wait until other nodes confirm the write: `majority` (of all members), `zones` (a node in most zones), or a
+        /// number of nodes, including the queried one. Exits with 1 on a timeout, but the write is not undone.
         #[arg(long, value_name = "WHO")]
         confirm: Option<String>,
     },
     /// Delete a key.
+    #[command(after_help = "Example:\n  annulus kv delete annulus/kv/settings")]
     Delete {
         /// The key.
         key: String,
     },
-    /// Print the keys that begin with a prefix.
+    /// List the keys that start with a prefix.
+    #[command(after_help = "Example:\n  annulus kv list annulus/kv/")]
     List {
         /// The prefix. Default: all keys.
         #[arg(default_value = "")]
         prefix: String,
     },
-    /// Print a key now and after each change, one line of JSON each.
+    /// Print a key's value now and after every change, as one line of JSON each.
+    #[command(after_help = "Example:\n  annulus kv watch annulus/kv/settings")]
     Watch {
         /// The key.
         key: String,

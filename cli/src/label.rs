@@ -1,4 +1,4 @@
-//! `annulus label`: who sends which label, and what comes next in a change of label.
+//! `annulus label`: shows the cluster labels in use and plans a label change.
 
 use std::process::ExitCode;
 
@@ -11,12 +11,15 @@ use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LabelCommand {
-    /// Show the label of this node, how many members send which, and what was refused for its label.
+    /// Show this node's cluster label, the labels that members send, and traffic rejected because of its label.
+    #[command(after_help = "Example:\n  annulus label status")]
     Status,
-    /// Say what comes next on the way to a label, whether it is safe, and who is in the way. Exits with 1 when it is
-    /// not safe. Asks every member whether it accepts the label.
+    /// Show the next step of a label change and the members that block it. Exits with 1 if the step is not safe.
+    ///
+    /// The node probes every member to find out whether it accepts the label.
+    #[command(after_help = "Example:\n  annulus label plan --to prod.mimir")]
     Plan {
-        /// The label that the cluster is to have; empty for none. Default: the one that this node sends.
+        /// The target label, or an empty string for no label. Default: the label that this node sends.
         #[arg(long, value_name = "LABEL")]
         to: Option<String>,
     },
@@ -53,7 +56,7 @@ fn status(answer: &LabelStatus) -> String {
     }
     for (name, label) in &answer.members {
         match label {
-            None => row("not heard yet", escape(name)),
+            None => row("not seen yet", escape(name)),
             Some(label) if *label != answer.label => {
                 row("other label", format!("{} sends {}", escape(name), cell(label)));
             }
@@ -64,7 +67,7 @@ fn status(answer: &LabelStatus) -> String {
         row("refused", format!("{count} packets and streams with {}", named(label)));
     }
     if answer.refused_others > 0 {
-        row("refused", format!("{} with further labels", answer.refused_others));
+        row("refused", format!("{} with other labels", answer.refused_others));
     }
     table.into_text()
 }
@@ -79,7 +82,7 @@ fn plan(answer: &LabelPlan) -> String {
     table.row(["next".to_owned(), cell(&answer.change)]);
     table.row(["verdict".to_owned(), verdict.to_owned()]);
     for (name, reason) in &answer.in_the_way {
-        table.row(["in the way".to_owned(), format!("{}: {}", escape(name), cell(reason))]);
+        table.row(["blocked by".to_owned(), format!("{}: {}", escape(name), cell(reason))]);
     }
     table.into_text()
 }

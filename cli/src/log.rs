@@ -1,9 +1,9 @@
-//! The log of the agent on standard error, which must never harm the node.
+//! The agent's log on standard error. Logging must never block or crash the node.
 //!
-//! Standard error may be a full disk, or a pipe that nobody reads any more, or that nobody reads just now. An error of
-//! a write must not become a panic, and a write that waits must not hold up the node's thread: others would declare it
-//! dead. So lines are handed to a thread of their own, through a queue that drops what it has no room for. What is lost
-//! is counted, and reported as the problem `log_unwritable`.
+//! Standard error may be a file on a full disk, a closed pipe, or a pipe with a stalled reader. A failed write must not
+//! panic. A blocked write must not stall the node's thread, or peers would declare the node dead. Lines therefore go to
+//! a dedicated thread through a bounded queue that drops them when full. Dropped lines are counted and reported as
+//! the problem `log_unwritable`.
 
 use std::io::{self, Write};
 use std::panic::PanicHookInfo;
@@ -15,22 +15,22 @@ use std::time::{Duration, Instant};
 use annulus::{Node, Severity};
 use parking_lot::Mutex;
 
-/// Lines that may wait for a reader.
+/// Capacity of the queue, in lines.
 const WAITING: usize = 8192;
 
-/// How long the end of the process waits for lines that were not written yet.
+/// How long the process waits for queued lines when it exits.
 const LAST_LINES: Duration = Duration::from_secs(1);
 
-/// How long a write that would block is tried.
+/// How long to retry a write that would block.
 const FULL_FOR: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether lines were lost.
+/// Interval between checks for lost lines.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How long one line may wait for a reader until that is reported.
+/// How long one write may block before it is reported.
 const STUCK: Duration = Duration::from_secs(5);
 
-/// How long nothing must have been lost before that counts as over.
+/// Time without lost lines after which the problem is cleared.
 const OVER_AFTER: Duration = Duration::from_secs(60);
 
 /// The log of this process, once the agent has started it.
@@ -45,16 +45,16 @@ pub(crate) struct Log {
 
 enum Line {
     Text(Vec<u8>),
-    /// Answered when everything before it is written, or lost.
+    /// A barrier, acknowledged once every earlier line has been written or dropped.
     UpToHere(Sender<()>),
 }
 
 #[derive(Default)]
 struct Lost {
     lines: AtomicU64,
-    /// Why the last line was lost; nothing when the one after it was written.
+    /// Why the last line was lost. Cleared by the next successful write.
     reason: Mutex<Option<String>>,
-    /// Since when the line that is being written has been.
+    /// When the current write started.
     writing: Mutex<Option<Instant>>,
 }
 
@@ -64,35 +64,35 @@ impl Lost {
         *self.reason.lock() = Some(reason);
     }
 
-    /// Why lines are lost, or soon will be.
+    /// Returns the reason that lines are being lost, or are about to be.
     fn reason(&self) -> Option<String> {
         let stuck = self.writing.lock().map(|since| since.elapsed()).filter(|waits| *waits >= STUCK);
         stuck
-            .map(|waits| format!("its reader has taken nothing for {} s", waits.as_secs()))
+            .map(|waits| format!("a write has been blocked for {} s", waits.as_secs()))
             .or_else(|| self.reason.lock().clone())
     }
 }
 
 impl Log {
-    /// Starts the thread that writes. From now on [`complain`] goes through it, and so do panics.
+    /// Starts the writer thread and routes [`complain`] and panic messages through it.
     pub(crate) fn start() -> io::Result<Self> {
         let (lines, waiting) = sync_channel(WAITING);
         let log = Self { lines, lost: Arc::default() };
         let lost = log.lost.clone();
         std::thread::Builder::new().name("annulus-log".to_owned()).spawn(move || write_all(&waiting, &lost))?;
         let _ = LOG.set(log.clone());
-        // The hook of the standard library waits for whoever is writing to standard error.
+        // The default hook would block on the standard error lock.
         std::panic::set_hook(Box::new(report_panic));
         Ok(log)
     }
 
     fn line(&self, text: Vec<u8>) {
         if self.lines.try_send(Line::Text(text)).is_err() {
-            self.lost.add("nobody reads it fast enough".to_owned());
+            self.lost.add("the reader is too slow".to_owned());
         }
     }
 
-    /// Shows as a problem of the node what is lost, for as long as the process runs.
+    /// Reports lost lines as a problem of the node. Runs until the process exits.
     pub(crate) async fn watch(self, node: Node) {
         let mut seen = 0;
         let mut last_loss: Option<Instant> = None;
@@ -102,11 +102,10 @@ impl Log {
             let reason = self.lost.reason();
             if lines > seen || reason.is_some() {
                 (seen, last_loss) = (lines, Some(Instant::now()));
-                let reason = reason.unwrap_or_else(|| "it was written again since".to_owned());
+                let reason = reason.unwrap_or_else(|| "writes have since resumed".to_owned());
                 let text = format!(
-                    "standard error, where the log goes, does not take it ({reason}): {lines} lines are lost, and \
-                     whoever reads the log sees nothing of what goes wrong; make room there, or start the agent with a log \
-                     that can be written"
+                    "cannot write the log to standard error ({reason}): {lines} lines are lost, so errors may be \
+                     missing from the log. Free up space, or restart the agent with a writable standard error"
                 );
                 node.raise_problem("log_unwritable", "stderr", Severity::Warning, text);
             } else if last_loss.take_if(|at| at.elapsed() >= OVER_AFTER).is_some() {
@@ -116,7 +115,7 @@ impl Log {
     }
 }
 
-/// One line on standard error, for people. What cannot be written is left out: there is nowhere to report it.
+/// Writes one line to standard error. Ignores write errors, because there is nowhere to report them.
 pub(crate) fn complain(line: &str) {
     let line = format!("{line}\n").into_bytes();
     match LOG.get() {
@@ -125,7 +124,7 @@ pub(crate) fn complain(line: &str) {
     }
 }
 
-/// Waits for the lines that were not written yet, but not for long: before the process ends.
+/// Waits briefly for queued lines to be written. Call it before the process exits.
 pub(crate) fn finish() {
     let Some(log) = LOG.get() else { return };
     let end = Instant::now() + LAST_LINES;
@@ -158,7 +157,7 @@ fn write_all(lines: &Receiver<Line>, lost: &Lost) {
     }
 }
 
-/// As `write_all`, but waits a while where standard error was set not to block, as a terminal that others use may be.
+/// Like `Write::write_all`, but retries for a while if standard error is non-blocking, as a shared terminal may be.
 fn write(to: &mut impl Write, mut text: &[u8]) -> io::Result<()> {
     let end = Instant::now() + FULL_FOR;
     while !text.is_empty() {
@@ -177,15 +176,15 @@ fn write(to: &mut impl Write, mut text: &[u8]) -> io::Result<()> {
 
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
-    let name = thread.name().unwrap_or("a thread without a name");
+    let name = thread.name().unwrap_or("an unnamed thread");
     let trace = std::backtrace::Backtrace::capture();
     let trace =
         if trace.status() == std::backtrace::BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
     complain(&format!("annulus: in {name}: {panic}{trace}"));
 }
 
-/// What the log's formatter writes a line into. Writing never fails, or the formatter would complain on standard error
-/// itself, and panic when it cannot.
+/// The writer for the log formatter. It never fails: on an error the formatter would write to standard error itself,
+/// and panic if that failed too.
 pub(crate) struct LineWriter(Log);
 
 impl Write for LineWriter {
@@ -211,7 +210,7 @@ impl<'a> tracing_subscriber::fmt::MakeWriter<'a> for Log {
 mod tests {
     use super::*;
 
-    /// Takes a few bytes at a time, then fails.
+    /// A writer that accepts a few bytes at a time and fails when it is full.
     struct Small(Vec<u8>, usize);
 
     impl Write for Small {

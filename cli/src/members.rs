@@ -62,7 +62,7 @@ const fn mark(state: MemberState) -> Mark {
     }
 }
 
-/// A line about zones, where members say in which they are.
+/// Returns a summary line of the zones, or an empty string if no member announces a zone.
 fn zones(zones: &[ZoneStatus]) -> String {
     let of = |ZoneStatus { zone, members, bridges }: &ZoneStatus| {
         let bridges = if *bridges == 0 { "NO BRIDGE".to_owned() } else { format!("bridges {bridges}") };
@@ -72,12 +72,12 @@ fn zones(zones: &[ZoneStatus]) -> String {
     if all.is_empty() { String::new() } else { format!("zones: {}\n", all.join(", ")) }
 }
 
-/// The seeds, each with what became of it; nothing where there are none.
+/// Returns a table of the seeds and their join results, or an empty string if there are no seeds.
 fn seeds(seeds: &[SeedStatus]) -> String {
     if seeds.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(&["SEED", "ADDRESS", "OUTCOME", "TRIED", "ANSWERED", "WHY"]);
+    let mut table = Table::new(&["SEED", "ADDRESS", "OUTCOME", "LAST ATTEMPT", "LAST SUCCESS", "REASON"]);
     for seed in seeds {
         let ago = |millis: Option<u64>| optional(millis.map(|millis| format!("{} ago", whole_seconds(millis))));
         table.row([

@@ -1,4 +1,4 @@
-//! `annulus migrate`: the move from one store to the other.
+//! `annulus migrate`: runs and inspects a migration between stores.
 
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -19,22 +19,31 @@ use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
-    /// Show the stage, the primary store, how far the mirror is behind, and whether the way back is open. When the move
-    /// is over: since when, and what is left to do.
+    /// Show the migration stage, the primary store, the mirror lag, and whether a rollback is safe.
+    ///
+    /// After `seal` or `finish`, shows when that happened and which steps remain.
+    #[command(after_help = "Example:\n  annulus migrate status")]
     Status,
-    /// Read both stores now and compare them. Exits with 1 when they differ.
+    /// Read both stores and compare them. Exits with 1 if they differ.
+    #[command(after_help = "Example:\n  annulus migrate parity")]
     Parity,
-    /// Guided: show what a move would do, step by step, and who would object.
+    /// Show the steps of a guided migration and anything that blocks it, without changing anything.
+    #[command(after_help = "Example:\n  annulus migrate plan flipped")]
     Plan {
-        /// Where to: wired, dual, shadow, flipped, sealed or finished.
+        /// The target stage: wired, dual, shadow, flipped, sealed or finished.
         #[arg(default_value = "flipped")]
         goal: Stage,
     },
-    /// Guided: have every node write to both stores.
+    /// Make every node write to both stores (stage `dual`).
+    #[command(after_help = "Example:\n  annulus migrate mirror --token-file admin.token")]
     Mirror(LeadArgs),
-    /// Guided: go on until the new store has everything, and every node says that a flip is safe.
+    /// Wait until the new store has all data and every node is ready to flip (stage `shadow`).
+    #[command(after_help = "Example:\n  annulus migrate backfill --token-file admin.token")]
     Backfill(LeadArgs),
-    /// Guided: have every node read the new store.
+    /// Make every node read from the new store (stage `flipped`).
+    ///
+    /// Runs `mirror` and `backfill` first if needed. Nodes still write to both stores, so `rollback` can undo it.
+    #[command(after_help = "Example:\n  annulus migrate flip --canary 5% --soak 2m --token-file admin.token")]
     Flip {
         #[command(flatten)]
         canary: CanaryArgs,
@@ -43,26 +52,39 @@ pub(crate) enum MigrateCommand {
         #[command(flatten)]
         lead: LeadArgs,
     },
-    /// Guided: have every node read the old store again.
+    /// Undo the flip: make every node read from the old store again (stage `shadow`).
+    #[command(after_help = "Example:\n  annulus migrate rollback --reason 'error rate rose' --token-file admin.token")]
     Rollback(LeadArgs),
-    /// Guided: give the old store up. There is no way back from here.
+    /// Stop writing to the old store (stage `sealed`). This cannot be undone.
+    #[command(after_help = "Example:\n  annulus migrate seal --token-file admin.token")]
     Seal(LeadArgs),
-    /// Guided: say that the move is over, and configurations may forget the old store.
+    /// Mark the migration as complete (stage `finished`). You can then remove the old store's configuration.
+    #[command(after_help = "Example:\n  annulus migrate finish --token-file admin.token")]
     Finish(LeadArgs),
-    /// Guided: call the move off. The fleet goes back to the old store, and then by its runtime file.
+    /// Cancel the migration: return to the old store alone (stage `wired`). The runtime file then applies again.
+    #[command(after_help = "Example:\n  annulus migrate abort --reason postponed --token-file admin.token")]
     Abort(LeadArgs),
-    /// Guided: show how the fleet gets on, until it is where it is to be.
+    /// Follow the progress of a guided migration until the current command completes.
+    #[command(after_help = "Example:\n  annulus migrate watch")]
     Watch,
-    /// Guided: show each step that was tried: when, who led, and what became of it. JSON has the single decisions.
+    /// List the steps of a guided migration with their time, leader and outcome.
+    ///
+    /// JSON output lists the individual decisions that make up each step.
+    #[command(after_help = "Example:\n  annulus migrate log --verify")]
     Log {
-        /// Exits with 1 when a decision does not follow the one before.
+        /// Exit with 1 if a decision does not follow from the previous one.
         #[arg(long)]
         verify: bool,
     },
-    /// Take over what only the other store has, when it is ours. Nothing is removed.
+    /// Copy data that exists only in the secondary store into the primary store. Deletes nothing.
+    ///
+    /// First make sure that the data belongs to this cluster: `annulus migrate parity` lists it.
+    #[command(after_help = "Example:\n  annulus migrate restore --token-file admin.token")]
     Restore,
-    /// Say whether a flip to the other store is safe, and what stands in the way. Name every node of the fleet with
-    /// --node. Exits with 1 when it is not safe.
+    /// Check whether a flip to the other store is safe, and list the blockers. Exits with 1 if it is not safe.
+    ///
+    /// To check the whole fleet, use --all or name every node with --node.
+    #[command(after_help = "Example:\n  annulus migrate preflight --all")]
     Preflight {
         #[command(flatten)]
         scope: FleetArgs,
@@ -88,7 +110,8 @@ impl MigrateCommand {
             Self::Restore => {
                 let path = "/api/v1/migration/restore";
                 let answer: Answer<RestoreBegun> = target.client()?.ask(Method::POST, path, None).await?;
-                output.print(&answer, || "begun; `annulus migrate status` shows how far it is\n".to_owned())?;
+                output
+                    .print(&answer, || "restore started; `annulus migrate status` shows its progress\n".to_owned())?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Preflight { scope } => preflight::run(target, &scope, output).await,
@@ -107,7 +130,7 @@ impl MigrateCommand {
 
 fn status(answer: &Migration) -> String {
     let mut rows = match (&answer.progress, &answer.guided) {
-        // What follows from an old store that grows old is no news any more.
+        // After the seal the old store is expected to go stale, so its lag and parity are not shown.
         (Progress::Multi(_), Some(guided)) if guided.over => over(guided),
         (Progress::Multi(status), _) => {
             let stage =
@@ -119,7 +142,7 @@ fn status(answer: &Migration) -> String {
             rows
         }
         (Progress::Solo { primary, .. }, _) => {
-            let mut rows = Rows::new("stage", "solo: this node has one store, and nothing to move");
+            let mut rows = Rows::new("stage", "solo: this node has one store, so there is nothing to migrate");
             rows.add("store", answer.store);
             rows.add("primary", primary);
             rows
@@ -137,15 +160,15 @@ fn status(answer: &Migration) -> String {
     rows.0.into_text()
 }
 
-/// The old store is given up: since when, and what is left to do.
+/// Returns the status of a sealed or finished migration: since when, and the remaining steps.
 fn over(guided: &GuidedMove) -> Rows {
     let means = match guided.stage {
         Stage::Clean => "the migration is over",
-        _ => "there is no way back, and one step is left",
+        _ => "rollback is no longer possible, and one step remains",
     };
     let mut rows = Rows::new("stage", &format!("{} since {} UTC: {means}", guided.stage, date(guided.since_unix_ms)));
     rows.add("store", guided.to);
-    rows.add("old store", format!("{}, neither read nor written any more", guided.from));
+    rows.add("old store", format!("{}, no longer read or written", guided.from));
     guided.next_steps.iter().for_each(|step| rows.add("left to do", step));
     rows
 }
@@ -176,7 +199,7 @@ fn two_stores(rows: &mut Rows, status: &MigrationStatus, answer: &Migration) {
         let holds = if restore.holds { "; reads and writes wait for it" } else { "" };
         rows.add("restore", format!("{progress}, for {}{holds}", millis(restore.since_ms)));
         if let Some(error) = &restore.last_error {
-            rows.add("restore waits", error);
+            rows.add("restore error", error);
         }
     } else if status.waiting_for_runtime {
         rows.add("waiting", "for the first runtime configuration");
@@ -218,8 +241,8 @@ fn parity_in_short(status: &MigrationStatus) -> String {
         Some(parity) => {
             let state = match (parity.equal, parity.secondary_has_all) {
                 (true, _) => "equal",
-                (false, true) => "the secondary has more",
-                (false, false) => "THE SECONDARY LACKS SOMETHING",
+                (false, true) => "the secondary has extra data",
+                (false, false) => "THE SECONDARY IS MISSING DATA",
             };
             format!("{state}, {} would move, {} ago", percent(parity.ownership_delta), millis(parity.age_ms))
         }
@@ -271,10 +294,10 @@ fn ring_parity(rows: &mut Rows, key: &str, ring: &RingParity) {
     if !fields.is_empty() {
         add("fields", fields.join(", "));
     }
-    add("on its way", ring.in_flight.to_string());
+    add("in flight", ring.in_flight.to_string());
     add("tombstones", both(ring.tombstones));
     let Heartbeats { p50, p99, max } = ring.heartbeats;
-    add("heartbeats apart", format!("p50 {p50} s, p99 {p99} s, max {max} s"));
+    add("heartbeat difference", format!("p50 {p50} s, p99 {p99} s, max {max} s"));
 }
 
 fn both(sides: Sides<usize>) -> String {
@@ -282,7 +305,7 @@ fn both(sides: Sides<usize>) -> String {
     format!("{} {equal} {}", sides.primary, sides.secondary)
 }
 
-/// `3: a, b, c`, or `0`.
+/// Formats a count and its ids as `3: a, b, c`, or `0`.
 fn ids(Ids { count, ids }: &Ids) -> String {
     let more = if *count > ids.len() { ", …" } else { "" };
     if *count == 0 { "0".to_owned() } else { format!("{count}: {}{more}", ids.join(", ")) }

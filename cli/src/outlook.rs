@@ -1,4 +1,4 @@
-//! What a guided move would do, before anybody orders it.
+//! The plan of a guided migration, for `migrate plan` and `--dry-run`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -12,59 +12,58 @@ use serde::{Deserialize, Serialize};
 use crate::client::{Answer, Client};
 use crate::output::{Format, escape};
 
-/// What a token takes in a message: a varint.
+/// Encoded size of a token, as a varint.
 const TOKEN_BYTES: u64 = 5;
 
-/// What else an instance has in a ring: names, address, dates.
+/// Approximate encoded size of an instance without its tokens: names, address and timestamps.
 const INSTANCE_BYTES: u64 = 80;
 
-/// What the three decisions of a step take, each with the answers of all.
+/// Estimated duration of a step: three decisions, each acknowledged by every node.
 const STEP: Duration = Duration::from_secs(3);
 
-/// For how long the stores must have been equal, before the new one counts as complete.
+/// How long the stores must be equal before the new store counts as complete.
 const COMPARISON: Duration = Duration::from_secs(10);
 
-/// What is expected.
+/// The expected course of an order.
 #[derive(Debug, Serialize)]
 pub(crate) struct Outlook {
-    /// The stages from here to there.
+    /// The stages from the current one to the goal.
     way: Vec<Stage>,
-    /// Whether there is a way.
+    /// Whether the goal can be reached from the current stage.
     possible: bool,
-    /// Who is asked before each step.
+    /// The nodes that must agree to each step.
     nodes: BTreeSet<String>,
-    /// Who would flip first.
+    /// The nodes that would flip first.
     canary: BTreeSet<String>,
-    /// Who has to be changed by hand.
+    /// Members that do not follow decisions and must be changed manually.
     others: BTreeSet<String>,
-    /// What nodes would object now: of each node the gates that are closed, with the reasons.
+    /// Each node's closed gates, with the reasons.
     objections: BTreeMap<String, BTreeMap<String, Objection>>,
-    /// Who would be waited for, as it has not answered.
+    /// Nodes that have not responded and would block the migration.
     silent: BTreeSet<String>,
-    /// Why the node would decide nothing: it sees no more than half of the fleet.
+    /// Why the node cannot lead, if it sees no more than half of the fleet.
     minority: Option<String>,
-    /// Keys that are copied when both stores are written.
+    /// Number of keys that the backfill copies.
     keys: usize,
-    /// Bytes of all rings, about.
+    /// Estimated size of all rings, in bytes.
     bytes: u64,
-    /// Bytes a second that heartbeats add while both stores are written, about.
+    /// Estimated extra heartbeat traffic while both stores are written, in bytes per second.
     bytes_per_s: u64,
-    /// The share of keys that would have another first owner after a flip, 0 to 1; only known while both stores are
-    /// written.
+    /// Fraction of keys (0 to 1) whose first owner would change at the flip. Known only while both stores are written.
     owners_moved: Option<f64>,
-    /// What the runtime file of the others has to say at the end.
+    /// The final runtime file setting for the members in `others`.
     by_hand: Option<String>,
-    /// Seconds until the command would end, about, with soak and check, where no gate holds it up.
+    /// Estimated duration of the command in seconds, including soak and check, if no gate blocks it.
     takes_s: u64,
-    /// For how long the ring must not have changed, where the way has a flip.
+    /// How long the ring must be unchanged before the flip, if the plan includes one.
     steady_for: Option<String>,
-    /// Rings in which the node would draw new tokens at the restart that ends a move.
+    /// Rings in which the node would generate new tokens at the restart that ends the migration.
     new_tokens_at_restart: Vec<String>,
-    /// The commands that make sense now.
+    /// Suggested next commands.
     next_steps: Vec<String>,
 }
 
-/// Where the fleet is. Before anything was decided, and after a move was called off, its runtime file says that.
+/// Returns the fleet's current stage. Before the first decision and after an abort, the runtime file determines it.
 pub(crate) fn reached(status: &GuideStatus) -> Stage {
     let own = status.fleet.nodes.get(&status.node).and_then(Option::as_ref);
     match (&status.epoch, own) {
@@ -80,7 +79,7 @@ pub(crate) fn reached(status: &GuideStatus) -> Stage {
     }
 }
 
-/// What somebody has to change for members that follow no decisions.
+/// Returns instructions for updating the members that do not follow decisions.
 pub(crate) fn by_hand(status: &GuideStatus, (from, to): (StoreKind, StoreKind), stage: Stage) -> String {
     if status.fleet.others.is_empty() {
         return String::new();
@@ -88,14 +87,14 @@ pub(crate) fn by_hand(status: &GuideStatus, (from, to): (StoreKind, StoreKind), 
     let runtime = stage.runtime(from, to);
     let others = status.fleet.others.iter().cloned().collect::<Vec<_>>().join(", ");
     format!(
-        "by hand, in the runtime file of {}: multi_kv_config: {{ mirror_enabled: {}, primary: {} }}\n",
+        "set this by hand in the runtime file of {}: multi_kv_config: {{ mirror_enabled: {}, primary: {} }}\n",
         escape(&others),
         runtime.mirror_enabled.unwrap_or_default(),
         runtime.primary.unwrap_or(from),
     )
 }
 
-/// What a node would hold against the first step of an order.
+/// Returns a node's blockers for the first step of an order.
 fn objections(ack: &Ack, order: &GuideOrder) -> BTreeMap<String, Objection> {
     let mut closed = match (order.back, ack.no_way_back) {
         (false, _) => ack.closed.clone(),
@@ -106,7 +105,7 @@ fn objections(ack: &Ack, order: &GuideOrder) -> BTreeMap<String, Objection> {
     closed
 }
 
-/// How long these steps take where no gate holds them up, about.
+/// Estimates how long the steps take if no gate blocks them.
 fn duration(steps: &[Stage], order: &GuideOrder) -> Duration {
     let waits = |stage: &Stage| match stage {
         Stage::Shadow if !order.back => COMPARISON,
@@ -118,7 +117,7 @@ fn duration(steps: &[Stage], order: &GuideOrder) -> Duration {
     steps.iter().map(|stage| STEP + waits(stage)).sum()
 }
 
-/// Of the configuration of a node.
+/// The parts of a node's configuration that the plan needs.
 #[derive(Deserialize)]
 struct Settings {
     rings: Vec<RingSettings>,
@@ -148,7 +147,7 @@ impl RingSettings {
 }
 
 impl Outlook {
-    /// Asks a node. `checked`: for how long a check would go on after the last step.
+    /// Builds the plan from a node's state. `checked` is how long a check would keep running after the last step.
     pub(crate) async fn ask(client: &Client, order: GuideOrder, checked: Duration) -> anyhow::Result<Self> {
         let goal = order.goal;
         let guide: Answer<GuideStatus> = client.get("/api/v1/migration/guide").await?;
@@ -208,7 +207,7 @@ impl Outlook {
         })
     }
 
-    /// Exits with 1 where there is no way.
+    /// Prints the plan. Exits with 1 if the goal cannot be reached.
     pub(crate) fn print(&self, output: Format) -> anyhow::Result<ExitCode> {
         output.print(self, || self.text())?;
         Ok(if self.possible { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -217,26 +216,29 @@ impl Outlook {
     fn text(&self) -> String {
         let way = self.way.iter().map(|stage| stage.as_str()).collect::<Vec<_>>().join(" → ");
         let nodes = self.nodes.iter().cloned().collect::<Vec<_>>().join(", ");
-        let mut text = format!("would go: {way}\nbefore each step every node is asked: {}\n", escape(&nodes));
+        let mut text = format!("stages: {way}\nnodes that must agree to each step: {}\n", escape(&nodes));
         if !self.possible {
-            text += "there is no way there from here\n";
+            text += "the target stage cannot be reached from the current stage\n";
         }
         for stage in self.way.iter().skip(1) {
             text += &format!("  {stage:<8} {}\n", self.does(*stage));
         }
         if !self.canary.is_empty() {
             let first = self.canary.iter().cloned().collect::<Vec<_>>().join(", ");
-            text += &format!("would flip first, and be watched: {}\n", escape(&first));
+            text += &format!("canaries, which flip first: {}\n", escape(&first));
         }
         for (node, gate, reason) in self
             .objections
             .iter()
             .flat_map(|(node, closed)| closed.iter().map(move |(gate, reason)| (node, gate, reason)))
         {
-            text += &format!("{} would object: {}\n", escape(node), escape(&format!("{gate}: {reason}")));
+            text += &format!("{} is blocked by gate {}\n", escape(node), escape(&format!("{gate}: {reason}")));
         }
         for node in &self.silent {
-            text += &format!("{} has not answered, and would be waited for: has it migration.enabled?\n", escape(node));
+            text += &format!(
+                "{} has not answered and would block the migration; check that it has migration.enabled\n",
+                escape(node)
+            );
         }
         if let Some(minority) = &self.minority {
             text += &format!("would wait for {}\n", escape(minority));
@@ -246,8 +248,8 @@ impl Outlook {
         }
         for ring in &self.new_tokens_at_restart {
             text += &format!(
-                "warning: ring {}: a node that starts again draws new tokens, so the restart after the move would give keys \
-                 other owners: set rings[].tokens_file_path\n",
+                "warning: ring {}: nodes generate new tokens when they restart, so the restart after the migration \
+                 would move keys to other owners. Set rings[].tokens_file_path\n",
                 escape(ring)
             );
         }
@@ -256,15 +258,15 @@ impl Outlook {
         }
         let limits = annulus::migration::Patience::default();
         text + &format!(
-            "would take about {}, and as long as gates are closed\n\
-             a step that not everybody agrees to within {}, or reaches within {}, is taken back\n",
+            "would take about {}, plus any time spent waiting for gates\n\
+             a step is rolled back unless all nodes agree to it within {} and complete it within {}\n",
             format_duration(Duration::from_secs(self.takes_s)),
             format_duration(limits.prepare),
             format_duration(limits.commit)
         )
     }
 
-    /// What happens at a stage.
+    /// Describes what happens at a stage.
     fn does(&self, stage: Stage) -> String {
         let comes_from_ahead = self.way.first().is_some_and(|first| *first > stage);
         match stage {
@@ -276,15 +278,14 @@ impl Outlook {
                 self.bytes_per_s.div_ceil(1000)
             ),
             Stage::Shadow if comes_from_ahead => "the old store is read again".to_owned(),
-            Stage::Shadow => "the new store has everything, and every node says so".to_owned(),
+            Stage::Shadow => "every node confirms that the new store has all data".to_owned(),
             Stage::Flipped => match self.owners_moved {
-                None => {
-                    "the new store is read; how many keys would change owners is known when both are written".to_owned()
-                }
+                None => "the new store is read; run `annulus migrate mirror` to see how many keys would change owners"
+                    .to_owned(),
                 Some(share) => format!("the new store is read: {:.2} % of the keys change owners", 100.0 * share),
             },
-            Stage::Sealed => "the old store is given up: no way back from here".to_owned(),
-            Stage::Clean => "configurations may forget the old store".to_owned(),
+            Stage::Sealed => "the old store is no longer written; this cannot be undone".to_owned(),
+            Stage::Clean => "the old store can be removed from the configuration".to_owned(),
         }
     }
 }

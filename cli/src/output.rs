@@ -1,4 +1,4 @@
-//! What is printed: text for people, JSON for scripts.
+//! Output formatting: text for people, JSON for scripts.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -10,10 +10,10 @@ use annulus::migration::{Rollback, Stage};
 use serde::Serialize;
 use serde_json::Value;
 
-/// The form of what is printed.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object.
@@ -21,12 +21,12 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Prints an answer in this form.
+    /// Prints a result in this format.
     pub(crate) fn print(self, json: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<()> {
         self.try_print(json, || Ok(text()))
     }
 
-    /// As [`print`](Self::print), where the text may be impossible.
+    /// Like [`print`](Self::print), for text whose formatting can fail.
     pub(crate) fn try_print(
         self,
         json: &impl Serialize,
@@ -39,8 +39,8 @@ impl Format {
     }
 }
 
-/// Prints text and the end of its last line; nothing for an empty text. Colours reach terminals only, and none where
-/// `NO_COLOR` is set.
+/// Prints `text`, adding a final newline unless the text is empty or has one. Colours are kept only on a terminal, and
+/// only if `NO_COLOR` is not set.
 pub(crate) fn say(text: &str) -> anyhow::Result<()> {
     let mut stdout = anstream::stdout().lock();
     stdout.write_all(text.as_bytes())?;
@@ -50,7 +50,7 @@ pub(crate) fn say(text: &str) -> anyhow::Result<()> {
     Ok(stdout.flush()?)
 }
 
-/// Makes room for the next look: an empty screen on a terminal, else an empty line between two tables.
+/// Prepares for the next `--watch` refresh: clears a terminal, or prints an empty line to other outputs.
 pub(crate) fn clear_screen(output: Format) -> anyhow::Result<()> {
     match output {
         Format::Json => Ok(()),
@@ -63,8 +63,8 @@ pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-/// Text from the network, safe for a terminal: what could move the cursor, change colours or reverse the writing
-/// direction is shown as its code.
+/// Makes untrusted text safe for a terminal by escaping characters that could move the cursor, change colours or
+/// reverse the writing direction.
 pub(crate) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for symbol in text.chars() {
@@ -76,17 +76,17 @@ pub(crate) fn escape(text: &str) -> String {
     out
 }
 
-/// JSON on one line, safe for a terminal: JSON itself escapes control characters below 0x20 only.
+/// Formats JSON on one line, safe for a terminal. JSON itself escapes only the control characters below 0x20.
 pub(crate) fn shown(value: &Value) -> String {
     unescaped_controls(&value.to_string())
 }
 
-/// JSON over several lines, safe for a terminal.
+/// Formats indented JSON, safe for a terminal.
 pub(crate) fn pretty(value: &Value) -> String {
     unescaped_controls(&serde_json::to_string_pretty(value).unwrap_or_default())
 }
 
-/// Escapes what JSON leaves as it is and a terminal would obey.
+/// Escapes the control characters that JSON allows but a terminal would interpret.
 fn unescaped_controls(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for symbol in json.chars() {
@@ -101,7 +101,7 @@ fn unescaped_controls(json: &str) -> String {
     out
 }
 
-/// What stands in a cell of a table: safe for a terminal, and `-` for nothing.
+/// Formats a table cell: escaped for the terminal, or `-` if empty.
 pub(crate) fn cell(text: impl Display) -> String {
     match escape(&text.to_string()) {
         empty if empty.is_empty() => "-".to_owned(),
@@ -109,17 +109,17 @@ pub(crate) fn cell(text: impl Display) -> String {
     }
 }
 
-/// As [`cell`], for what may be absent.
+/// Like [`cell`], for an optional value.
 pub(crate) fn optional(text: Option<impl Display>) -> String {
     text.map_or_else(|| "-".to_owned(), cell)
 }
 
-/// A length of time in milliseconds, for people.
+/// Formats a duration given in milliseconds.
 pub(crate) fn millis(millis: u64) -> String {
     format_duration(Duration::from_millis(millis))
 }
 
-/// `safe`, `STALE (12s)`, `impossible`.
+/// Formats the rollback state as `safe`, `STALE (12s)` or `impossible`.
 pub(crate) fn rollback(rollback: Rollback) -> String {
     match rollback {
         Rollback::Stale { age_ms } => format!("STALE ({})", millis(age_ms)),
@@ -127,28 +127,28 @@ pub(crate) fn rollback(rollback: Rollback) -> String {
     }
 }
 
-/// Where a node is on its way from store to store. An older one says what it does with its stores, by the same names.
+/// Returns a node's migration stage. Older nodes report only a phase, which uses the same names.
 pub(crate) fn stage(node: &Preflight) -> &'static str {
     node.stage.map_or(node.phase.as_str(), Stage::as_str)
 }
 
-/// The last second that has a date of four digits for its year.
+/// The last Unix timestamp with a four-digit year.
 const LAST: u64 = 253_402_300_799;
 
-/// A moment, in milliseconds since the Unix epoch: `2027-01-31 02:00:00`, in UTC.
+/// Formats milliseconds since the Unix epoch as a UTC time, such as `2027-01-31 02:00:00`.
 pub(crate) fn date(unix_ms: i64) -> String {
     let since = Duration::from_secs((u64::try_from(unix_ms).unwrap_or_default() / 1000).min(LAST));
     let date = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + since).to_string();
     date.replace('T', " ").replace('Z', "")
 }
 
-/// How many columns the terminal has; `None` where nobody looks, and a line is as long as it is.
+/// Returns the terminal's width, or `None` if standard output is not a terminal.
 pub(crate) fn columns() -> Option<usize> {
     let size = io::stdout().is_terminal().then(terminal_size::terminal_size).flatten();
     size.map(|(width, _)| usize::from(width.0))
 }
 
-/// As [`millis`], to the second.
+/// Like [`millis`], rounded down to whole seconds.
 pub(crate) fn whole_seconds(millis: u64) -> String {
     format_duration(Duration::from_secs(millis / 1000))
 }

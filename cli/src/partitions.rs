@@ -1,4 +1,4 @@
-//! `annulus partitions`: rings of partitions, and how they are changed.
+//! `annulus partitions`: shows and changes partition rings.
 
 use annulus::http::types::{ChangePartition, PartitionRingStatus, PartitionRings, PartitionState};
 use clap::{Args, Subcommand};
@@ -10,8 +10,9 @@ use crate::table::Table;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "Example:\n  annulus partitions ingest")]
 pub(crate) struct Partitions {
-    /// The ring to show. Default: all of them.
+    /// The partition ring to show. Default: all partition rings.
     name: Option<String>,
 
     #[command(subcommand)]
@@ -20,23 +21,25 @@ pub(crate) struct Partitions {
 
 #[derive(Debug, Subcommand)]
 enum PartitionsCommand {
-    /// Change the state of a partition: INACTIVE, it is read and not written; ACTIVE, it is both.
+    /// Set a partition to ACTIVE (read and written) or INACTIVE (only read).
+    #[command(after_help = "Example:\n  annulus partitions state ingest 3 INACTIVE")]
     State {
-        /// The ring.
+        /// The partition ring's name.
         name: String,
-        /// The partition.
+        /// The partition's number.
         partition: u32,
         /// ACTIVE or INACTIVE.
         #[arg(ignore_case = true)]
         state: PartitionState,
     },
-    /// Lock the state of a partition, so that nobody changes it.
+    /// Lock a partition's state against changes.
+    #[command(after_help = "Example:\n  annulus partitions lock ingest 3")]
     Lock {
-        /// The ring.
+        /// The partition ring's name.
         name: String,
-        /// The partition.
+        /// The partition's number.
         partition: u32,
-        /// Unlock it.
+        /// Unlock the state instead.
         #[arg(long)]
         off: bool,
     },
@@ -79,7 +82,7 @@ async fn put(
 
 fn all(rings: &[PartitionRingStatus]) -> String {
     if rings.is_empty() {
-        return "no rings of partitions: this node is configured with none".to_owned();
+        return "no partition rings are configured on this node".to_owned();
     }
     let texts = rings.iter().map(|ring| format!("partition ring {}\n\n{}", cell(&ring.name), partitions(ring)));
     texts.collect::<Vec<_>>().join("\n")
@@ -92,12 +95,13 @@ fn partitions(ring: &PartitionRingStatus) -> String {
             one.partition.to_string(),
             cell(one.state),
             if one.state_change_locked { "yes" } else { "no" }.to_owned(),
-            if one.owners.is_empty() { "NOBODY".to_owned() } else { cell(one.owners.join(", ")) },
+            if one.owners.is_empty() { "NONE".to_owned() } else { cell(one.owners.join(", ")) },
             format!("{:.1} %", one.ownership * 100.0),
         ]);
     }
     let lost = ring.owners_of_missing.iter();
-    let lost: String =
-        lost.map(|(id, partition)| format!("{} owns partition {partition}, which is not there\n", cell(id))).collect();
+    let lost: String = lost
+        .map(|(id, partition)| format!("{} owns partition {partition}, which does not exist\n", cell(id)))
+        .collect();
     format!("{}\n{} partitions\n{lost}", table.into_text(), ring.partitions.len())
 }

@@ -1,4 +1,4 @@
-//! `annulus ring plan`: what a change of a ring would move, without making it.
+//! `annulus ring plan`: estimates how much data a ring change would move, without applying it.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -14,62 +14,63 @@ use crate::client::{Answer, Client, segment};
 use crate::output::{Format, cell, escape};
 use crate::table::Table;
 
-/// Instances that are shown to people; JSON has all.
+/// Maximum number of instances in text output. JSON output has all of them.
 const SHOWN: usize = 20;
 
-/// Most tokens of an instance that are tried.
+/// Maximum token count per instance that `--tokens` accepts.
 const MOST_TOKENS: usize = 1 << 16;
 
-/// What is planned. Changes are made in this order: remove, add, zone, tokens, factor, zone awareness.
+/// The changes to simulate. They are applied in this order: remove, add, zone, tokens, factor, zone awareness.
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// The ring, as the node that is asked has it.
+    /// The ring to fetch from the node.
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     name: Option<String>,
 
-    /// Read the ring from a file and ask no node: what `annulus ring NAME --tokens --output json` printed, or the JSON
-    /// of a Grafana ring page (`curl -H 'Accept: application/json' http://mimir/ingester/ring`).
+    /// Read the ring from a file instead of a node: the output of `annulus ring NAME --tokens --output json` or
+    /// the JSON of a Grafana ring page (`curl -H 'Accept: application/json' http://mimir/ingester/ring`).
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 
-    /// An instance that is gone.
+    /// Remove an instance. May be repeated.
     #[arg(long, value_name = "ID")]
     remove: Vec<String>,
 
-    /// An instance that joins, with as many random tokens as the others have.
+    /// Add an instance with as many random tokens as the others have. May be repeated.
     #[arg(long, value_name = "ID[=ZONE]")]
     add: Vec<Named>,
 
-    /// An instance that is in another zone.
+    /// Move an instance to another zone. May be repeated.
     #[arg(long, value_name = "ID=ZONE")]
     zone: Vec<Named>,
 
-    /// So many tokens for each instance, or for one.
+    /// Set the number of tokens of every instance, or of one instance.
     #[arg(long, value_name = "[ID=]COUNT")]
     tokens: Vec<Named>,
 
-    /// So many replicas of each key.
+    /// Set the replication factor.
     #[arg(long, value_name = "COUNT", value_parser = factor)]
     factor: Option<usize>,
 
-    /// Whether replicas are in different zones.
+    /// Turn zone awareness (replicas in different zones) on or off.
     #[arg(long, value_name = "BOOL")]
     zone_awareness: Option<bool>,
 
-    /// How many replicas keys have now. Default: as the node or the file says, else 3. Grafana's pages do not say.
+    /// The current replication factor. Default: the value from the node or file, or 3 for a Grafana ring page, which
+    /// does not include it.
     #[arg(long, value_name = "COUNT", value_parser = factor)]
     factor_now: Option<usize>,
 
-    /// Whether replicas are in different zones now. Default: as the node or the file says, else no.
+    /// Whether zone awareness is currently on. Default: the value from the node or file, otherwise false.
     #[arg(long, value_name = "BOOL")]
     zone_awareness_now: Option<bool>,
 }
 
 fn factor(text: &str) -> Result<usize, String> {
-    text.parse().ok().filter(|count| (1..=64).contains(count)).ok_or_else(|| "it must be from 1 to 64".to_owned())
+    text.parse().ok().filter(|count| (1..=64).contains(count)).ok_or_else(|| "must be from 1 to 64".to_owned())
 }
 
-/// `a=b`, or `a` alone.
+/// An argument of the form `a=b` or `a`.
 #[derive(Clone, Debug)]
 struct Named {
     first: String,
@@ -85,7 +86,7 @@ impl FromStr for Named {
             None => (text, None),
         };
         if first.is_empty() {
-            Err("there is nothing before the \"=\"".to_owned())
+            Err("expected a value before the \"=\"".to_owned())
         } else {
             Ok(Self { first: first.to_owned(), second })
         }
@@ -98,7 +99,7 @@ impl PlanArgs {
         let (ring, mut options) = match (&self.file, &self.name) {
             (Some(file), _) => {
                 let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-                read(&text).with_context(|| format!("{} is no ring", file.display()))?
+                read(&text).with_context(|| format!("{} does not contain a valid ring", file.display()))?
             }
             (None, name) => {
                 let name = segment(name.as_deref().unwrap_or_default())?;
@@ -121,7 +122,7 @@ impl PlanArgs {
             tokens: None,
         }));
         for Named { first, second } in &self.zone {
-            let zone = second.clone().with_context(|| format!("--zone {}: give it as ID=ZONE", escape(first)))?;
+            let zone = second.clone().with_context(|| format!("--zone {}: expected ID=ZONE", escape(first)))?;
             changes.push(PlannedChange::Zone { id: first.clone(), zone });
         }
         for Named { first, second } in &self.tokens {
@@ -130,20 +131,20 @@ impl PlanArgs {
                 None => (None, first),
             };
             let count = count.parse().ok().filter(|count| *count <= MOST_TOKENS);
-            let count = count.with_context(|| format!("--tokens: a number up to {MOST_TOKENS} is wanted"))?;
+            let count = count.with_context(|| format!("--tokens: expected a number up to {MOST_TOKENS}"))?;
             changes.push(PlannedChange::Tokens { id, count });
         }
         changes.extend(self.factor.map(PlannedChange::ReplicationFactor));
         changes.extend(self.zone_awareness.map(PlannedChange::ZoneAwareness));
         ensure!(
             !changes.is_empty(),
-            "nothing is planned: say what changes, with --add, --remove, --zone, --tokens or --factor"
+            "no change to plan: use --add, --remove, --zone, --tokens, --factor or --zone-awareness"
         );
         Ok(changes)
     }
 }
 
-/// A ring as Grafana's databases show it. Its other fields do not matter here.
+/// The JSON of a Grafana ring page, reduced to the fields that the plan needs.
 #[derive(Deserialize)]
 struct Page {
     shards: Vec<Shard>,
@@ -159,24 +160,24 @@ struct Shard {
     tokens: Option<Vec<u32>>,
 }
 
-/// Reads a saved ring, ours or Grafana's.
+/// Parses a saved ring in Annulus's or Grafana's format.
 fn read(text: &str) -> anyhow::Result<(Desc, RingOptions)> {
-    let json: Value = serde_json::from_str(text).context("it is no JSON")?;
+    let json: Value = serde_json::from_str(text).context("invalid JSON")?;
     if json.get("shards").is_none() {
         return ours(&RingStatus::deserialize(&json)?);
     }
     let instances = Page::deserialize(&json)?.shards.into_iter().map(|one| {
-        // A page says UNHEALTHY of whoever is late, whatever state he is in.
+        // The page shows UNHEALTHY instead of the state if an instance's heartbeat is late.
         let state = (0..5).map(InstanceState::from_number).find(|state| state.to_string() == one.state);
         (one.id, one.zone, state.unwrap_or_default(), one.tokens.unwrap_or_default())
     });
     Ok((ring(instances)?, RingOptions::default()))
 }
 
-/// A ring as our nodes show it.
+/// Converts a ring from Annulus's API format.
 fn ours(status: &RingStatus) -> anyhow::Result<(Desc, RingOptions)> {
     if let Some(one) = status.instances.iter().find(|one| one.tokens > 0 && one.token_list.is_none()) {
-        bail!("the tokens of {} are not in it: save the ring with --tokens", escape(&one.id));
+        bail!("the tokens of {} are missing: save the ring with --tokens", escape(&one.id));
     }
     let instances = status.instances.iter();
     let instances =
@@ -192,7 +193,7 @@ fn ring(instances: impl Iterator<Item = (String, String, InstanceState, Vec<u32>
         one.normalize();
         ring.instances.insert(id.into(), one);
     }
-    ensure!(ring.live().any(|(_, one)| !one.tokens.is_empty()), "nobody in it has a token");
+    ensure!(ring.live().any(|(_, one)| !one.tokens.is_empty()), "no instance in the ring has tokens");
     Ok(ring)
 }
 
@@ -200,13 +201,13 @@ fn show(plan: &Plan) -> String {
     let percent = |share: f64| format!("{:.1} %", share * 100.0);
     let of_circle = |keys: u64| percent(keys as f64 / 2_f64.powi(32));
     let mut text = format!(
-        "{} of all data is copied, in {} ranges of keys; {} of the keys have another first owner\n\n",
+        "{} of all data would be copied, in {} key ranges; {} of the keys would get a new first owner\n\n",
         percent(plan.share_to_copy),
         plan.ranges,
         percent(plan.share_of_primaries)
     );
-    let mut balance = Table::new(&["BALANCE", "LEAST", "MOST", "DEVIATION"]);
-    for (when, Balance { least, most, deviation }) in [("now", plan.before), ("then", plan.after)] {
+    let mut balance = Table::new(&["BALANCE", "MIN", "MAX", "DEVIATION"]);
+    for (when, Balance { least, most, deviation }) in [("before", plan.before), ("after", plan.after)] {
         balance.row([when.to_owned(), percent(least), percent(most), percent(deviation)]);
     }
     text += &balance.into_text();
@@ -215,7 +216,7 @@ fn show(plan: &Plan) -> String {
         plan.instances.iter().filter(|one| one.gained > 0 || one.lost > 0).collect();
     let untouched = plan.instances.len() - touched.len();
     touched.sort_by_key(|one| std::cmp::Reverse(one.gained.max(one.lost)));
-    let mut table = Table::new(&["INSTANCE", "ZONE", "KEYS NOW", "THEN", "GAINS", "LOSES"]);
+    let mut table = Table::new(&["INSTANCE", "ZONE", "KEYS BEFORE", "KEYS AFTER", "GAINS", "LOSES"]);
     for one in touched.iter().take(SHOWN) {
         let [now, then, gains, loses] = [one.keys_before, one.keys_after, one.gained, one.lost].map(of_circle);
         table.row([cell(&one.id), cell(&one.zone), now, then, gains, loses]);
@@ -224,10 +225,10 @@ fn show(plan: &Plan) -> String {
         text += &format!("\n{}", table.into_text());
     }
     if touched.len() > SHOWN {
-        text += &format!("and {} more, which gain or lose less\n", touched.len() - SHOWN);
+        text += &format!("and {} more with smaller changes\n", touched.len() - SHOWN);
     }
     text + &format!(
-        "\n{untouched} instances keep what they have. Tokens are random: another draw moves a little more or less.\n"
+        "\n{untouched} instances are unaffected. Tokens are random, so the actual figures will differ slightly.\n"
     )
 }
 

@@ -1,4 +1,4 @@
-//! `annulus migrate preflight`: whether a fleet may flip, node by node and as a whole.
+//! `annulus migrate preflight`: checks whether each node, and the fleet as a whole, can flip safely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ use crate::guide::with_next_steps;
 use crate::output::{Format, cell, escape, rollback, stage};
 use crate::table::Table;
 
-/// What is printed: all that the nodes say, and what follows from it.
+/// The output: the verdict and each node's response.
 #[derive(Serialize)]
 struct Fleet {
     safe: bool,
@@ -33,7 +33,7 @@ pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) ->
                 nodes.push(answer);
                 answered = answered.or(Some(client));
             }
-            // One node of many that does not answer is something to know before a flip, not the end of the question.
+            // With several nodes, an unreachable node is reported as a blocker and the others are still checked.
             Err(error) if !alone => silent.push(format!("{error:#}")),
             Err(error) => return Err(error),
         }
@@ -42,13 +42,13 @@ pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) ->
     let mut in_the_way = in_the_way(&said, silent);
     let mut warnings = warnings(&said);
     if let Some(missing) = not_asked(&said) {
-        // Whoever asks one node wants to know of that one.
+        // A query to a single node is about that node only, so missing members are just a warning.
         if scope.partial || alone {
-            warnings.push(format!("not asked, though in the cluster: {missing}"));
+            warnings.push(format!("cluster members not checked: {missing}"));
         } else {
             in_the_way.push(format!(
-                "not asked, though in the cluster: {missing}; name every node with --node, or give --partial when they \
-                 are changed in another way"
+                "cluster members not checked: {missing}; name every node with --node, or use --partial if you update \
+                 them separately"
             ));
         }
     }
@@ -60,7 +60,7 @@ pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) ->
 
 type Figure = fn(&Preflight) -> String;
 
-/// What must be the same on all nodes, and what to say when it is not.
+/// Values that must be equal on all nodes, each with the message for a mismatch.
 const ALIKE: [(Figure, &str); 5] = [
     (|node| node.primary.to_string(), "the nodes read different stores"),
     (|node| node.to.to_string(), "the nodes would flip to different stores"),
@@ -69,14 +69,14 @@ const ALIKE: [(Figure, &str); 5] = [
     (|node| format!("{:?}", node.rings), "the nodes see different rings"),
 ];
 
-/// Everything that speaks against a flip, one sentence each.
+/// Returns every blocker of a flip, as one message each.
 fn in_the_way(nodes: &[&Preflight], silent: Vec<String>) -> Vec<String> {
     let mut found = silent;
     for node in nodes {
         let closed = node.gates.iter().filter(|gate| !gate.open);
         found.extend(closed.map(|gate| format!("{}: {}", node.node, gate.reason)));
         if !node.runtime_config_healthy {
-            let what = "its runtime configuration cannot be read; it would not hear of the flip";
+            let what = "its runtime configuration cannot be read, so it would miss the flip";
             found.push(format!("{}: {what}", node.node));
         }
     }
@@ -93,8 +93,7 @@ fn in_the_way(nodes: &[&Preflight], silent: Vec<String>) -> Vec<String> {
     found
 }
 
-/// The members of the cluster that gave no answer of their own: forgotten, or programs of another kind, which have
-/// none.
+/// Lists the cluster members that did not respond: nodes missing from `--node`, and other programs without this API.
 fn not_asked(nodes: &[&Preflight]) -> Option<String> {
     let named: BTreeSet<&str> = nodes.iter().map(|node| node.node.as_str()).collect();
     let members = nodes.iter().flat_map(|node| &node.members).map(String::as_str);
@@ -102,7 +101,7 @@ fn not_asked(nodes: &[&Preflight]) -> Option<String> {
     (!missing.is_empty()).then(|| missing.into_iter().collect::<Vec<_>>().join(", "))
 }
 
-/// What is not in the way yet and will be when it goes on like this.
+/// Returns warnings about gates that are open but close to their limit.
 fn warnings(nodes: &[&Preflight]) -> Vec<String> {
     let gates = nodes.iter().flat_map(|node| node.gates.iter().map(|gate| (&node.node, gate)));
     gates.filter_map(|(name, gate)| Some(format!("{name}: {}", gate.warning.as_ref()?))).collect()
@@ -122,7 +121,7 @@ fn text(fleet: &Fleet) -> String {
         ]);
     }
     let mut text = table.into_text();
-    text.push_str(if fleet.safe { "\nsafe: nothing is in the way\n" } else { "\nNOT SAFE YET:\n" });
+    text.push_str(if fleet.safe { "\nsafe: nothing blocks the flip\n" } else { "\nNOT SAFE YET:\n" });
     fleet.in_the_way.iter().for_each(|reason| text.push_str(&format!("  {}\n", escape(reason))));
     fleet.warnings.iter().for_each(|warning| text.push_str(&format!("warning: {}\n", escape(warning))));
     text

@@ -18,7 +18,7 @@ pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyho
 
 fn text(problems: &[Problem], view: &View) -> anyhow::Result<String> {
     if problems.is_empty() {
-        return Ok("nothing is known to be wrong\n".to_owned());
+        return Ok("no known problems\n".to_owned());
     }
     let mut table = Table::new(&["CODE", "SUBJECT", "SEVERITY", "FOR", "WHAT"]);
     for problem in problems {

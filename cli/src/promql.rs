@@ -1,4 +1,4 @@
-//! An instant query against Prometheus' HTTP API (`/api/v1/query`), read as an alerting rule is: a series is bad news.
+//! An instant query against the Prometheus HTTP API (`/api/v1/query`). As in an alerting rule, any result is a failure.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,24 +12,25 @@ use serde::Deserialize;
 
 use crate::http::{Endpoint, Failed};
 
-/// The largest answer that is read, in bytes. A good one is empty.
+/// Maximum response size in bytes. A passing check returns no series.
 const LARGEST: usize = 4 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct QueryArgs {
-    /// The check as an expression in PromQL, written as an alert is: it fails while it gives a series, or no answer.
-    /// For example `sum(rate(errors_total[1m])) > 5`.
+    /// PromQL health check, written like an alert: it fails if the query returns any series or gets no response. For
+    /// example `sum(rate(errors_total[1m])) > 5`.
     #[arg(long, value_name = "PROMQL", group = "checks", requires = "prometheus")]
     check_query: Option<String>,
-    /// Whom to ask that: Prometheus, or Mimir with its path, `http://mimir:8080/prometheus`.
+    /// URL of the server for --check-query. For Mimir, include the path: `http://mimir:8080/prometheus`.
     #[arg(long, value_name = "URL", requires = "check_query")]
     prometheus: Option<String>,
-    /// A file with headers for it, one a line, such as `Authorization: Bearer …` and `X-Scope-OrgID: shop`.
+    /// File with HTTP headers for --prometheus, one per line, such as `Authorization: Bearer …` or
+    /// `X-Scope-OrgID: shop`.
     #[arg(long, value_name = "FILE", requires = "prometheus")]
     prometheus_headers: Option<PathBuf>,
 }
 
-/// A query, and whom to ask.
+/// A query and the server to send it to.
 pub(crate) struct Query {
     server: Endpoint,
     target: String,
@@ -66,28 +67,28 @@ impl QueryArgs {
 }
 
 impl Query {
-    /// Asks once.
+    /// Runs the query once.
     ///
     /// # Errors
-    /// The first series that it gives, or why there is no answer.
+    /// Returns a description of the first series in the result, or the reason that the query failed.
     pub(crate) async fn run(&self) -> Result<(), String> {
         let mut request = Request::get(&self.target).body(Full::default()).map_err(|error| error.to_string())?;
         request.headers_mut().clone_from(&self.headers);
-        let silent = |(Failed::Connect(why) | Failed::Broken(why))| format!("Prometheus does not answer: {why}");
+        let silent = |(Failed::Connect(why) | Failed::Broken(why))| format!("cannot reach Prometheus: {why}");
         let (head, body) = self.server.send(request).await.map_err(silent)?.into_parts();
         let body = Limited::new(body, LARGEST).collect().await;
-        let body = body.map_err(|error| format!("the answer of Prometheus cannot be read: {error}"))?.to_bytes();
+        let body = body.map_err(|error| format!("cannot read the response from Prometheus: {error}"))?.to_bytes();
         match serde_json::from_slice(&body) {
             Ok(QueryAnswer::Success { data: Vector { result } }) => result.first().map_or(Ok(()), |first| {
                 Err(format!(
-                    "the query gives {} series, such as {} for {:?}",
+                    "the query returned {} series, such as {} for {:?}",
                     result.len(),
                     first.value.1,
                     first.metric
                 ))
             }),
-            Ok(QueryAnswer::Error { error }) => Err(format!("Prometheus refuses the query: {error}")),
-            Err(_) => Err(format!("the answer ({}) is no instant vector of Prometheus", head.status)),
+            Ok(QueryAnswer::Error { error }) => Err(format!("Prometheus rejected the query: {error}")),
+            Err(_) => Err(format!("the response ({}) is not a Prometheus instant vector", head.status)),
         }
     }
 }
@@ -99,7 +100,7 @@ fn headers(file: &Path) -> anyhow::Result<HeaderMap> {
         Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
     };
     let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-    // The line is not shown: it may be a secret.
-    let wrong = |number: u32| format!("{}, line {number}: write it as NAME: VALUE", file.display());
+    // The error omits the line, which may contain a secret.
+    let wrong = |number: u32| format!("{}, line {number}: expected NAME: VALUE", file.display());
     lines.map(|(number, line)| header(line).with_context(|| wrong(number))).collect()
 }

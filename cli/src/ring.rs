@@ -1,4 +1,4 @@
-//! `annulus ring`: rings, the owners of a key, live changes.
+//! `annulus ring`: shows rings, looks up keys, and changes or watches instances.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -20,11 +20,12 @@ use crate::table::{Mark, Table, View};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "Example:\n  annulus ring ingester --where healthy=no")]
 pub(crate) struct Ring {
-    /// The ring to show. Default: all of them.
+    /// The ring to show. Default: all rings.
     name: Option<String>,
 
-    /// With its name and `--output json`: the tokens of every instance as well, for `ring plan --file`.
+    /// Include every instance's tokens in JSON output, for `ring plan --file`. Requires a ring name.
     #[arg(long, requires = "name")]
     tokens: bool,
 
@@ -37,58 +38,62 @@ pub(crate) struct Ring {
 
 #[derive(Debug, Subcommand)]
 enum RingCommand {
-    /// Show who owns a key.
+    /// Show the instances that own a key.
+    #[command(after_help = "Example:\n  annulus ring lookup ingester tenant-7")]
     Lookup {
-        /// The ring.
+        /// The ring's name.
         name: String,
-        /// The key; it is hashed as the library's key_hash does.
+        /// The key. It is hashed with the library's `key_hash`.
         key: String,
-        /// What the look-up is for.
+        /// The operation, which determines the instance states that can serve the key.
         #[arg(long, default_value_t = Operation::Write, value_parser = operation())]
         op: Operation,
     },
-    /// Show the instances that a tenant's data is on, where the application gives each tenant a part of the ring.
+    /// Show the instances in a tenant's shuffle shard, the subset of the ring that holds the tenant's data.
+    #[command(after_help = "Example:\n  annulus ring shard ingester tenant-7 3 --lookback 12h")]
     Shard {
-        /// The ring.
+        /// The ring's name.
         name: String,
-        /// The tenant.
+        /// The tenant's id.
         tenant: String,
-        /// How many instances the application gives it. 0: all. Not needed where the node knows it from its
-        /// application.
+        /// Number of instances in the shard, or 0 for all. Optional if the application gives the node shard sizes.
         size: Option<u32>,
-        /// Also those that its data was written to since then, for example 12h.
+        /// Also list instances that received the tenant's writes within this period, for example 12h.
         #[arg(long, value_parser = parse_duration)]
         lookback: Option<Duration>,
     },
-    /// Have the node's own instance take reads only, so that tenants' new data goes to others and it can empty before
-    /// it goes.
+    /// Make the node's own instance read-only, to drain it before removal. Tenants' new data goes to other instances.
+    #[command(after_help = "Example:\n  annulus ring read-only ingester --node http://ingester-3:8080")]
     ReadOnly {
-        /// The ring.
+        /// The ring's name.
         name: String,
-        /// Writes, too, again.
+        /// Accept writes again.
         #[arg(long)]
         off: bool,
     },
-    /// Remove instances that will not come back. One that is alive registers itself again.
+    /// Remove dead instances from a ring. An instance that is still running registers itself again.
+    #[command(after_help = "Example:\n  annulus ring forget ingester ingester-3")]
     Forget {
-        /// The ring.
+        /// The ring's name.
         name: String,
-        /// The instance.
+        /// The id of the instance to remove.
         #[arg(required_unless_present = "unhealthy", conflicts_with = "unhealthy")]
         id: Option<String>,
-        /// All whose heartbeat is too old.
+        /// Remove all instances whose heartbeat has timed out.
         #[arg(long)]
         unhealthy: bool,
-        /// Only show whom that would be.
-        // Beside an instance nothing else would refuse it: clap drops a requirement that conflicts with what is given.
+        /// List the instances that --unhealthy would remove, without removing them.
+        // `conflicts_with` is needed too: clap ignores `requires` if the required argument conflicts with a given one.
         #[arg(long, requires = "unhealthy", conflicts_with = "id")]
         dry_run: bool,
     },
-    /// Show what a change would move, without making it: instances that come or go, zones, tokens, replicas.
+    /// Estimate how much data a change of instances, zones, tokens or replication would move. Changes nothing.
+    #[command(after_help = "Example:\n  annulus ring plan ingester --add ingester-4=zone-a")]
     Plan(PlanArgs),
-    /// Print each change of a ring as it happens. With `--output json`: the ring, one line for each change.
+    /// Print each change to a ring as it happens. With `--output json`, prints the whole ring on one line per change.
+    #[command(after_help = "Example:\n  annulus ring watch ingester")]
     Watch {
-        /// The ring.
+        /// The ring's name.
         name: String,
     },
 }
@@ -110,7 +115,7 @@ impl Ring {
     }
 }
 
-/// Shows one ring, or all.
+/// Shows the named ring, or all rings.
 async fn show(client: &Client, output: Format, name: Option<&str>, tokens: bool, view: &View) -> anyhow::Result<()> {
     let Some(name) = name else {
         let answer: Answer<Rings> = client.get("/api/v1/rings").await?;
@@ -136,7 +141,7 @@ impl RingCommand {
                 let method = if off { Method::DELETE } else { Method::PUT };
                 let answer: Answer<ReadOnly> = client.ask(method, &format!("{}/read-only", path(&name)?), None).await?;
                 let takes = if answer.read_only { "reads only" } else { "reads and writes" };
-                output.print(&answer, || format!("the node's instance in ring {} takes {takes}", escape(&name)))
+                output.print(&answer, || format!("the node's instance in ring {} accepts {takes}", escape(&name)))
             }
             Self::Forget { name, id: Some(id), .. } => forget(client, output, &name, &id).await,
             Self::Forget { name, dry_run, .. } => forget_unhealthy(client, output, &name, dry_run).await,
@@ -152,7 +157,7 @@ fn path(name: &str) -> anyhow::Result<String> {
 
 fn all(rings: &[RingStatus], view: &View) -> anyhow::Result<String> {
     if rings.is_empty() {
-        return Ok("no rings: this node is configured with none".to_owned());
+        return Ok("no rings are configured on this node".to_owned());
     }
     let text = |ring: &RingStatus| Ok(format!("ring {}\n\n{}", cell(&ring.name), instances(ring, view)?));
     Ok(rings.iter().map(text).collect::<anyhow::Result<Vec<_>>>()?.join("\n"))
@@ -184,7 +189,7 @@ fn table<'a>(instances: impl IntoIterator<Item = &'a InstanceStatus>) -> Table {
     table
 }
 
-/// When the last heartbeat was, by the clock of the node that was asked.
+/// Formats the age of the last heartbeat, measured by the queried node's clock.
 fn heartbeat(age_s: i64, dated_ahead: bool) -> String {
     let apart = format_duration(Duration::from_secs(age_s.unsigned_abs()));
     match age_s {
@@ -214,7 +219,7 @@ fn owners(title: &str, instances: &[Owner]) -> String {
     table.into_text()
 }
 
-/// Has the node remove an instance, and says whether it was there.
+/// Removes an instance from the ring. The response reports whether the instance existed.
 async fn remove(client: &Client, name: &str, id: &str) -> anyhow::Result<Answer<Forgotten>> {
     client.ask(Method::POST, &format!("{}/forget/{}", path(name)?, segment(id)?), None).await
 }
@@ -225,15 +230,15 @@ async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow
     output.print(&answer, || format!("forgot {} in ring {}", escape(id), escape(name)))
 }
 
-/// What is printed of several.
+/// The output of `ring forget --unhealthy`.
 #[derive(Serialize)]
 struct Cleared {
-    /// Whether they are gone; not after a dry run.
+    /// Whether the instances were removed. False for a dry run.
     forgotten: bool,
     instances: Vec<String>,
 }
 
-/// Forgets all whose heartbeat is too old, unless it seems to be the node that is cut off.
+/// Forgets all unhealthy instances. Fails if they are the majority, which suggests that the node itself is cut off.
 async fn forget_unhealthy(client: &Client, output: Format, name: &str, dry_run: bool) -> anyhow::Result<()> {
     let ring: Answer<RingStatus> = client.get(&path(name)?).await?;
     let unhealthy = || ring.instances.iter().filter(|instance| !instance.healthy);
@@ -245,20 +250,20 @@ async fn forget_unhealthy(client: &Client, output: Format, name: &str, dry_run: 
     }
     anyhow::ensure!(
         dead * 2 <= all,
-        "{dead} of {all} instances of ring {} are unhealthy as this node sees it: it may be cut off itself. Ask \
-         another one, or name them one by one",
+        "this node sees {dead} of {all} instances of ring {} as unhealthy, so it may be cut off itself. Use another \
+         node, or forget the instances one by one",
         escape(name)
     );
     let text = plan();
     for id in &instances {
-        // One that another node forgot meanwhile is gone, too.
+        // It is not an error if another node has already removed the instance.
         remove(client, name, id).await?;
     }
-    output.print(&Cleared { forgotten: true, instances }, || format!("{text} are forgotten\n"))
+    output.print(&Cleared { forgotten: true, instances }, || format!("{text} were forgotten\n"))
 }
 
 async fn watch(client: &Client, output: Format, name: &str) -> anyhow::Result<()> {
-    // The stream is open before the ring is read: no change falls between the two.
+    // Open the stream before reading the ring, so that no change is missed.
     let mut events = client.stream("/api/v1/events").await?;
     let path = path(name)?;
     let mut ring: Answer<RingStatus> = client.get(&path).await?;
@@ -277,7 +282,7 @@ async fn watch(client: &Client, output: Format, name: &str) -> anyhow::Result<()
     }
 }
 
-/// What is different, one line for each instance.
+/// Returns one line for each instance that was added, changed or removed.
 fn changes(before: &RingStatus, after: &RingStatus) -> Vec<String> {
     let by_id = |ring: &RingStatus| -> BTreeMap<String, String> {
         let show = |one: &InstanceStatus| {

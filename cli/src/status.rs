@@ -1,4 +1,4 @@
-//! `annulus status`: the whole fleet on one screen, as one node reaches it.
+//! `annulus status`: an overview of the fleet, collected by one node.
 
 use std::process::ExitCode;
 

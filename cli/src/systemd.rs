@@ -1,9 +1,8 @@
-//! What the service manager is told of the agent, where it asks for that (`Type=notify`): that the node is ready, how
-//! it is, that it reads its settings again, that it leaves; and that it lives, so that a watchdog starts again what
-//! hangs.
+//! Notifies systemd (`Type=notify`) of the agent's readiness, status, reloads and shutdown, and sends watchdog
+//! keep-alives so that a hung agent is restarted.
 //!
-//! The protocol is that of sd_notify(3): lines in a datagram to the socket that `NOTIFY_SOCKET` names. Without that
-//! variable nobody is told anything.
+//! The protocol is sd_notify(3): lines of text in a datagram to the socket in `NOTIFY_SOCKET`. If that variable is not
+//! set, nothing is sent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,35 +13,35 @@ use tokio::time::{sleep, timeout};
 
 use crate::output::escape;
 
-/// How often it is looked how the node is, and how long its thread may take to answer until it counts as held up.
+/// Interval between status checks, and the time after which an unresponsive node thread counts as stalled.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// While the node starts or leaves, it asks for so much more time with each look: how long that takes depends on
-/// others, and one that hangs does not ask.
+/// Timeout extension requested at every check during startup and shutdown, whose duration depends on other nodes. A
+/// stalled node requests no extension.
 const MORE_TIME: Duration = Duration::from_secs(30);
 
-/// How long the service manager may take to take a datagram.
+/// Timeout for sending a datagram.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The service manager, if there is one that listens.
+/// The connection to the service manager, if there is one.
 pub(crate) struct Systemd(Option<Arc<Manager>>);
 
 struct Manager {
     socket: Socket,
-    /// How often it wants to hear that the node lives.
+    /// The watchdog timeout, if the watchdog is enabled.
     watchdog: Option<Duration>,
-    /// Whether it knows that the node is ready, or has been.
+    /// Whether `READY=1` has been sent.
     knows_ready: AtomicBool,
 }
 
 impl Systemd {
-    /// Looks for the service manager, and from now on tells it how the node is.
+    /// Connects to the service manager and starts reporting the node's status.
     pub(crate) fn watch(node: &Node) -> Self {
         let socket = match connect() {
             Ok(Some(socket)) => socket,
             Ok(None) => return Self(None),
             Err(error) => {
-                tracing::warn!(%error, "the service manager cannot be told how the node is: NOTIFY_SOCKET is no use");
+                tracing::warn!(%error, "cannot connect to NOTIFY_SOCKET; systemd will get no status updates");
                 return Self(None);
             }
         };
@@ -53,10 +52,10 @@ impl Systemd {
         Self(Some(manager))
     }
 
-    /// The node reads again what may change. Tells when it begins and when it is done.
+    /// Reloads the node's reloadable settings, and reports the start and end of the reload.
     pub(crate) fn reload(&self, node: &Node) {
         node.reload();
-        // Who still waits for the start takes the end of a reload for it.
+        // During startup, systemd would mistake the `READY=1` that ends a reload for the end of startup.
         let Some(manager) = self.0.clone().filter(|manager| manager.knows_ready.load(Ordering::Relaxed)) else {
             return;
         };
@@ -65,13 +64,13 @@ impl Systemd {
             manager.tell(&format!("RELOADING=1\nMONOTONIC_USEC={}", monotonic_micros())).await;
             node.reload_runtime_config().await;
             if !manager.tell("READY=1").await {
-                // The next look says it again.
+                // The next status check resends it.
                 manager.knows_ready.store(false, Ordering::Relaxed);
             }
         });
     }
 
-    /// The node leaves.
+    /// Reports that the node is shutting down.
     pub(crate) async fn leaving(&self) {
         if let Some(manager) = &self.0 {
             manager.tell("STOPPING=1").await;
@@ -103,15 +102,15 @@ impl Manager {
         }
     }
 
-    /// Whether it was taken.
+    /// Sends a notification and returns whether that succeeded.
     async fn tell(&self, lines: &str) -> bool {
         matches!(timeout(PATIENCE, self.socket.send(lines.as_bytes())).await, Ok(Ok(_)))
     }
 }
 
-/// How a node is.
+/// A snapshot of the node's status.
 struct Seen {
-    /// Its thread answers.
+    /// Whether the node's thread responded in time.
     turned: bool,
     ready: bool,
     leaving: bool,
@@ -121,9 +120,9 @@ struct Seen {
 impl Seen {
     fn of(node: &Node, turned: bool) -> Self {
         let reasons = node.ready().err();
-        // Names from the network are in it, and a line break would begin another message.
+        // The status contains names from the network. Escape them, because a line break would start a new message.
         let status = match &reasons {
-            _ if !turned => "the node's thread is held up: others take this node for dead".to_owned(),
+            _ if !turned => "the node's thread is stalled; peers will consider this node dead".to_owned(),
             None => {
                 let mut wrong: Vec<_> = node.problems().iter().map(|problem| problem.code.to_string()).collect();
                 wrong.dedup();
@@ -136,7 +135,7 @@ impl Seen {
         Self { turned, ready: turned && reasons.is_none(), leaving: node.is_leaving(), status }
     }
 
-    /// What is said with every look, beside the status.
+    /// Returns the notification lines for one check, other than `STATUS`.
     fn lines(&self, knows_ready: bool, watchdog: bool) -> Vec<String> {
         let mut lines = Vec::new();
         if self.ready && !knows_ready {
@@ -152,7 +151,7 @@ impl Seen {
     }
 }
 
-/// How often the watchdog wants to hear from the process with this number; not at all when it means another one.
+/// Returns the watchdog timeout, or `None` if the watchdog is off or applies to another process.
 fn watchdog(micros: Option<String>, of: Option<String>, process: u32) -> Option<Duration> {
     if of.is_some_and(|of| of != process.to_string()) {
         return None;
@@ -163,7 +162,7 @@ fn watchdog(micros: Option<String>, of: Option<String>, process: u32) -> Option<
 #[cfg(target_os = "linux")]
 use tokio::net::UnixDatagram as Socket;
 
-/// The socket of the service manager: a path, or an abstract name behind an `@`.
+/// Connects to the socket in `NOTIFY_SOCKET`: a path, or an abstract name prefixed with `@`.
 #[cfg(target_os = "linux")]
 fn connect() -> std::io::Result<Option<Socket>> {
     use std::os::linux::net::SocketAddrExt as _;
@@ -181,14 +180,14 @@ fn connect() -> std::io::Result<Option<Socket>> {
     Socket::from_std(socket).map(Some)
 }
 
-/// The clock by which systemd sees that a reload is a new one.
+/// Returns the monotonic time that systemd uses to distinguish one reload from the next.
 #[cfg(target_os = "linux")]
 fn monotonic_micros() -> i64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec * 1_000_000 + now.tv_nsec / 1000
 }
 
-/// There is no systemd elsewhere.
+/// A placeholder for platforms without systemd.
 #[cfg(not(target_os = "linux"))]
 enum Socket {}
 

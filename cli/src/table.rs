@@ -1,4 +1,4 @@
-//! Tables for people: aligned, sorted and filtered as they wish, with what is wrong in colour.
+//! Text tables with aligned columns, sorting, filtering, and colour for rows that need attention.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -10,32 +10,32 @@ use crate::client::NodeArgs;
 use crate::log::complain;
 use crate::output::{Format, clear_screen};
 
-/// How often `--watch` looks.
+/// Default refresh interval of `--watch`.
 const EVERY: &str = "2s";
 
-/// The longest cell, in characters. What others choose stands in some, and every line is as wide as the widest.
+/// Maximum cell length in characters. Some cells hold text from peers, and the widest cell pads every row.
 const WIDEST: usize = 4000;
 
-/// A table with aligned columns and nothing between them but blanks, so that scripts can split it.
+/// A table whose columns are separated only by spaces, so that scripts can split it.
 pub(crate) struct Table {
     head: Vec<String>,
     rows: Vec<(Vec<String>, Mark)>,
 }
 
-/// How a row stands out on a terminal.
+/// The highlighting of a row on a terminal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// As it should be.
+    /// Normal: no colour.
     #[default]
     Fine,
-    /// To be looked at.
+    /// Warning: yellow.
     Odd,
-    /// Wrong.
+    /// Error: bold red.
     Bad,
 }
 
 impl Mark {
-    /// Wrong, or as it should be.
+    /// Returns `Bad` if `wrong` is true, otherwise `Fine`.
     pub(crate) const fn bad_if(wrong: bool) -> Self {
         if wrong { Self::Bad } else { Self::Fine }
     }
@@ -49,17 +49,18 @@ impl Mark {
     }
 }
 
-/// Which rows are shown, in which order, and how often.
+/// Options for filtering, sorting and refreshing a table.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct View {
-    /// Only rows with this text in a column, whatever their case: `state=leaving`, `zone=!a` for all others. Given
-    /// several times, all must be so. Tables only: JSON stays whole.
+    /// Show only rows whose column contains the text, ignoring case: `state=leaving`. Negate with `!`: `zone=!a`. If
+    /// repeated, all filters must match. Does not affect JSON output.
     #[arg(long = "where", value_name = "COLUMN=TEXT", value_parser = condition)]
     only: Vec<Condition>,
-    /// Sort by this column, numbers as numbers; with `-` before it the other way round. Tables only.
+    /// Sort by this column, numerically where possible. Prefix it with `-` for descending order. Does not affect JSON
+    /// output.
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     sort: Option<String>,
-    /// Show it again and again until it is interrupted, every two seconds, or `--watch=10s`.
+    /// Refresh the output until interrupted: every 2 seconds, or at the given interval (`--watch=10s`).
     #[arg(long, value_name = "EVERY", num_args = 0..=1, default_missing_value = EVERY, require_equals = true,
         value_parser = parse_duration)]
     watch: Option<Duration>,
@@ -73,13 +74,13 @@ struct Condition {
 }
 
 fn condition(text: &str) -> Result<Condition, String> {
-    let (column, text) = text.split_once('=').ok_or("write it as column=text")?;
+    let (column, text) = text.split_once('=').ok_or("expected COLUMN=TEXT")?;
     let (is_not, text) = text.strip_prefix('!').map_or((false, text), |text| (true, text));
     Ok(Condition { column: column.to_owned(), text: text.to_lowercase(), is_not })
 }
 
 impl View {
-    /// Runs a command once, or for as long as somebody watches.
+    /// Runs a command once, or repeatedly with `--watch`.
     pub(crate) async fn show<T>(
         &self,
         target: &NodeArgs,
@@ -87,7 +88,7 @@ impl View {
         mut command: impl AsyncFnMut(&NodeArgs, Format, &Self) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let Some(every) = self.watch else { return command(target, output, self).await };
-        // What is wrong from the start does not get better by asking again.
+        // An error on the first run is fatal, because it is unlikely to be transient.
         let _ = command(target, output, self).await?;
         loop {
             tokio::time::sleep(every.max(Duration::from_millis(100))).await;
@@ -102,7 +103,7 @@ impl View {
 }
 
 impl Table {
-    /// A table with this first row.
+    /// Creates a table with the given header row.
     pub(crate) fn new(head: &[&str]) -> Self {
         Self { head: head.iter().map(ToString::to_string).collect(), rows: Vec::new() }
     }
@@ -116,10 +117,10 @@ impl Table {
         self.rows.push((cells.into_iter().map(bounded).collect(), mark));
     }
 
-    /// Only the rows that are wanted, in the order that is wanted.
+    /// Applies `--where` and `--sort`.
     ///
     /// # Errors
-    /// When there is no such column.
+    /// Fails if either option names an unknown column.
     pub(crate) fn arranged(mut self, view: &View) -> anyhow::Result<Self> {
         for Condition { column, text, is_not } in &view.only {
             let at = self.column(column)?;
@@ -137,7 +138,7 @@ impl Table {
         Ok(self)
     }
 
-    /// `reached-by` is the column REACHED BY.
+    /// Returns the index of a column. Ignores case and treats `-` as a space, so `reached-by` matches REACHED BY.
     fn column(&self, name: &str) -> anyhow::Result<usize> {
         let same = |head: &&String| head.to_lowercase().replace(' ', "-") == name.to_lowercase().replace(' ', "-");
         let found = self.head.iter().position(|head| same(&head));
@@ -157,7 +158,7 @@ impl Table {
             column.set_padding((0, 2));
         }
         let marks = std::iter::once(Mark::Fine).chain(marks);
-        // A row is a line: names from elsewhere are escaped, and nothing is wrapped.
+        // Each row is exactly one line, because cells are escaped and never wrapped.
         let lines = table.trim_fmt().lines().zip(marks).map(paint).collect::<Vec<_>>();
         lines.join("\n") + "\n"
     }
@@ -175,7 +176,7 @@ fn paint((line, mark): (&str, Mark)) -> String {
     if style.is_plain() { line.to_owned() } else { format!("{style}{line}{style:#}") }
 }
 
-/// Numbers before texts, `9` before `10`, and `9s ago` before `10s ago`.
+/// Compares cells by their leading number, so `9s ago` sorts before `10s ago`. Numbers sort before text.
 fn by_number(one: &str, other: &str) -> Ordering {
     let number = |text: &str| {
         let end = text.find(|symbol: char| !symbol.is_ascii_digit() && symbol != '.').unwrap_or(text.len());

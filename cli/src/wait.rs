@@ -1,4 +1,4 @@
-//! `annulus wait`: until nodes are as a script needs them.
+//! `annulus wait`: blocks until nodes meet the given conditions.
 
 use std::process::ExitCode;
 use std::str::FromStr;
@@ -13,23 +13,24 @@ use crate::client::{Client, NodeArgs};
 use crate::log::complain;
 use crate::output::{Format, escape};
 
-/// How often the nodes are asked.
+/// Interval between polls.
 const AGAIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
+#[command(after_help = "Example:\n  annulus wait --for ready,instances=ingester:3 --timeout 2m")]
 pub(crate) struct Wait {
-    /// What to wait for; where several are given, for all of them. `ready`; `fine`: nothing is known to be wrong;
-    /// `members=N`: so many are alive; `instances=RING:N`: so many have a recent heartbeat; `flip-safe`: every gate of
-    /// the migration is open; `primary=STORE`: reads the ring there.
+    /// Comma-separated conditions that must all hold: `ready`, `fine` (no known problems), `members=N` (at least N live
+    /// members), `instances=RING:N` (at least N healthy instances), `flip-safe` (all migration gates are open),
+    /// `primary=STORE` (the node reads from STORE).
     #[arg(long = "for", required = true, value_name = "CONDITION", value_delimiter = ',')]
     conditions: Vec<Condition>,
 
-    /// How long at most.
+    /// Maximum time to wait.
     #[arg(long, default_value = "5m", value_parser = parse_duration)]
     timeout: Duration,
 }
 
-/// What a node can be waited for to be.
+/// A condition of `--for`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Condition {
     Ready,
@@ -51,17 +52,17 @@ impl FromStr for Condition {
             None if text == "flip-safe" => Self::FlipSafe,
             Some(("members", number)) => Self::Members(count(number)?),
             Some(("instances", wanted)) => {
-                let (ring, number) = wanted.rsplit_once(':').ok_or("write it as instances=RING:N")?;
+                let (ring, number) = wanted.rsplit_once(':').ok_or("expected instances=RING:N")?;
                 Self::Instances(ring.to_owned(), count(number)?)
             }
             Some(("primary", store)) => Self::Primary(store.parse().map_err(|error| format!("{error}"))?),
-            _ => return Err("there are ready, fine, members=N, instances=RING:N, flip-safe, primary=STORE".to_owned()),
+            _ => return Err("expected ready, fine, members=N, instances=RING:N, flip-safe or primary=STORE".to_owned()),
         })
     }
 }
 
 impl Condition {
-    /// What is missing, if anything.
+    /// Returns the reason that the condition does not hold, or `None` if it holds.
     fn missing(&self, node: &Summary, members: &MembershipStatus) -> Option<String> {
         let count =
             |have: usize, wanted: usize, what: &str| (have < wanted).then(|| format!("{have} of {wanted} {what}"));
@@ -88,7 +89,7 @@ impl Condition {
     }
 }
 
-/// What is printed at the end.
+/// The output of `wait`.
 #[derive(Serialize)]
 struct Outcome {
     met: bool,
@@ -97,9 +98,9 @@ struct Outcome {
 }
 
 impl Wait {
-    /// Exits with 1 when it was not so in time. Why it is not yet stands on standard error whenever that changes.
+    /// Waits, and exits with 1 on a timeout. Prints unmet conditions to standard error when they change.
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<ExitCode> {
-        // A node that is not there yet is waited for; an option that is wrong will not get better.
+        // Fail at once on invalid options. Unreachable nodes are retried below.
         target.named()?;
         let (began, mut told) = (Instant::now(), Vec::new());
         loop {
@@ -121,7 +122,7 @@ impl Wait {
         }
     }
 
-    /// What is missing on all nodes, a sentence each.
+    /// Returns the unmet conditions of all nodes, as one message each.
     async fn missing(&self, clients: &[Client]) -> Vec<String> {
         let mut found = Vec::new();
         for client in clients {
@@ -143,8 +144,8 @@ impl Wait {
 
 fn text(outcome: &Outcome) -> String {
     match outcome.met {
-        true => "it is so\n".to_owned(),
-        false => outcome.missing.iter().map(|line| format!("not in time: {}\n", escape(line))).collect(),
+        true => "all conditions are met\n".to_owned(),
+        false => outcome.missing.iter().map(|line| format!("timed out: {}\n", escape(line))).collect(),
     }
 }
 
