@@ -100,7 +100,7 @@ impl Codec for BeaconsCodec {
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
-        let beacons: &Beacons = value.downcast_ref().ok_or_else(|| bad("the value has no beacons"))?;
+        let beacons: &Beacons = value.downcast_ref().ok_or_else(|| bad("the value is not a set of beacons"))?;
         let compressed = snap::raw::Encoder::new().compress_vec(&prost::Message::encode_to_vec(beacons));
         compressed.map_err(|error| bad(&error.to_string()))
     }
@@ -116,7 +116,7 @@ impl Codec for BeaconsCodec {
     }
 
     fn to_json(&self, value: &Value) -> Result<serde_json::Value, CodecError> {
-        let beacons: &Beacons = value.downcast_ref().ok_or_else(|| bad("the value has no beacons"))?;
+        let beacons: &Beacons = value.downcast_ref().ok_or_else(|| bad("the value is not a set of beacons"))?;
         let shown = beacons.beacons.iter().map(|(id, beacon)| {
             let Beacon { published_at, deleted_at, published_by } = beacon;
             let beacon = json!({"published_at": published_at, "deleted_at": deleted_at, "published_by": published_by});

@@ -15,7 +15,8 @@ use super::value::{Mergeable, Value};
 /// `BTreeMap`, not a `HashMap`.
 ///
 /// ```
-/// use annulus_core::kv::{CborCodec, Codec, LwwMap, Value};
+/// # use annulus_core as annulus;
+/// use annulus::kv::{CborCodec, Codec, LwwMap, Value};
 ///
 /// let codec = CborCodec::<LwwMap<u32>>::new("my-app.limits");
 /// let value = codec.parse_json(serde_json::json!({"burst": {"value": 10, "stamp": 1}}))?;
@@ -42,7 +43,7 @@ impl<T> CborCodec<T> {
 
 impl<T: Mergeable> CborCodec<T> {
     fn typed<'a>(&self, value: &'a Value) -> Result<&'a T, CodecError> {
-        value.downcast_ref().ok_or_else(|| self.error("the value is of another type"))
+        value.downcast_ref().ok_or_else(|| self.error("the value has the wrong type"))
     }
 }
 
@@ -61,7 +62,9 @@ impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
 
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
         if bytes.len() > MAX_VALUE_LEN {
-            return Err(self.error(format!("{} bytes are more than the limit of {MAX_VALUE_LEN}", bytes.len())));
+            return Err(
+                self.error(format!("the value has {} bytes, more than the limit of {MAX_VALUE_LEN}", bytes.len()))
+            );
         }
         // The decoder limits nesting to 128 levels, and serde caps what it allocates on the word of a length.
         serde_cbor::from_slice::<T>(bytes).map(Value::new).map_err(|error| self.error(error))

@@ -59,7 +59,7 @@ impl Exchange {
                 return Poll::Ready(action);
             }
             if state.gone {
-                return Poll::Ready(CasAction::Abort("nobody waits for this write any more".to_owned()));
+                return Poll::Ready(CasAction::Abort("the caller cancelled this write".to_owned()));
             }
             awaited.store = Some(context.waker().clone());
             Poll::Pending

@@ -41,7 +41,7 @@ const FORGIVEN_AFTER: Duration = Duration::from_secs(600);
 
 /// Code of the application panicked: of a codec, or of a type of value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{operation}` of its codec or its type panicked: {message}")]
+#[error("`{operation}` of the codec or value type panicked: {message}")]
 pub struct Panicked {
     /// The function that was called, such as `decode` or `join`.
     pub operation: &'static str,

@@ -198,7 +198,7 @@ fn a_value_that_panics_when_dropped_does_so_in_the_middle_of_another_panic_too()
     }
     let value = Value::new(Worse);
     let error = value.join(&value, Now::read()).unwrap_err();
-    assert_eq!(error.to_string(), "`join` of its codec or its type panicked: a bug in join");
+    assert_eq!(error.to_string(), "`join` of the codec or value type panicked: a bug in join");
 }
 
 #[test]

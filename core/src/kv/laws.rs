@@ -36,11 +36,11 @@ pub struct BrokenLaw {
 impl fmt::Display for BrokenLaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let law = match self.law {
-            Law::Idempotent => "joining what is there already must change nothing, and return None",
-            Law::Commutative => "two values must give the same, whichever is joined into the other",
-            Law::Associative => "three values must give the same, whichever two are joined first",
-            Law::Change => "a join must return exactly what it changed, and None when that is nothing",
-            Law::Delta => "the delta must lead from the old value to the new one",
+            Law::Idempotent => "join must be idempotent (a repeated join changes nothing and returns None)",
+            Law::Commutative => "join must be commutative (the order of two values does not matter)",
+            Law::Associative => "join must be associative (the grouping of three values does not matter)",
+            Law::Change => "join must return exactly the change that it made, or None if it made none",
+            Law::Delta => "joining the delta into the old value must produce the new value",
         };
         write!(f, "{law}: {}", self.example)
     }
@@ -52,8 +52,9 @@ impl std::error::Error for BrokenLaw {}
 /// times, removals. Twenty take some thousand joins.
 ///
 /// ```
-/// use annulus_core::clock::Now;
-/// use annulus_core::kv::{LwwMap, laws};
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::{LwwMap, laws};
 ///
 /// let now = Now::read();
 /// let mut samples = vec![LwwMap::new()];
@@ -89,7 +90,7 @@ pub fn check<T: Mergeable + PartialEq>(samples: &[T], now: Now) -> Result<(), Br
         if both != other {
             return broken(
                 Law::Commutative,
-                format!("{a:?} and {b:?} gave {both:?}, and the other way round {other:?}"),
+                format!("{a:?} and {b:?} gave {both:?}, but the reverse order gave {other:?}"),
             );
         }
         let again = join(&both, b);
@@ -106,7 +107,10 @@ pub fn check<T: Mergeable + PartialEq>(samples: &[T], now: Now) -> Result<(), Br
         let delta = b.delta(Some(a), now);
         let reached = delta.as_ref().map_or_else(|| a.clone(), |delta| join(a, delta).0);
         if join(&reached, b).0 != reached {
-            return broken(Law::Delta, format!("from {a:?} to {b:?} it was {delta:?}, which led to {reached:?}"));
+            return broken(
+                Law::Delta,
+                format!("the delta from {a:?} to {b:?} was {delta:?}, which produced {reached:?}"),
+            );
         }
     }
     for (a, b) in samples.iter().flat_map(|a| samples.iter().map(move |b| (a, b))) {

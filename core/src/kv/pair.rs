@@ -60,16 +60,16 @@ pub struct KeyValuePair {
 #[non_exhaustive]
 pub enum PairError {
     /// A pair of no bytes: it can carry no key, and would let an endless loop look like data.
-    #[error("a pair of zero length")]
+    #[error("the key-value pair is empty")]
     Empty,
     /// The bytes end inside a pair or its length.
-    #[error("the state ends inside a pair: {missing} bytes are missing")]
+    #[error("the push/pull state ends inside a key-value pair: {missing} bytes are missing")]
     Truncated {
         /// How many bytes are missing, as far as that is known.
         missing: usize,
     },
     /// A field is longer than its limit, or the key is empty.
-    #[error("the {field} has {len} bytes, the limits are {min} to {max}")]
+    #[error("the {field} has {len} bytes, but must have {min} to {max}")]
     Length {
         /// Which part.
         field: &'static str,
@@ -81,7 +81,7 @@ pub enum PairError {
         max: usize,
     },
     /// The state has more pairs than we take.
-    #[error("the state has more than {limit} pairs")]
+    #[error("the push/pull state has more than {limit} key-value pairs")]
     TooMany {
         /// The limit.
         limit: usize,

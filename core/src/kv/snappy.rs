@@ -17,7 +17,10 @@ fn declared(block: &[u8], most: usize) -> Result<usize, String> {
     // Snappy's best is 64 bytes for 3, so a block that promises more lies.
     let most = most.min(block.len().saturating_mul(22).saturating_add(16));
     if declared > most {
-        return Err(format!("{} bytes declare a size of {declared}, more than {most}", block.len()));
+        return Err(format!(
+            "a snappy block of {} bytes declares a size of {declared}, more than the limit of {most}",
+            block.len()
+        ));
     }
     Ok(declared)
 }

@@ -72,7 +72,7 @@ pub struct Value(Arc<dyn Erased>);
 
 /// Two values of different types met under one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the value is of another type than the one stored under this key; both sides must use the same codec")]
+#[error("the value's type differs from the type stored under this key; all nodes must use the same codec")]
 pub struct TypeMismatch;
 
 /// Why two values could not be joined or compared. Neither was changed.
@@ -111,7 +111,7 @@ impl<T: Mergeable> Held<T> {
     /// Calls code of the type, and notes a panic under the key.
     fn run<R>(&self, operation: &'static str, f: impl FnOnce(&T) -> R) -> Result<R, Panicked> {
         let Some(value) = &self.value else {
-            return Err(Panicked { operation, message: "the value is gone".to_owned() });
+            return Err(Panicked { operation, message: "the value was already dropped".to_owned() });
         };
         let result = guarded(operation, || f(value));
         if let (Err(fault), Some(label)) = (&result, self.label.get()) {

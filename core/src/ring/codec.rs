@@ -197,14 +197,14 @@ impl Decoding<'_> {
     fn take(&mut self, field: &Field<'_>) -> Result<(), CodecError> {
         let entry = match field {
             Field { tag: INGESTERS, payload: Payload::Bytes(entry) } => *entry,
-            Field { tag: INGESTERS, .. } => return Err(bad("the map of instances is of another type")),
+            Field { tag: INGESTERS, .. } => return Err(bad("the instance map has the wrong wire type")),
             field => return self.unknown.keep(field, MAX_UNKNOWN).map_err(bad),
         };
         if entry.len() > MAX_INSTANCE {
-            return Err(bad(format!("an instance of {} bytes, more than {MAX_INSTANCE}", entry.len())));
+            return Err(bad(format!("an instance has {} bytes, more than {MAX_INSTANCE}", entry.len())));
         }
         if self.instances.len() == MAX_INSTANCES {
-            return Err(bad(format!("more than {MAX_INSTANCES} instances")));
+            return Err(bad(format!("the ring has more than {MAX_INSTANCES} instances")));
         }
         let (id, value) = entry_of(entry)?;
         let known = self.known.instances.get_entry(id);
@@ -221,11 +221,11 @@ fn entry_of(mut entry: &[u8]) -> Result<(&str, &[u8]), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Bytes(bytes) } => id = bytes,
             Field { tag: 2, payload: Payload::Bytes(bytes) } => value = bytes,
-            Field { tag: 1 | 2, .. } => return Err(bad("an entry of the map is of another type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("an instance map entry has the wrong wire type")),
             _ => {}
         }
     }
-    let id = std::str::from_utf8(id).map_err(|_| bad("an id that is not UTF-8"))?;
+    let id = std::str::from_utf8(id).map_err(|_| bad("an instance id is not UTF-8"))?;
     Ok((id, value))
 }
 

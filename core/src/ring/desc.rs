@@ -304,7 +304,7 @@ impl<'de> Deserialize<'de> for InstanceState {
         let name = String::deserialize(deserializer)?;
         let number = name.strip_prefix("UNKNOWN(").and_then(|rest| rest.strip_suffix(')')).and_then(|n| n.parse().ok());
         let known = || KNOWN.map(Self::from_number).find(|state| state.to_string() == name);
-        let unknown = || D::Error::custom(format_args!("{name:?} is no state of an instance"));
+        let unknown = || D::Error::custom(format_args!("{name:?} is not a valid instance state"));
         number.map(Self::Unknown).or_else(known).ok_or_else(unknown)
     }
 }

@@ -55,7 +55,7 @@ impl UnknownFields {
     pub(super) fn keep(&mut self, field: &Field<'_>, most: usize) -> Result<(), String> {
         field.write(self.0.entry(field.tag).or_default());
         if self.size() > most {
-            return Err(format!("more than {most} bytes of unknown fields"));
+            return Err(format!("a message has more than {most} bytes of unknown fields"));
         }
         Ok(())
     }
@@ -84,7 +84,7 @@ impl<'a> Field<'a> {
         }
         let key = take_varint(message)?;
         let tag = u32::try_from(key >> 3).ok().filter(|tag| (1..1 << 29).contains(tag));
-        let tag = tag.ok_or_else(|| format!("there is no field number {}", key >> 3))?;
+        let tag = tag.ok_or_else(|| format!("invalid protobuf field number {}", key >> 3))?;
         let payload = match key & 7 {
             0 => Payload::Varint(take_varint(message)?),
             1 => Payload::Fixed64(take(message, 8)?),
@@ -93,7 +93,7 @@ impl<'a> Field<'a> {
                 Payload::Bytes(take(message, length)?)
             }
             5 => Payload::Fixed32(take(message, 4)?),
-            other => return Err(format!("wire type {other} is not in use")),
+            other => return Err(format!("unsupported protobuf wire type {other}")),
         };
         Ok(Some(Self { tag, payload }))
     }
@@ -151,7 +151,7 @@ pub(super) fn take_varint(bytes: &mut &[u8]) -> Result<u64, String> {
 fn take_long_varint(bytes: &mut &[u8]) -> Result<u64, String> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
-        let (byte, rest) = bytes.split_first().ok_or("a number is cut short")?;
+        let (byte, rest) = bytes.split_first().ok_or("a varint is truncated")?;
         *bytes = rest;
         // Of the tenth byte, one bit has room.
         if shift == 63 && *byte > 1 {
@@ -162,13 +162,13 @@ fn take_long_varint(bytes: &mut &[u8]) -> Result<u64, String> {
             return Ok(value);
         }
     }
-    Err("a number with more than 64 bits".to_owned())
+    Err("a varint has more than 64 bits".to_owned())
 }
 
 #[inline]
 fn take<'a>(bytes: &mut &'a [u8], length: u64) -> Result<&'a [u8], String> {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
-    let (field, rest) = bytes.split_at_checked(length).ok_or("a field is cut short")?;
+    let (field, rest) = bytes.split_at_checked(length).ok_or("a field is truncated")?;
     *bytes = rest;
     Ok(field)
 }

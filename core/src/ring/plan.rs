@@ -71,7 +71,7 @@ pub enum PlanError {
         id: String,
     },
     /// Somebody is there under the id already.
-    #[error("there is an instance {id:?} in this ring already")]
+    #[error("instance {id:?} is already in this ring")]
     Taken {
         /// The id.
         id: String,

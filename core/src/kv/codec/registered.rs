@@ -44,7 +44,7 @@ pub(crate) struct KeyCodec {
 impl KeyCodec {
     fn run<R>(&self, operation: &'static str, f: impl FnOnce(&dyn Codec) -> R) -> Result<R, Panicked> {
         let Some(codec) = self.route.codec.as_deref() else {
-            return Err(Panicked { operation, message: "the codec is gone".to_owned() });
+            return Err(Panicked { operation, message: "the codec was already dropped".to_owned() });
         };
         guarded(operation, || f(codec)).inspect_err(|fault| self.label.note(fault))
     }

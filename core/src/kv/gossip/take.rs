@@ -254,7 +254,7 @@ impl GossipStore {
                 self.no_room(
                     now,
                     key,
-                    format!("with this change it has {size} bytes, and at most {MAX_VALUE_LEN} are taken"),
+                    format!("the merged value would have {size} bytes, more than the limit of {MAX_VALUE_LEN}"),
                 );
             }
             Err(CommitError::NoRoom(reason)) => self.no_room(now, key, reason),

@@ -128,7 +128,7 @@ impl GossipStore {
             }
             if next.size_bound > room {
                 let most = self.config.max_bytes;
-                return Err(CommitError::NoRoom(format!("all values together would have more than {most} bytes")));
+                return Err(CommitError::NoRoom(format!("all values together would exceed the limit of {most} bytes")));
             }
         }
         if origin == Origin::Local {
@@ -206,7 +206,7 @@ impl GossipStore {
         let known = state.entries.get(key).map(|stored| stored.size_bound);
         if known.is_none() && state.entries.len() >= self.config.max_keys {
             let most = self.config.max_keys;
-            return Err(CommitError::NoRoom(format!("there are {most} keys already, deleted ones included")));
+            return Err(CommitError::NoRoom(format!("the limit of {most} keys is reached, counting deleted keys")));
         }
         let others = state.bytes.saturating_sub(known.unwrap_or_default());
         let room = self.config.max_bytes.saturating_sub(others).max(known.unwrap_or_default());

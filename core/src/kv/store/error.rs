@@ -32,7 +32,7 @@ pub enum StoreError {
         reason: String,
     },
     /// The value is larger than the store takes.
-    #[error("the value of key {key:?} has {size} bytes, {store} takes at most {limit}")]
+    #[error("the value of key {key:?} has {size} bytes, but {store} takes at most {limit}")]
     TooLarge {
         /// Which store.
         store: StoreKind,
@@ -51,7 +51,7 @@ pub enum StoreError {
         key: String,
     },
     /// Others wrote in between each time. Try again.
-    #[error("compare-and-swap of key {key:?} lost against other writers {attempts} times")]
+    #[error("compare-and-swap of key {key:?} conflicted with other writers {attempts} times; try again")]
     Conflict {
         /// Which key.
         key: String,

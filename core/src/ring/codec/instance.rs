@@ -161,23 +161,27 @@ pub(super) fn read(
     buffers: &mut Buffers,
 ) -> Result<Arc<Instance>, CodecError> {
     if id.is_empty() {
-        return Err(bad("an instance without an id"));
+        return Err(bad("an instance has no id"));
     }
     let tokens = &mut buffers.tokens;
     tokens.clear();
     let fields = Fields::read(bytes, tokens)?;
     // Old writers leave the copy of the id out. A different one would make two readers see two rings.
     if !fields.id.is_empty() && fields.id != id {
-        return Err(bad(format!("instance {} calls itself {}", id.escape_default(), fields.id.escape_default())));
+        return Err(bad(format!(
+            "instance {} has a different id in its entry: {}",
+            id.escape_default(),
+            fields.id.escape_default()
+        )));
     }
     for (what, text) in [("id", id), ("address", fields.addr), ("zone", fields.zone)] {
         if text.len() > MAX_TEXT {
-            return Err(bad(format!("{what} of {} bytes, more than {MAX_TEXT}", text.len())));
+            return Err(bad(format!("an instance's {what} has {} bytes, more than {MAX_TEXT}", text.len())));
         }
     }
     if tokens.len() > MAX_TOKENS || fields.versions.len() > MAX_VERSIONS {
         return Err(bad(format!(
-            "{} tokens and {} versions, at most {MAX_TOKENS} and {MAX_VERSIONS} are allowed",
+            "an instance has {} tokens and {} versions; at most {MAX_TOKENS} and {MAX_VERSIONS} are allowed",
             tokens.len(),
             fields.versions.len()
         )));
@@ -235,7 +239,7 @@ impl<'a> Fields<'a> {
                     fields.versions.insert(feature, version);
                 }
                 (tag::ADDR..=tag::STATE | tag::TOKENS..=tag::VERSIONS, _) => {
-                    return Err(bad(format!("field {} of an instance is of another type", field.tag)));
+                    return Err(bad(format!("field {} of an instance has the wrong wire type", field.tag)));
                 }
                 _ => fields.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
             }
@@ -245,7 +249,7 @@ impl<'a> Fields<'a> {
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, CodecError> {
-    std::str::from_utf8(bytes).map_err(|_| bad("a text that is not UTF-8"))
+    std::str::from_utf8(bytes).map_err(|_| bad("a string field of an instance is not UTF-8"))
 }
 
 /// An entry of the map of feature versions.
@@ -255,7 +259,7 @@ fn version(mut entry: &[u8]) -> Result<(u64, u64), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Varint(number) } => feature = number,
             Field { tag: 2, payload: Payload::Varint(number) } => version = number,
-            Field { tag: 1 | 2, .. } => return Err(bad("a feature's version is of another type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("a feature version has the wrong wire type")),
             _ => {}
         }
     }

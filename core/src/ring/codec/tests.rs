@@ -309,33 +309,33 @@ fn hostile_rings_are_refused() {
     let too_many_tokens = InstanceProto { tokens: (0..4097).collect(), ..InstanceProto::default() };
     assert!(reason(&block(&entry("a", too_many_tokens))).contains("4097 tokens"));
     let too_large = InstanceProto { tokens: vec![u32::MAX; 16_000], ..InstanceProto::default() };
-    assert!(reason(&block(&entry("a", too_large))).contains("an instance of"));
+    assert!(reason(&block(&entry("a", too_large))).contains("bytes, more than 65536"));
     let long_zone = InstanceProto { zone: "z".repeat(1025), ..InstanceProto::default() };
-    assert!(reason(&block(&entry("a", long_zone))).contains("zone of 1025"));
+    assert!(reason(&block(&entry("a", long_zone))).contains("zone has 1025"));
     let long_id = "i".repeat(1025);
-    assert!(reason(&block(&entry(&long_id, InstanceProto::default()))).contains("id of 1025"));
+    assert!(reason(&block(&entry(&long_id, InstanceProto::default()))).contains("id has 1025"));
     let other_id = InstanceProto { id: "b".into(), ..InstanceProto::default() };
-    assert!(reason(&block(&entry("a", other_id))).contains("calls itself"));
-    assert!(reason(&block(&entry("", InstanceProto::default()))).contains("without an id"));
+    assert!(reason(&block(&entry("a", other_id))).contains("has a different id"));
+    assert!(reason(&block(&entry("", InstanceProto::default()))).contains("has no id"));
     let groups = [0x0B_u8; 10_000];
     assert!(reason(&block(&groups)).contains("wire type 3"));
-    assert!(reason(&block(&[0x0A, 0x05, 0x0A])).contains("cut short"));
+    assert!(reason(&block(&[0x0A, 0x05, 0x0A])).contains("truncated"));
     let crowd: Vec<u8> =
         (0..=MAX_INSTANCES).flat_map(|number| entry(&number.to_string(), InstanceProto::default())).collect();
     assert!(reason(&block(&crowd)).contains("more than 100000 instances"));
     let megabyte = InstanceProto { zone: "z".repeat(1 << 20), ..InstanceProto::default() };
-    assert!(reason(&block(&entry("a", megabyte))).contains("an instance of"));
+    assert!(reason(&block(&entry("a", megabyte))).contains("bytes, more than 65536"));
     let millions = [&[0x32, 0x80, 0x80, 0x80, 0x08][..], &vec![0; 16 << 20]].concat();
-    assert!(reason(&block(&raw_entry("a", &millions))).contains("an instance of"));
+    assert!(reason(&block(&raw_entry("a", &millions))).contains("bytes, more than 65536"));
     assert!(reason(&block(&raw_entry("a", &groups))).contains("wire type 3"));
     // An entry of no fields at all, and one whose key is a number.
-    assert!(reason(&block(&[0x0A, 0])).contains("without an id"));
-    assert!(reason(&block(&[0x0A, 2, 0x08, 1])).contains("another type"));
-    assert!(reason(&block(&[0x08, 1])).contains("another type"));
+    assert!(reason(&block(&[0x0A, 0])).contains("has no id"));
+    assert!(reason(&block(&[0x0A, 2, 0x08, 1])).contains("wrong wire type"));
+    assert!(reason(&block(&[0x08, 1])).contains("wrong wire type"));
     assert!(reason(&block(&[0x0A, 3, 0x0A, 1, 0xFF])).contains("UTF-8"));
     // No field number, and one that does not exist.
     assert!(reason(&block(&[0x00, 1])).contains("field number 0"));
-    assert!(reason(&block(&[0xFF; 9])).contains("cut short"));
+    assert!(reason(&block(&[0xFF; 9])).contains("truncated"));
     assert!(reason(&block(&[0xFF; 11])).contains("64 bits"));
     let mut stuffed = Vec::new();
     put_bytes(&mut stuffed, 77, &vec![1; MAX_UNKNOWN]);

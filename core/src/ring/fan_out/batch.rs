@@ -40,7 +40,7 @@ pub struct Batch<F, E> {
 
 /// The calls of a [`Batch`] that were under way when it was decided. As a future it is ready when all have ended; what
 /// they return is dropped.
-#[must_use = "the calls that are still under way end when this is dropped: spawn it"]
+#[must_use = "dropping this cancels the calls still in flight; spawn or await it"]
 pub struct Rest<F>(FuturesUnordered<Call<F>>);
 
 /// A call, with its place among the others.

@@ -71,11 +71,11 @@ impl Lifecycle {
         match self.life.phase {
             Phase::Leaving { give_up } if now.mono >= give_up => {
                 self.life.unwritten =
-                    Some("LEAVING could not be written, so others take our entry for that of one that serves");
+                    Some("LEAVING could not be written, so other nodes may still send requests to this instance");
                 self.sleep(now);
             }
             Phase::Unregistering { give_up } if now.mono >= give_up => {
-                self.life.unwritten = Some("our entry could not be removed, and may stay in the ring");
+                self.life.unwritten = Some("this instance's entry could not be removed and may stay in the ring");
                 self.finish();
             }
             _ => {}

@@ -19,7 +19,7 @@ impl Lifecycle {
     #[must_use]
     pub fn not_ready_reason(&self, now: Now) -> Option<String> {
         if self.is_leaving() {
-            return Some(format!("instance {} leaves", self.id));
+            return Some(format!("instance {} is leaving the ring", self.id));
         }
         if self.life.ready {
             return None;
@@ -82,10 +82,10 @@ impl Lifecycle {
             seen.state == InstanceState::Active && seen.addr == self.life.own.addr && !seen.tokens.is_empty()
         };
         if !seen.is_some_and(shown) {
-            return Some(format!("instance {id} is written, but the ring as this node sees it does not show it yet"));
+            return Some(format!("instance {id} is registered, but this node's view of the ring does not show it yet"));
         }
         let others = self.robbed_by().join(", ");
-        (!others.is_empty()).then(|| format!("instance {id} owns nothing: all of its tokens are those of {others}"))
+        (!others.is_empty()).then(|| format!("instance {id} owns nothing: all of its tokens are owned by {others}"))
     }
 
     /// Who has all of the instance's tokens before it, so that it owns nothing; a few of them. Empty when it owns

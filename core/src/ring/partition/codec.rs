@@ -153,11 +153,11 @@ fn decode(mut bytes: &[u8]) -> Result<PartitionRingDesc, CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Bytes(entry) } => partitions.push(partition(entry)?),
             Field { tag: 2, payload: Payload::Bytes(entry) } => owners.push(owner(entry)?),
-            Field { tag: 1 | 2, .. } => return Err(bad("a map of the ring is of another type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("the partition or owner map has the wrong wire type")),
             field => unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
         if partitions.len().max(owners.len()) > MAX_ENTRIES {
-            return Err(bad(format!("more than {MAX_ENTRIES} partitions or owners")));
+            return Err(bad(format!("the ring has more than {MAX_ENTRIES} partitions or owners")));
         }
     }
     Ok(PartitionRingDesc {
@@ -173,12 +173,12 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Varint(key) } => number = key as i32,
             Field { tag: 2, payload: Payload::Bytes(value) } => message = value,
-            Field { tag: 1 | 2, .. } => return Err(bad("an entry of the partitions is of another type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("a partition map entry has the wrong wire type")),
             _ => {}
         }
     }
     if number < 0 {
-        return Err(bad(format!("a partition with the number {number}")));
+        return Err(bad(format!("partition number {number} is negative")));
     }
     let (mut partition, mut tokens) =
         (Partition { state: PartitionState::Unknown(0), ..Partition::default() }, Vec::new());
@@ -197,15 +197,15 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
             (4, Payload::Varint(copy)) => id = Some(*copy as i32),
             (5, Payload::Varint(locked)) => partition.state_change_locked = *locked != 0,
             (6, Payload::Varint(date)) => partition.state_change_locked_timestamp = *date as i64,
-            (1..=6, _) => return Err(bad(format!("field {} of a partition is of another type", field.tag))),
+            (1..=6, _) => return Err(bad(format!("field {} of a partition has the wrong wire type", field.tag))),
             _ => partition.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
         if tokens.len() > MAX_TOKENS {
-            return Err(bad(format!("a partition with more than {MAX_TOKENS} tokens")));
+            return Err(bad(format!("a partition has more than {MAX_TOKENS} tokens")));
         }
     }
     if let Some(id) = id.filter(|id| *id != number) {
-        return Err(bad(format!("partition {number} calls itself {id}")));
+        return Err(bad(format!("partition {number} has a different number in its entry: {id}")));
     }
     // dskit sorts them when it reads a ring.
     tokens.sort_unstable();
@@ -220,13 +220,13 @@ fn owner(mut entry: &[u8]) -> Result<(Arc<str>, PartitionOwner), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Bytes(key) } => id = key,
             Field { tag: 2, payload: Payload::Bytes(value) } => message = value,
-            Field { tag: 1 | 2, .. } => return Err(bad("an entry of the owners is of another type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("an owner map entry has the wrong wire type")),
             _ => {}
         }
     }
-    let id = std::str::from_utf8(id).map_err(|_| bad("an owner whose id is not UTF-8"))?;
+    let id = std::str::from_utf8(id).map_err(|_| bad("an owner id is not UTF-8"))?;
     if id.is_empty() || id.len() > MAX_TEXT {
-        return Err(bad(format!("an owner whose id has {} bytes, 1 to {MAX_TEXT} are allowed", id.len())));
+        return Err(bad(format!("an owner id has {} bytes, but must have 1 to {MAX_TEXT}", id.len())));
     }
     let mut owner = PartitionOwner { state: OwnerState::Unknown(0), ..PartitionOwner::default() };
     while let Some(field) = Field::next(&mut message).map_err(bad)? {
@@ -234,7 +234,7 @@ fn owner(mut entry: &[u8]) -> Result<(Arc<str>, PartitionOwner), CodecError> {
             (1, Payload::Varint(partition)) => owner.partition = *partition as i32,
             (2, Payload::Varint(state)) => owner.state = OwnerState::from_number(*state as i32),
             (3, Payload::Varint(date)) => owner.updated_timestamp = *date as i64,
-            (1..=3, _) => return Err(bad(format!("field {} of an owner is of another type", field.tag))),
+            (1..=3, _) => return Err(bad(format!("field {} of an owner has the wrong wire type", field.tag))),
             _ => owner.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
     }

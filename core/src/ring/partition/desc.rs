@@ -153,7 +153,7 @@ impl std::fmt::Display for PartitionState {
 
 /// A name that no state of a partition has which people can ask for.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name:?} is no state of a partition: it must be one of PENDING, ACTIVE, INACTIVE")]
+#[error("{name:?} is not a valid partition state: it must be one of PENDING, ACTIVE, INACTIVE")]
 pub struct UnknownPartitionState {
     /// The name.
     pub name: String,
@@ -198,7 +198,7 @@ pub enum PartitionError {
         partition: i32,
     },
     /// Its state does not allow it.
-    #[error("partition {partition} is {from}, and cannot become {to}")]
+    #[error("partition {partition} is {from} and cannot become {to}")]
     NotAllowed {
         /// Its number.
         partition: i32,

@@ -85,7 +85,7 @@ fn a_change_that_does_not_fit_is_refused() {
     let ring = ring(3);
     let error = |change| Plan::of(&ring, &options(3, false), &[change]).unwrap_err().to_string();
     assert_eq!(error(remove("i7")), "there is no instance \"i7\" in this ring");
-    assert_eq!(error(add("i1", "")), "there is an instance \"i1\" in this ring already");
+    assert_eq!(error(add("i1", "")), "instance \"i1\" is already in this ring");
     let all = ["i0", "i1", "i2"].map(remove);
     let plan = Plan::of(&ring, &options(3, false), &all).unwrap();
     assert_eq!((plan.keys_to_copy, plan.after, plan.share_to_copy), (0, Balance::default(), 0.0));
