@@ -1,65 +1,65 @@
-//! What of a value from another node may enter: the step between decoding it and joining it.
+//! Admission: filters a value received from another node after it is decoded and before it is joined.
 //!
-//! A join has to obey its laws for every value, so it cannot look at a clock. What is wrong with *when* an entry was
-//! written is judged here, once, where it comes in from outside: [`Codec::admit`](super::Codec::admit). What is
-//! refused is not lost for good. Its writer sends it again, and whoever was wrong about the time may be right then.
+//! A join must obey its laws for every value, so it cannot depend on a clock. Timestamps are therefore checked once,
+//! when a value arrives, in [`Codec::admit`](super::Codec::admit). A refused entry is not lost permanently: its writer
+//! sends it again, and the faulty clock may have been corrected by then.
 
 use super::value::Value;
 
-/// What a store knows about the key of a value that arrived.
+/// The store's current state for the key of an incoming value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Known<'a> {
-    /// The stored value, tombstones included; `None` for a key that is new here.
+    /// The stored value, including tombstones, or `None` if the key is new to this node.
     pub value: Option<&'a Value>,
-    /// Tombstones that were forgotten after their time; see
+    /// Tombstones that expired and were removed from the value. See
     /// [`Mergeable::forgotten`](super::Mergeable::forgotten).
     pub forgotten: Option<&'a Value>,
 }
 
-/// What became of a value that arrived.
+/// The result of filtering an incoming value with [`Codec::admit`](super::Codec::admit).
 #[derive(Clone, Debug)]
 pub struct Admitted {
-    /// What of it may be joined.
+    /// The part of the value that may be joined.
     pub value: Value,
-    /// How much was refused, and why.
+    /// The number of refused entries, by reason.
     pub refused: Refused,
-    /// The names of some of those that were refused for being dated ahead, for people.
+    /// The names of some entries refused for a timestamp in the future, for diagnostics.
     pub ahead: Vec<String>,
-    /// What must be gossiped to others: tombstones of entries that came back although they were removed.
+    /// A value to gossip in response: the tombstones of removed entries that a peer sent again.
     pub reply: Option<Value>,
 }
 
 impl From<Value> for Admitted {
-    /// All of it, as most values are taken.
+    /// Admits the whole value.
     fn from(value: Value) -> Self {
         Self { value, refused: Refused::default(), ahead: Vec::new(), reply: None }
     }
 }
 
-/// How many entries were refused, by reason.
+/// Counts of refused entries, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Refused {
-    /// Dated further in the future than clocks may differ.
+    /// Entries whose timestamp is further in the future than the allowed clock skew.
     pub future: u64,
-    /// Without a date: at or before 1970.
+    /// Entries without a timestamp (at or before the Unix epoch).
     pub undated: u64,
-    /// New here, and so old that everybody has forgotten whether they were removed.
+    /// Entries unknown to this node and so old that any tombstone for them would have expired.
     pub stale: u64,
-    /// Removed here, and no newer than their removal.
+    /// Entries that this node has removed and that are no newer than their removal.
     pub removed: u64,
-    /// Not refused, though in the future or too old, because most of the entries are: then it is more likely that
-    /// this node's clock is wrong than that all the others are.
+    /// Entries that were accepted although they appear too new or too old. When most entries appear so, the local clock
+    /// is more likely to be wrong than all the others.
     pub own_clock: u64,
 }
 
 impl Refused {
-    /// Whether there is anything to gossip.
+    /// Returns `true` if all counts are zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The counts with the names of their reasons.
+    /// Returns each count with the name of its reason.
     #[must_use]
     pub const fn by_reason(&self) -> [(&'static str, u64); 5] {
         [

@@ -1,8 +1,7 @@
-//! Proof that gossip arrives: now and then a node writes a beacon with its time, and everybody sees how old it is when
-//! it comes. The value, its codec and the rules are those of dskit's propagation delay tracker, so the two read each
-//! other's.
+//! Measures gossip propagation delay. Nodes periodically write a timestamped beacon, and each receiver records its age
+//! on arrival. The value, codec and rules match dskit's propagation delay tracker, so the two interoperate.
 //!
-//! There is about one beacon an interval for the whole cluster: whoever finds none that is younger writes one.
+//! A node writes a beacon only if it sees no recent one, so the whole cluster writes about one per interval.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,33 +13,33 @@ use super::snappy;
 use super::value::{Mergeable, Value};
 use crate::clock::Now;
 
-/// The key of the beacons (dskit: `propagation_tracker.go`).
+/// The key under which beacons are stored (dskit: `propagation_tracker.go`).
 pub const BEACONS_KEY: &str = "memberlist-propagation-delay-tracker";
 
-/// Id of their codec.
+/// The codec id for beacons.
 pub const BEACONS_CODEC: &str = "propagationDelayTracker";
 
-/// Largest value before compression, in bytes.
+/// Maximum size of the value before compression, in bytes.
 const MAX_DECLARED: usize = 1 << 20;
 
-/// How many of the latest beacons the worst delay is of.
+/// Number of recent beacons over which the worst delay is computed.
 const LATEST: usize = 10;
 
 /// A beacon. (dskit: `BeaconDesc`)
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Beacon {
-    /// When it was written, by the clock of its writer, in milliseconds since the Unix epoch.
+    /// The time of writing by the writer's clock, in milliseconds since the Unix epoch.
     #[prost(int64, tag = "1")]
     pub published_at: i64,
-    /// When it was removed; 0 for one that is there.
+    /// The time of removal, or 0 if the beacon has not been removed.
     #[prost(int64, tag = "2")]
     pub deleted_at: i64,
-    /// The name of its writer.
+    /// The name of the node that wrote the beacon.
     #[prost(string, tag = "3")]
     pub published_by: String,
 }
 
-/// All beacons, by a random number each. (dskit: `PropagationDelayTrackerDesc`)
+/// All beacons, keyed by a random id. (dskit: `PropagationDelayTrackerDesc`)
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Beacons {
     /// The beacons.
@@ -49,7 +48,7 @@ pub struct Beacons {
 }
 
 impl Mergeable for Beacons {
-    /// The later one wins; of two from the same moment the one that was removed later.
+    /// The later `published_at` wins. On a tie, the later `deleted_at` wins.
     fn join(&mut self, other: &Self, _: Now) -> Option<Self> {
         let mut change = Self::default();
         for (id, theirs) in &other.beacons {
@@ -130,33 +129,33 @@ fn bad(reason: &str) -> CodecError {
     CodecError::new(BEACONS_CODEC, reason)
 }
 
-/// What a node does about beacons.
+/// Publishes beacons for one node and tracks the delay of those it receives.
 #[derive(Debug)]
 pub struct BeaconTracker {
     own: String,
     interval: Duration,
     lifetime: Duration,
-    /// Beacons from before are no news.
+    /// Start time of the tracker. Older beacons are ignored.
     begun: i64,
     seen: BTreeSet<u64>,
     latest: VecDeque<Duration>,
-    /// When the last one of another node came.
+    /// When a beacon from another node last arrived.
     heard: Option<Now>,
 }
 
-/// How gossip arrives.
+/// A summary of recent gossip propagation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Arrival {
-    /// The longest way of the latest ten beacons; `None` before the first.
+    /// The longest delay among the last ten beacons, or `None` before the first one.
     pub worst: Option<Duration>,
-    /// How long ago the last one came, or this node began.
+    /// Time since the last beacon arrived, or since the tracker started.
     pub silent: Duration,
-    /// Whether that is longer than it should be.
+    /// Whether `silent` exceeds ten beacon intervals.
     pub overdue: bool,
 }
 
 impl BeaconTracker {
-    /// For the node of this name.
+    /// Creates a tracker for the node named `own`.
     #[must_use]
     pub fn new(own: &str, interval: Duration, lifetime: Duration, now: Now) -> Self {
         Self {
@@ -170,8 +169,8 @@ impl BeaconTracker {
         }
     }
 
-    /// What to write now: old beacons are removed, and a new one with this number is there when no other one is young.
-    /// `None` when there is nothing to do.
+    /// Returns the value to write, or `None` if nothing changes. Removes expired beacons, and adds one with this `id`
+    /// if no recent beacon exists.
     pub fn renew(&mut self, now: Now, known: &Beacons, id: u64) -> Option<Beacons> {
         let (mut next, millis) = (known.clone(), now.unix_millis());
         let age = |beacon: &Beacon| {
@@ -182,7 +181,7 @@ impl BeaconTracker {
                 beacon.deleted_at = millis;
             }
         }
-        // One from a clock that is hours ahead must not pass for young all that time.
+        // Use the absolute difference, so that a beacon from a clock hours ahead does not stay recent for hours.
         let is_young = |beacon: &Beacon| Duration::from_millis(millis.abs_diff(beacon.published_at)) < self.interval;
         if !next.beacons.values().any(|beacon| beacon.deleted_at == 0 && is_young(beacon)) {
             self.seen.insert(id);
@@ -192,7 +191,8 @@ impl BeaconTracker {
         (next != *known).then_some(next)
     }
 
-    /// The way of each beacon that is new here. One from ahead of our clock has none: the clocks differ by more.
+    /// Returns the delay of each newly received beacon. Beacons timestamped in the future are skipped, because the
+    /// clock skew exceeds their delay.
     pub fn hear(&mut self, now: Now, known: &Beacons) -> Vec<Duration> {
         let mut delays = Vec::new();
         for (id, beacon) in &known.beacons {
@@ -211,13 +211,13 @@ impl BeaconTracker {
         delays
     }
 
-    /// How gossip arrives here.
+    /// Returns a summary of recent propagation to this node.
     #[must_use]
     pub fn arrival(&self, now: Now) -> Arrival {
         let since = self.heard.map_or(self.begun, |heard| heard.unix_millis());
         let silent = u64::try_from(now.unix_millis().saturating_sub(since)).unwrap_or_default();
         let silent = Duration::from_millis(silent);
-        // One's own beacons show nothing, and the same node may write several in a row.
+        // Allow ten intervals: local beacons prove nothing, and one node may write several in a row.
         Arrival { worst: self.latest.iter().max().copied(), silent, overdue: silent > self.interval * 10 }
     }
 }
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn beacons_keep_the_laws() {
-        // A number has one writer.
+        // Each id has a single writer.
         let samples = [(1, 1000, 0), (1, 1000, 2000), (1, 1000, 3000), (1, 1500, 0), (2, 1000, 0)];
         let samples = samples.map(|(id, published_at, deleted_at)| Beacons {
             beacons: [(id, Beacon { published_at, deleted_at, published_by: id.to_string() })].into(),

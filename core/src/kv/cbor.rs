@@ -1,4 +1,4 @@
-//! A codec for any mergeable value that serde can serialise: CBOR on the wire, JSON for people.
+//! A codec for any mergeable value that serde can serialise. Uses CBOR on the wire and JSON for display.
 
 use std::marker::PhantomData;
 
@@ -9,10 +9,10 @@ use super::codec::{Codec, CodecError};
 use super::pair::MAX_VALUE_LEN;
 use super::value::{Mergeable, Value};
 
-/// Encodes values of type `T` as CBOR.
+/// A codec that encodes values of type `T` as CBOR.
 ///
-/// Two replicas are compared by their bytes in places, so the encoding should be canonical: keep maps in a
-/// `BTreeMap`, not a `HashMap`.
+/// Replicas are sometimes compared by their bytes, so the encoding should be canonical. Use `BTreeMap` rather than
+/// `HashMap` inside `T`.
 ///
 /// ```
 /// # use annulus_core as annulus;
@@ -31,7 +31,8 @@ pub struct CborCodec<T> {
 }
 
 impl<T> CborCodec<T> {
-    /// A codec with this id. The id travels with every value: all nodes must use the same one for the same type.
+    /// Creates a codec with the given id. The id is sent with every value, so all nodes must use the same id for the
+    /// same type.
     pub fn new(id: impl Into<String>) -> Self {
         Self { id: id.into(), value: PhantomData }
     }
@@ -66,12 +67,12 @@ impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
                 self.error(format!("the value has {} bytes, more than the limit of {MAX_VALUE_LEN}", bytes.len()))
             );
         }
-        // The decoder limits nesting to 128 levels, and serde caps what it allocates on the word of a length.
+        // The decoder limits nesting to 128 levels, and serde caps allocations based on a declared length.
         serde_cbor::from_slice::<T>(bytes).map(Value::new).map_err(|error| self.error(error))
     }
 
     fn empty(&self) -> Option<Value> {
-        // `T` need not have a default, but what holds entries is a map or a list to serde.
+        // `T` may not implement `Default`, but serde represents a collection as a map or a list, so try those.
         const EMPTY_MAP: &[u8] = &[0xa0];
         const EMPTY_LIST: &[u8] = &[0x80];
         const TWO_MAPS: &[u8] = &[0x82, 0xa0, 0xa0];

@@ -1,4 +1,4 @@
-//! Codecs: how a value becomes the bytes that a store or a peer keeps, and which codec belongs to which key.
+//! Codecs, which convert values to and from bytes, and the registry that maps keys to codecs.
 
 mod registered;
 
@@ -15,32 +15,30 @@ use super::roll::Roll;
 use super::value::{Joined, Value, ValueError};
 use crate::clock::Now;
 
-/// Translates one type of value.
+/// Encodes and decodes one type of value.
 ///
-/// The id travels with every gossiped value, so it is part of the protocol (`ringDesc` for rings).
+/// The id is sent with every gossiped value, so it is part of the protocol. Rings use `ringDesc`.
 ///
-/// A node survives a codec that panics: what was being handled is left out, the key named among the
-/// node's problems, and what others send of that key dropped for a while. Not so where a binary is
-/// built with `panic = "abort"`.
+/// A node survives a panic in a codec. It skips the value being handled, reports the key as a problem, and drops
+/// incoming updates for that key for a while. This protection does not apply to binaries built with `panic = "abort"`.
 pub trait Codec: Send + Sync + 'static {
-    /// The name on the wire. Asked once, when the codec is registered.
+    /// Returns the codec's id on the wire. Called once, at registration.
     fn id(&self) -> &str;
 
     /// Encodes a value.
     ///
     /// # Errors
-    /// [`CodecError`] when the value is of another type.
+    /// Returns [`CodecError`] if the value has the wrong type.
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError>;
 
-    /// Decodes bytes that may come from anywhere.
+    /// Decodes untrusted bytes. Implementations must not panic, and must keep allocations proportional to the input.
     ///
     /// # Errors
-    /// [`CodecError`] when they are not a value of this codec or exceed its limits. Never panics, and never allocates
-    /// more than the bytes justify.
+    /// Returns [`CodecError`] if the bytes are not a valid value or exceed the codec's limits.
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError>;
 
-    /// Decodes bytes of a value that will be joined into a `stored` one. What the two have in common may be shared,
-    /// which spares memory and comparisons; the result is the same as that of [`Codec::decode`], the default.
+    /// Decodes a value that will be joined into `stored`. The result must equal that of [`Codec::decode`], but may
+    /// share data with `stored` to save memory and comparisons. The default calls [`Codec::decode`].
     ///
     /// # Errors
     /// As [`Codec::decode`].
@@ -49,122 +47,125 @@ pub trait Codec: Send + Sync + 'static {
         self.decode(bytes)
     }
 
-    /// A value with nothing inside, which the gossip store keeps for a key that was deleted before it heard what was in
-    /// it. `None`, the default, when the type has no such value: then such a delete is not passed on.
+    /// Returns an empty value. The gossip store keeps it for a key that is deleted before its value is known. The
+    /// default is `None`, in which case such a delete is not propagated.
     fn empty(&self) -> Option<Value> {
         None
     }
 
-    /// Whether values of this codec go before all others where not everything fits: into the state of a push/pull.
-    /// Rings do. Asked once, when the codec is registered. The default is no.
+    /// Returns `true` if values of this codec have priority when a push/pull cannot hold all keys, as rings do. Called
+    /// once, at registration. The default is `false`.
     fn goes_first(&self) -> bool {
         false
     }
 
-    /// Whether other programs than Annulus know values of this codec, such as Go servers on dskit. If not, members that
-    /// do not say that they are of ours are not sent any. Asked once, when the codec is registered. The default is yes.
+    /// Returns `true` if programs other than Annulus, such as Go servers using dskit, understand this codec. If
+    /// `false`, values are sent only to members that identify themselves as Annulus nodes. Called once, at
+    /// registration. The default is `true`.
     fn is_known_to_others(&self) -> bool {
         true
     }
 
     /// Joins an update into a stored value. The default is [`Value::join`].
     ///
-    /// A codec of values that others store by rules of their own can follow those rules here: every store asks it when
-    /// it writes. Updates on their way between two stores are joined by [`Value::join`] all the same, because there the
-    /// order is nobody's.
+    /// Override this to follow another implementation's merge rules; every store calls it on write. Updates in transit
+    /// between two stores are still combined with [`Value::join`], because they have no defined order.
     ///
     /// # Errors
-    /// [`ValueError`] when the two are of different types, or their type panicked.
+    /// Returns [`ValueError`] if the values have different types or the type's code panicked.
     fn join(&self, stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
         stored.join(update, now)
     }
 
-    /// What has to be joined into `base` (absent: into nothing) to obtain `new`. The default is [`Value::delta`].
+    /// Returns the value to join into `base` to obtain `new`. A `base` of `None` counts as empty. The default is
+    /// [`Value::delta`].
     ///
-    /// Every store asks it when a compare-and-swap hands it a whole value, and when a key is new. A codec whose
-    /// [`Codec::join`] takes something out of the stored value first says here what is then to be joined.
+    /// Every store calls this when a compare-and-swap writes a whole value, and when a key is created. If
+    /// [`Codec::join`] removes entries from the stored value before joining, override this method to match.
     ///
     /// # Errors
-    /// [`ValueError`] when the two are of different types, or their type panicked.
+    /// Returns [`ValueError`] if the values have different types or the type's code panicked.
     fn delta(&self, new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value>, ValueError> {
         new.delta(base, now)
     }
 
-    /// Whether a change is all of the update that led to it, and nothing else. Then a store passes on the bytes that
-    /// came, instead of encoding them once more. The default is no, which is always right.
+    /// Returns `true` if `change` is exactly the `update` that caused it. The store then forwards the received bytes
+    /// without encoding them again. The default, `false`, is always safe.
     fn is_all_of(&self, change: &Value, update: &Value) -> bool {
         let _ = (change, update);
         false
     }
 
-    /// For values whose entries say again and again that they are still there: what lets the gossip store say so in few
-    /// bytes. The default is none. Only our own values have it so far, and it may change.
+    /// Returns a tracker that lets the gossip store send this value's heartbeats in the compact encoding. The default
+    /// is `None`. Only built-in values implement this, and it may change.
     #[doc(hidden)]
     fn roll(&self, key: &str) -> Option<Box<dyn Roll>> {
         let _ = key;
         None
     }
 
-    /// What of a value from another node may be joined; see [`super::admission`]. The default is all of it.
+    /// Filters a value received from another node before it is joined; see [`Admitted`]. The default admits the whole
+    /// value.
     fn admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Admitted {
         let _ = (known, now);
         incoming.into()
     }
 
-    /// The value for people and scripts.
+    /// Converts a value to JSON, for display and for scripts.
     ///
     /// # Errors
-    /// [`CodecError`] when the value is of another type.
+    /// Returns [`CodecError`] if the value has the wrong type.
     fn to_json(&self, value: &Value) -> Result<serde_json::Value, CodecError>;
 
-    /// The value that a person or script sent; the inverse of [`Codec::to_json`] where that makes sense.
+    /// Parses a value from JSON. Where supported, this is the inverse of [`Codec::to_json`].
     ///
     /// # Errors
-    /// [`CodecError`] when the codec does not take JSON, or not this.
+    /// Returns [`CodecError`] if the JSON is invalid for this codec, or the codec does not support JSON input (the
+    /// default).
     fn parse_json(&self, json: serde_json::Value) -> Result<Value, CodecError> {
         let _ = json;
         Err(CodecError::new(self.id(), "values of this codec cannot be written as JSON"))
     }
 }
 
-/// Bytes or a value that a codec does not take. Nothing was changed.
+/// An error from encoding or decoding a value. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("codec {codec}: {reason}")]
 pub struct CodecError {
-    /// Which codec.
+    /// The codec's id.
     pub codec: String,
-    /// What is wrong.
+    /// A description of the failure.
     pub reason: String,
     panicked: Option<Panicked>,
 }
 
 impl CodecError {
-    /// An error of this codec.
+    /// Creates an error for the codec with the given id.
     pub fn new(codec: &str, reason: impl Into<String>) -> Self {
         Self { codec: codec.to_owned(), reason: reason.into(), panicked: None }
     }
 
-    /// The panic of the codec, if that is what went wrong.
+    /// Returns the panic that caused this error, if there was one.
     #[must_use]
     pub const fn panicked(&self) -> Option<&Panicked> {
         self.panicked.as_ref()
     }
 }
 
-/// The codecs of one node, by id and by key.
+/// A node's registry of codecs, looked up by key and id.
 #[derive(Default)]
 pub struct Codecs {
-    /// In the order in which they are asked.
+    /// In lookup order.
     routes: RwLock<Vec<Arc<Route>>>,
     registered: AtomicU64,
     faults: Arc<Faults>,
     guests: RwLock<Guests>,
 }
 
-/// Most keys that nobody registered and whose values are passed on.
+/// Maximum number of unregistered keys that are relayed.
 const MOST_GUESTS: usize = 64;
 
-/// Codecs of values that are passed on though nobody here asks for them.
+/// Codecs for values that this node relays but does not use.
 #[derive(Default)]
 struct Guests {
     codecs: Vec<Arc<dyn Codec>>,
@@ -178,34 +179,35 @@ impl Codecs {
         self.add(Covers::Prefix, prefix, codec, false);
     }
 
-    /// Registers `codec` for this key and no other. It wins over every prefix; registering the same key again replaces
-    /// its codec.
+    /// Registers `codec` for exactly this key. It takes precedence over every prefix. Registering the same key again
+    /// replaces its codec.
     pub fn register_key(&self, key: &str, codec: Arc<dyn Codec>) {
         self.add(Covers::Key, key, codec, false);
     }
 
-    /// As [`Codecs::register_key`], for a key that belongs to gossip itself: it is not among the
-    /// [names](Codecs::prefixes) by which other stores are listed, so a move does not take it along.
+    /// Like [`Codecs::register_key`], but for a key that exists only in gossip. The key is omitted from
+    /// [`Codecs::prefixes`], so a migration does not copy it.
     pub fn register_apart(&self, key: &str, codec: Arc<dyn Codec>) {
         self.add(Covers::Key, key, codec, true);
     }
 
-    /// The same for all keys that begin so.
+    /// Like [`Codecs::register_apart`], but for every key that begins with `prefix`.
     pub fn register_prefix_apart(&self, prefix: &str, codec: Arc<dyn Codec>) {
         self.add(Covers::Prefix, prefix, codec, true);
     }
 
-    /// Registers a codec for keys that no other one is registered for: what others gossip as its values is kept and
-    /// passed on, and can be looked at. Up to 64 keys; a move to another store leaves them out.
+    /// Registers a fallback codec for keys that have no codec of their own. Values that peers gossip with this codec's
+    /// id are stored, relayed and can be inspected. At most 64 such keys are accepted, and a migration does not copy
+    /// them.
     pub fn register_guest(&self, codec: Arc<dyn Codec>) {
         self.guests.write().codecs.push(codec);
     }
 
-    /// Takes in a key that nobody registered, if there is a codec for guests of this id.
+    /// Registers an unknown key if a guest codec with this id exists.
     fn take_in(&self, key: &str, id: &str) -> Option<Arc<Route>> {
         let mut guests = self.guests.write();
         let codec = guests.codecs.iter().find(|codec| codec.id() == id).cloned()?;
-        // Somebody may have been faster.
+        // Another thread may have registered the key in the meantime.
         if self.route(key).is_none() {
             if guests.keys == MOST_GUESTS {
                 return None;
@@ -218,7 +220,7 @@ impl Codecs {
 
     fn add(&self, covers: Covers, name: &str, codec: Arc<dyn Codec>, apart: bool) {
         let id = guarded("id", || codec.id().to_owned()).unwrap_or_else(|fault| {
-            // Without a name it fits nothing that anybody sends.
+            // An empty id matches no incoming value.
             Label::new(name, self.faults.clone()).note(&fault);
             String::new()
         });
@@ -237,7 +239,7 @@ impl Codecs {
         let (route, name) = (Arc::new(route), name.as_str());
         let is_replaced = |known: &Route| (known.covers, known.name.as_str()) == (covers, name);
         let mut routes = self.routes.write();
-        // Dropped when the lock is free again: its codec's `Drop` is the application's, too.
+        // Drop these after releasing the lock, because a codec's `Drop` is application code.
         let replaced: Vec<_> = routes.iter().filter(|known| is_replaced(known)).cloned().collect();
         routes.retain(|known| !is_replaced(known));
         routes.push(route);
@@ -250,13 +252,13 @@ impl Codecs {
         drop(replaced);
     }
 
-    /// The codec for a key. It never panics: what the registered one does is an error of this.
+    /// Returns the codec for a key. The returned codec converts panics of the registered codec into errors.
     #[must_use]
     pub fn for_key(&self, key: &str) -> Option<Arc<dyn Codec>> {
         self.of_key(key).map(|codec| codec as Arc<dyn Codec>)
     }
 
-    /// The codec for a key, if it is the one that the wire named.
+    /// Returns the codec for a key if its id equals `id`.
     #[must_use]
     pub fn for_key_and_id(&self, key: &str, id: &str) -> Option<Arc<dyn Codec>> {
         self.of_key_and_id(key, id).map(|codec| codec as Arc<dyn Codec>)
@@ -271,19 +273,19 @@ impl Codecs {
         route.filter(|route| route.id == id).map(|route| self.keyed(route, key))
     }
 
-    /// Whether a codec of this id is registered for any key.
+    /// Returns `true` if a codec with this id is registered for any key.
     pub(super) fn knows_id(&self, id: &str) -> bool {
         let routes = self.routes.read();
         routes.iter().any(|route| route.id == id)
     }
 
-    /// Whether values of this key go before all others where not everything fits.
+    /// Returns `true` if this key has priority when a push/pull cannot hold all keys.
     pub(super) fn goes_first(&self, key: &str) -> bool {
         self.route(key).is_some_and(|route| route.goes_first)
     }
 
-    /// Whether both keys have the codec of one registration: the keys below a prefix have, but for those that another
-    /// one covers more closely.
+    /// Returns `true` if both keys resolve to the same registration. Keys under one prefix do, unless a more specific
+    /// registration covers one of them.
     pub(super) fn belong_together(&self, one: &str, other: &str) -> bool {
         let routes = [one, other].map(|key| self.route(key));
         matches!(routes, [Some(one), Some(other)] if Arc::ptr_eq(&one, &other))
@@ -299,23 +301,23 @@ impl Codecs {
         Arc::new(KeyCodec { route, label })
     }
 
-    /// What the application's code did wrong on this node.
+    /// Returns this node's record of panics in application code.
     pub fn faults(&self) -> &Faults {
         &self.faults
     }
 
-    /// How many times a codec was registered: whoever follows the names sees by it that they may have changed.
+    /// Returns the number of registrations so far. A change means that [`Codecs::prefixes`] may have changed.
     pub fn registered(&self) -> u64 {
         self.registered.load(Ordering::Acquire)
     }
 
-    /// All registered prefixes and keys, to list a shared store by. Of what is found below them, that is ours which
-    /// [`Codecs::for_key`] has a codec for.
+    /// Returns the registered prefixes and keys, except the gossip-only ones, for listing a shared store. A listed key
+    /// belongs to this node only if [`Codecs::for_key`] returns a codec for it.
     #[must_use]
     pub fn prefixes(&self) -> Vec<String> {
         let routes = self.routes.read();
         let mut names: Vec<_> = routes.iter().filter(|route| !route.apart).map(|route| route.name.clone()).collect();
-        // A key may be registered under the name of a prefix.
+        // The same name may be registered as both a key and a prefix.
         names.sort_unstable();
         names.dedup();
         names
@@ -334,7 +336,7 @@ mod tests {
 
     use super::*;
 
-    /// A codec that is nothing but its name.
+    /// A codec that has only an id.
     struct Named(&'static str);
 
     impl Codec for Named {
@@ -380,7 +382,7 @@ mod tests {
             ("rin", None),
             ("", None),
             ("a/ring", None),
-            // Below the prefix, and no ring.
+            // A key under the prefix that is not a ring.
             ("limits/ring.bak", Some("limits")),
             ("limits/", Some("limits")),
             ("limits/flags/a", Some("flags")),

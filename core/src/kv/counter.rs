@@ -1,4 +1,4 @@
-//! A ready-made mergeable value: a number that many add to.
+//! A mergeable counter.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,16 +7,16 @@ use super::value::Mergeable;
 use crate::clock::Now;
 use crate::shared_map::Change;
 
-/// A number that many nodes add to and subtract from at the same time, and nothing of it is lost.
+/// A counter that many nodes can increment and decrement concurrently without losing updates.
 ///
-/// It has a part for each of those who count, and its value is the sum. Two copies join by taking the further one of
-/// each part, so a part must have one writer at a time: give [`Counter::add`] the id of the node, and use it in a
-/// compare-and-swap. A part stays for as long as the counter does, so names that are made anew for every process add
-/// up.
+/// The counter keeps one part per writer, and its value is the sum of the parts. A join keeps the more advanced copy of
+/// each part, so a part must have only one writer at a time. Pass the node's id to [`Counter::add`] and call it inside
+/// a compare-and-swap. Parts are never removed, so writer names that change with every restart accumulate.
 ///
 /// ```
-/// use annulus_core::clock::Now;
-/// use annulus_core::kv::{Counter, Mergeable};
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::{Counter, Mergeable};
 ///
 /// let (mut here, mut there) = (Counter::default(), Counter::default());
 /// here.add("node-1", 5);
@@ -31,7 +31,7 @@ pub struct Counter {
     parts: DigestMap<Part>,
 }
 
-/// What one of them has counted. Both numbers only grow.
+/// One writer's totals. Both only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Part {
     added: u64,
@@ -39,7 +39,7 @@ struct Part {
 }
 
 impl Part {
-    /// The further one of each number.
+    /// Returns the field-wise maximum.
     fn max(self, other: Self) -> Self {
         Self { added: self.added.max(other.added), subtracted: self.subtracted.max(other.subtracted) }
     }
@@ -60,18 +60,18 @@ impl MapEntry for Part {
 }
 
 impl Counter {
-    /// The sum. Takes time in proportion to how many count.
+    /// Returns the sum of all parts. Takes time proportional to the number of writers.
     #[must_use]
     pub fn value(&self) -> i128 {
         self.parts.values().map(|part| i128::from(part.added) - i128::from(part.subtracted)).sum()
     }
 
-    /// Adds to the part of whoever counts.
+    /// Adds `amount` on behalf of the writer `who`.
     pub fn add(&mut self, who: &str, amount: u64) {
         self.change(who, |part| part.added = part.added.saturating_add(amount));
     }
 
-    /// Subtracts, in the part of whoever counts.
+    /// Subtracts `amount` on behalf of the writer `who`.
     pub fn subtract(&mut self, who: &str, amount: u64) {
         self.change(who, |part| part.subtracted = part.subtracted.saturating_add(amount));
     }
@@ -85,7 +85,7 @@ impl Counter {
         }
     }
 
-    /// What of `newer` is further than here, whole parts.
+    /// Returns the parts in which `newer` is ahead of `self`.
     fn behind(&self, newer: &Self) -> Self {
         let mut ahead = DigestMap::new();
         for Change { key, before, after } in newer.parts.changes_since(&self.parts) {

@@ -1,4 +1,4 @@
-//! The entries of a mergeable value, with a fingerprint that is kept up.
+//! A map for the entries of a mergeable value, with an incrementally maintained digest.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -14,49 +14,49 @@ use super::total::Total;
 use crate::prefetch::prefetch;
 use crate::shared_map::{self, Change, SharedMap};
 
-/// What a [`DigestMap`] must know of its entries.
+/// An entry of a [`DigestMap`].
 pub trait MapEntry {
-    /// What the entry adds to the [digest](DigestMap::digest) of its map: a hash of the entry under its key, equal
-    /// exactly when both are, as far as the digest is about them.
+    /// Returns the entry's contribution to the map's [digest](DigestMap::digest): a hash of the key and the entry. Two
+    /// hashes are equal exactly when the keys and the hashed fields are.
     fn digest(&self, key: &str) -> u128;
 
-    /// Whether another entry under the same key adds the same. Asked before anything is hashed.
+    /// Returns `true` if `other` has the same digest under the same key. Checked first, to avoid hashing.
     fn same_digest(&self, other: &Self) -> bool;
 
-    /// Whether the entry says that there is none any more.
+    /// Returns `true` if the entry marks a removal.
     fn is_tombstone(&self) -> bool;
 }
 
-/// Entries by name, whose copies share what they have in common ([`SharedMap`]). A change costs what it changes, and so
-/// do the digest and the list of tombstones, once somebody has asked for them.
+/// A map from names to entries whose clones share structure ([`SharedMap`]). The digest and the tombstone list are
+/// computed on first use and updated incrementally afterwards.
 pub struct DigestMap<V> {
     entries: SharedMap<Arc<str>, Arc<V>>,
-    /// The sum over all entries, if it is known.
+    /// The sum of all entry digests, once computed.
     sum: Total<u128>,
-    /// Which entries are tombstones, if it is known.
+    /// The names of the tombstones, once computed.
     tombstones: Total<SharedMap<Arc<str>, ()>>,
 }
 
 impl<V> DigestMap<V> {
-    /// An empty map.
+    /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Self {
         Self { entries: SharedMap::new(), sum: Total::new(), tombstones: Total::new() }
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is none.
+    /// Returns `true` if the map has no entries.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// The entry of a name.
+    /// Returns the entry for a key.
     #[must_use]
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
@@ -65,57 +65,57 @@ impl<V> DigestMap<V> {
         self.entries.get(key).map(|value| &**value)
     }
 
-    /// The entry of a name, to be shared.
+    /// Returns the shared pointer to the entry for a key.
     #[must_use]
     pub fn get_shared(&self, key: &str) -> Option<&Arc<V>> {
         self.entries.get(key)
     }
 
-    /// The name and the entry, both to be shared.
+    /// Returns the shared pointers to a key and its entry.
     #[must_use]
     pub fn get_entry(&self, key: &str) -> Option<(&Arc<str>, &Arc<V>)> {
-        // As a rule it is written next, and then the counts of its neighbours are raised.
+        // A write usually follows and increments the neighbours' reference counts, so prefetch them.
         let counts = |(name, value): &Named<V>| Arc::strong_count(name) + Arc::strong_count(value);
         self.entries.get_entry_among(key, |entries| prefetch(entries.iter().map(counts)))
     }
 
-    /// Whether there is an entry of this name.
+    /// Returns `true` if the map has an entry for the key.
     #[must_use]
     pub fn contains_key(&self, key: &str) -> bool {
         self.entries.contains_key(key)
     }
 
-    /// All entries, in the order of their names.
+    /// Iterates over the entries in key order.
     #[must_use]
     pub fn iter(&self) -> Iter<'_, V> {
         Iter(self.entries.iter())
     }
 
-    /// All entries, to be shared.
+    /// Iterates over shared pointers to the entries, in key order.
     #[must_use]
     pub fn iter_shared(&self) -> shared_map::Iter<'_, Arc<str>, Arc<V>> {
         self.entries.iter()
     }
 
-    /// All names, in order.
+    /// Iterates over the keys in order.
     pub fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
         self.entries.keys()
     }
 
-    /// All entries without their names.
+    /// Iterates over the entries without their keys.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.entries.values().map(|value| &**value)
     }
 
-    /// The entries that were written since one map was a copy of the other, in the order of their names: see
-    /// [`SharedMap::changes_since`]. An entry that was written as it was is among them; one that was not touched is
-    /// not.
+    /// Iterates in key order over the entries written since one map was cloned from the other; see
+    /// [`SharedMap::changes_since`]. Includes entries that were rewritten with an equal value.
     pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Change<'a, Arc<str>, Arc<V>>> {
         self.entries.changes_since_but(&earlier.entries, is_shared)
     }
 
-    /// The entries that `other` has and this map has not, or not that very one, each with ours: all that a join has to
-    /// look at. Costs what the other one holds, and of two copies of one map what was written since.
+    /// Iterates over the entries of `other` that this map lacks or does not share, each with the local entry. A join
+    /// needs to examine only these. The cost is proportional to the size of `other` or, for two clones of one map, to
+    /// the writes since cloning.
     pub fn news_of<'a>(
         &'a self,
         other: &'a Self,
@@ -123,13 +123,13 @@ impl<V> DigestMap<V> {
         self.news_of_but(other, is_shared)
     }
 
-    /// The same, and on a walk through both maps it passes over entries that are known to be the `same`.
+    /// Like `news_of`, but a walk over both maps skips entries for which `same` returns `true`.
     pub(crate) fn news_of_but<'a>(
         &'a self,
         other: &'a Self,
         same: fn(&Named<V>, &Named<V>) -> bool,
     ) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Arc<V>>, &'a Arc<V>)> {
-        // To look a few up is less than to pass over all that are here.
+        // Looking up a few entries is cheaper than walking the whole map.
         let few = other.len() < self.len() / 8;
         let found = few.then(|| other.entries.iter().map(|(key, theirs)| (key, self.entries.get(key), theirs)));
         let found =
@@ -139,35 +139,35 @@ impl<V> DigestMap<V> {
     }
 }
 
-/// An entry behind its name.
+/// A name and its entry.
 pub(crate) type Named<V> = (Arc<str>, Arc<V>);
 
 fn is_shared<V>((key, value): &Named<V>, (other, its): &Named<V>) -> bool {
-    // The texts are compared where the same entry is under two copies of its name, which is rare.
+    // Compare the strings only in the rare case that a shared entry has two separate copies of its name.
     Arc::ptr_eq(value, its) && (Arc::ptr_eq(key, other) || key == other)
 }
 
 impl<V: MapEntry> DigestMap<V> {
-    /// The sum of what all entries add, in any order. The first call looks at all of them; after it, each change brings
-    /// the sum up to date by what it changed.
+    /// Returns the order-independent sum of all entry digests. The first call visits every entry. Later changes update
+    /// the sum incrementally.
     #[must_use]
     pub fn digest(&self) -> u128 {
         let all = || self.iter().fold(0, |sum: u128, (key, value)| sum.wrapping_add(value.digest(key)));
         *self.sum.get_or_init(all)
     }
 
-    /// The names of all entries that are tombstones, in order. Kept up like the digest.
+    /// Iterates over the names of all tombstones, in order. The list is maintained like the digest.
     pub fn tombstones(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &())> {
         let tombstone = |(key, value): (&Arc<str>, &V)| value.is_tombstone().then(|| (key.clone(), ()));
         self.tombstones.get_or_init(|| self.iter().filter_map(tombstone).collect()).iter()
     }
 
-    /// A map of these entries, of which the last one counts where a name occurs twice. What this map has in common with
-    /// it is shared, so that the [changes](Self::changes_since) between the two can be told from what they hold.
+    /// Returns a map of `entries`; for duplicate names the last entry wins. The result shares structure with this map
+    /// where possible, so that [`changes_since`](Self::changes_since) between the two is cheap.
     #[must_use]
     pub fn replaced_by(&self, entries: Vec<(Arc<str>, Arc<V>)>) -> Self {
         let new: Self = entries.into_iter().collect();
-        // An update of a few has not much in common.
+        // A small update has little to share.
         if new.len() < self.len() / 2 {
             return new;
         }
@@ -185,7 +185,7 @@ impl<V: MapEntry> DigestMap<V> {
         shared
     }
 
-    /// Sets an entry.
+    /// Inserts an entry and returns the previous one.
     pub fn insert(&mut self, key: Arc<str>, value: impl Into<Arc<V>>) -> Option<Arc<V>> {
         let value = value.into();
         if self.sum.get().is_none() && self.tombstones.get().is_none() {
@@ -196,8 +196,7 @@ impl<V: MapEntry> DigestMap<V> {
         old
     }
 
-    /// Sets the entry of a name that is there, if `wanted` says so of the old one, and returns that. The name is looked
-    /// for once.
+    /// Replaces an existing entry if `wanted` accepts it, and returns the old entry. Does a single lookup.
     pub(crate) fn replace_if(&mut self, key: &str, value: &Arc<V>, wanted: impl FnOnce(&V) -> bool) -> Option<Arc<V>> {
         let old = self.entries.replace_if(key, |old| wanted(old).then(|| value.clone()))?;
         self.count(key, Some(&old), Some(value));
@@ -211,7 +210,7 @@ impl<V: MapEntry> DigestMap<V> {
         Some(old)
     }
 
-    /// Removes all entries of which `keep` says no.
+    /// Keeps only the entries for which `keep` returns `true`.
     pub fn retain(&mut self, mut keep: impl FnMut(&Arc<str>, &V) -> bool) {
         let gone: Vec<Arc<str>> =
             self.iter().filter(|(key, value)| !keep(key, value)).map(|(key, _)| key.clone()).collect();
@@ -220,9 +219,9 @@ impl<V: MapEntry> DigestMap<V> {
         }
     }
 
-    /// Removes the tombstones of which `keep` says no, and returns how many there were. Nothing else is looked at.
+    /// Removes the tombstones for which `keep` returns `false`, and returns their number. Visits no other entries.
     pub fn retain_tombstones(&mut self, keep: impl Fn(&V) -> bool) -> usize {
-        // Every heartbeat is asked, and one entry is looked at sooner than a list is made.
+        // This runs for every heartbeat, and checking one entry is cheaper than building the list.
         if self.len() == 1 && !self.values().any(V::is_tombstone) {
             return 0;
         }
@@ -234,7 +233,7 @@ impl<V: MapEntry> DigestMap<V> {
         gone.len()
     }
 
-    /// Brings the totals that are known up to date with what was set.
+    /// Updates the cached totals after a write.
     fn count(&mut self, key: &str, old: Option<&V>, new: Option<&V>) {
         if let Some(tombstones) = self.tombstones.get_mut() {
             match new {
@@ -253,7 +252,7 @@ impl<V: MapEntry> DigestMap<V> {
 }
 
 impl<V: MapEntry + Clone> DigestMap<V> {
-    /// An entry, to change it. It is written when what this returns is dropped.
+    /// Returns a guard for modifying an entry. The change is stored when the guard is dropped.
     pub fn get_mut(&mut self, key: &str) -> Option<EntryMut<'_, V>> {
         let (key, value) = self.entries.get_entry(key)?;
         let (key, value) = (key.clone(), value.clone());
@@ -261,7 +260,7 @@ impl<V: MapEntry + Clone> DigestMap<V> {
     }
 }
 
-/// An entry of a [`DigestMap`] that may be changed.
+/// A guard that gives mutable access to an entry of a [`DigestMap`].
 pub struct EntryMut<'a, V: MapEntry> {
     map: &'a mut DigestMap<V>,
     key: Arc<str>,
@@ -290,7 +289,7 @@ impl<V: MapEntry> Drop for EntryMut<'_, V> {
     }
 }
 
-/// Hashes parts, each after its length, so that no two lists of parts have the same bytes.
+/// Hashes the parts with length prefixes, so that different lists never produce the same input.
 pub(crate) fn digest_of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
     let mut hash = Sha256::new();
     for part in parts {
@@ -300,7 +299,7 @@ pub(crate) fn digest_of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
     hash.finalize().iter().take(16).fold(0, |sum, byte| sum << 8 | u128::from(*byte))
 }
 
-/// All entries of a [`DigestMap`], in the order of their names.
+/// An iterator over the entries of a [`DigestMap`], in key order.
 #[derive(Clone)]
 pub struct Iter<'a, V>(shared_map::Iter<'a, Arc<str>, Arc<V>>);
 
@@ -340,7 +339,7 @@ impl<V, T: Into<Arc<V>>, const N: usize> From<[(Arc<str>, T); N]> for DigestMap<
     }
 }
 
-/// The entry of a name that is known to be there.
+/// Panics if the key is not in the map.
 impl<V> Index<&str> for DigestMap<V> {
     type Output = V;
 
@@ -393,7 +392,7 @@ impl<'de, V: Deserialize<'de>> Deserialize<'de> for DigestMap<V> {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<DigestMap<V>, A::Error> {
-                // How many there are is what the sender says, so nothing is reserved for them.
+                // The length comes from the sender and is untrusted, so do not preallocate.
                 let mut entries: Vec<(Arc<str>, V)> = Vec::new();
                 while let Some((key, value)) = map.next_entry::<String, V>()? {
                     entries.push((key.into(), value));

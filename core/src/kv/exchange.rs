@@ -1,10 +1,10 @@
-//! A compare-and-swap whose callback runs in the caller's task, wherever the store itself runs.
+//! A compare-and-swap whose callback runs in the caller's task, regardless of where the store runs.
 //!
-//! The store asks, the caller's future answers while it is polled: so the callback may borrow from its caller, take its
-//! time and read the store, and when it panics it takes its caller along and nobody else.
+//! The store sends a request, and the caller's future responds when it is polled. The callback can therefore borrow
+//! from the caller, take a long time and read the store, and a panic affects only the caller.
 //!
-//! To ask and to answer wakes a thread each. So where the store has the value [at hand](Store::at_hand), the caller
-//! decides first, and is asked only if it wants to write and the store then finds another one.
+//! The request and the response each wake a thread. To avoid that, the callback first runs on the [cached
+//! value](Store::at_hand) if there is one. It runs again only if it wants to write and the store finds another value.
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
@@ -17,21 +17,21 @@ use parking_lot::Mutex;
 use super::store::{CasAction, CasOutcome, Decide, Store, StoreError};
 use super::value::Value;
 
-/// Between the store, which asks, and the caller, who decides.
+/// The channel between the store and the caller.
 #[derive(Default)]
 struct Exchange(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     questions: VecDeque<(Option<Value>, Arc<Answer>)>,
-    /// The question that the caller is deciding.
+    /// The request that the caller is handling.
     deciding: Option<Arc<Answer>>,
     caller: Option<Waker>,
-    /// The caller waits no longer.
+    /// Whether the caller has stopped waiting.
     gone: bool,
 }
 
-/// Where the answer to one question goes.
+/// The slot for the response to one request.
 #[derive(Default)]
 struct Answer(Mutex<Awaited>);
 
@@ -42,7 +42,7 @@ struct Awaited {
 }
 
 impl Exchange {
-    /// The store asks. What comes out is ready when the caller has decided.
+    /// Sends a request from the store. The future resolves when the caller has responded.
     fn ask(self: &Arc<Self>, current: Option<Value>) -> impl Future<Output = CasAction> + Send + use<> {
         let (exchange, answer) = (self.clone(), Arc::<Answer>::default());
         let caller = {
@@ -52,7 +52,7 @@ impl Exchange {
         };
         caller.into_iter().for_each(Waker::wake);
         poll_fn(move |context| {
-            // Looked at under both locks, so that a caller who goes now either sees the waker or is seen to be gone.
+            // Hold both locks, so that a caller being dropped either sees the waker or is seen to be gone.
             let state = exchange.0.lock();
             let mut awaited = answer.0.lock();
             if let Some(action) = awaited.action.take() {
@@ -66,12 +66,12 @@ impl Exchange {
         })
     }
 
-    /// The next question that somebody still waits for.
+    /// Returns the next request that the store is still waiting on.
     fn next(&self, context: &Context<'_>) -> Option<(Option<Value>, Arc<Answer>)> {
         let mut state = self.0.lock();
         loop {
             match state.questions.pop_front() {
-                // The store's side was dropped: it asked anew, or it has ended.
+                // The store dropped its side: it sent a new request or has stopped.
                 Some((_, answer)) if Arc::strong_count(&answer) == 1 => {}
                 Some(question) => {
                     state.deciding = Some(question.1.clone());
@@ -96,7 +96,7 @@ impl Answer {
     }
 }
 
-/// The caller's end: what was asked and never answered is over when the caller is.
+/// The caller's side. Dropping it aborts all unanswered requests.
 struct Caller(Arc<Exchange>);
 
 impl Drop for Caller {
@@ -114,10 +114,10 @@ impl Drop for Caller {
     }
 }
 
-/// A compare-and-swap on `store`, with the callback in this task.
+/// Runs a compare-and-swap on `store`, calling `f` in the current task.
 ///
 /// # Errors
-/// What the store says.
+/// Returns the store's error.
 pub async fn cas_here<F>(store: &dyn Store, key: &str, mut f: F) -> Result<CasOutcome, StoreError>
 where
     F: FnMut(Option<&Value>) -> CasAction + Send,
@@ -127,7 +127,7 @@ where
     let asked = exchange.clone();
     let mut decided = store.at_hand(key).map(|seen| (f(Some(&seen)), seen));
     let decide: Decide = Box::new(move |current| match decided.take() {
-        // As in every store, a callback that wrote nothing is not asked again: callers keep its reason for giving up.
+        // As in every store, do not rerun a callback that wrote nothing: callers keep its reason for aborting.
         Some((action @ (CasAction::Keep | CasAction::Abort(_)), _)) => Box::pin(ready(action)),
         Some((action, seen)) if current.as_ref().is_some_and(|current| current.is_same(&seen)) => {
             Box::pin(ready(action))
@@ -140,7 +140,7 @@ where
             if let Poll::Ready(result) = Pin::new(&mut operation).poll(context) {
                 return Poll::Ready(result);
             }
-            // After that poll, so that a store which is polled in this task has asked by now.
+            // Check after polling, so that a store driven by this task has already sent its request.
             let Some((current, answer)) = exchange.next(context) else { return Poll::Pending };
             let action = f(current.as_ref());
             exchange.0.lock().deciding = None;

@@ -1,16 +1,15 @@
-//! The boundary around code of the application: its codecs and its values.
+//! Panic isolation for application code: codecs and value types.
 //!
-//! A codec and a [`Mergeable`](super::Mergeable) are written by whoever embeds a node, and what they are given comes
-//! from other nodes. So they are called in one way only: under [`guarded`], which turns a panic into [`Panicked`].
-//! [`Codecs`] wraps every codec that is registered, [`Value`] every operation on what is inside, its `Debug` and its
-//! `Drop` included. Nothing behind this boundary can end an actor, whatever of an application's it handles.
+//! The embedding application supplies codecs and [`Mergeable`](super::Mergeable) types, and their input comes from
+//! other nodes. They are therefore always called through [`guarded`], which converts a panic into [`Panicked`].
+//! [`Codecs`] wraps every registered codec. [`Value`] wraps every operation on its contents, including `Debug` and
+//! `Drop`. As a result, a panic in this code cannot stop an actor.
 //!
-//! A value that came through a codec carries a [`Label`]: the key under which it is kept. By that a fault is counted
-//! and reported to whoever [listens](Faults::listen) under the name of the key, wherever it happens. The gossip store
-//! puts such a key into quarantine: for a while what others send of it is dropped without a look, because they send it
-//! again and again.
+//! A value that has passed through a codec carries a [`Label`] with its key. Faults are counted under that key and
+//! reported to the [listener](Faults::listen), wherever they occur. The gossip store then quarantines the key: it drops
+//! incoming updates for a while, because peers would keep sending the same data.
 //!
-//! With `panic = "abort"` nothing can be caught, and all of this is void.
+//! With `panic = "abort"`, panics cannot be caught and none of this applies.
 //!
 //! [`Codecs`]: super::Codecs
 //! [`Value`]: super::Value
@@ -27,35 +26,35 @@ use parking_lot::Mutex;
 
 use crate::backoff::Backoff;
 
-/// The longest message of a panic that is kept, in bytes. It may contain what others sent.
+/// Maximum length of a stored panic message, in bytes. The message may contain data from peers.
 const MAX_MESSAGE: usize = 300;
 
-/// Keys whose faults are counted each for itself. Others decide how many keys there are.
+/// Maximum number of keys with their own fault count. Peers control how many keys exist.
 const MOST_KEYS: usize = 1024;
 
-/// The quarantines of a key. What was dropped meanwhile comes again with the push/pull after it.
+/// Quarantine durations for a key. The next push/pull recovers updates dropped during a quarantine.
 const QUARANTINE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// A key without a fault for this long begins anew with the shortest quarantine.
+/// After this long without a fault, a key's quarantine resets to the shortest duration.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(600);
 
-/// Code of the application panicked: of a codec, or of a type of value.
+/// A panic in an application's codec or value type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{operation}` of the codec or value type panicked: {message}")]
 pub struct Panicked {
     /// The function that was called, such as `decode` or `join`.
     pub operation: &'static str,
-    /// The message of the panic, at most 300 bytes of it.
+    /// The panic message, truncated to 300 bytes.
     pub message: String,
 }
 
-/// Calls code of the application.
+/// Calls application code and catches a panic.
 ///
-/// What it may have left half-done is its own, and dropped: nobody looks at a value again over which it panicked.
+/// This is unwind-safe because a value that panicked is dropped and never used again.
 pub(crate) fn guarded<R>(operation: &'static str, f: impl FnOnce() -> R) -> Result<R, Panicked> {
     catch_unwind(AssertUnwindSafe(f)).map_err(|payload| {
         let message = message_of(&*payload);
-        // A payload is a value of the application, too. One whose drop panics leaves another, which is then left alone.
+        // The payload is application data too. If dropping it panics, leak the new payload.
         if let Err(another) = catch_unwind(AssertUnwindSafe(move || drop(payload))) {
             std::mem::forget(another);
         }
@@ -73,14 +72,14 @@ fn message_of(payload: &(dyn Any + Send)) -> String {
     text.get(..end).unwrap_or_default().to_owned()
 }
 
-/// Called for each fault, with the key.
+/// A callback that receives each fault and its key.
 type Listener = Box<dyn Fn(&str, &Panicked) + Send + Sync>;
 
-/// The faults of an application's code on one node.
+/// A node's record of panics in application code.
 #[derive(Default)]
 pub struct Faults {
     total: AtomicU64,
-    /// How many keys are in `keys`: mostly none, and then nobody takes the lock.
+    /// The length of `keys`. It is usually zero, which lets readers skip the lock.
     tracked: AtomicUsize,
     keys: Mutex<BTreeMap<Box<str>, OfKey>>,
     listener: OnceLock<Listener>,
@@ -95,17 +94,17 @@ struct OfKey {
 }
 
 impl Faults {
-    /// Who is called with each fault from now on. Only the first one is.
+    /// Sets the listener that is called for each fault. Only the first call has an effect.
     pub fn listen(&self, listener: impl Fn(&str, &Panicked) + Send + Sync + 'static) {
         let _ = self.listener.set(Box::new(listener));
     }
 
-    /// All faults so far.
+    /// Returns the total number of faults.
     pub fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// How many faults of this key are remembered.
+    /// Returns the number of faults recorded for this key.
     pub fn of_key(&self, key: &str) -> u64 {
         match self.tracked.load(Ordering::Acquire) {
             0 => 0,
@@ -118,7 +117,7 @@ impl Faults {
         {
             let mut keys = self.keys.lock();
             if !keys.contains_key(key) && keys.len() >= MOST_KEYS {
-                // Room for the new one: those who were not in quarantine go first, then the one that is out soonest.
+                // Evict a key that was never quarantined, or else the one whose quarantine ends first.
                 let soonest = keys.iter().min_by_key(|(_, of_key)| of_key.until).map(|(key, _)| key.clone());
                 soonest.and_then(|key| keys.remove(&key));
             }
@@ -130,7 +129,7 @@ impl Faults {
         }
     }
 
-    /// Puts a key into quarantine, each time for longer. Returns for how long.
+    /// Quarantines a key and returns the duration, which grows with each repetition.
     pub fn quarantine(&self, key: &str, now: Instant) -> Duration {
         let mut keys = self.keys.lock();
         let Some(of_key) = keys.get_mut(key) else { return Duration::ZERO };
@@ -143,7 +142,7 @@ impl Faults {
         quarantine
     }
 
-    /// Whether a key is in quarantine.
+    /// Returns `true` if the key is quarantined.
     pub fn in_quarantine(&self, key: &str, now: Instant) -> bool {
         self.tracked.load(Ordering::Acquire) > 0
             && self.keys.lock().get(key).is_some_and(|of_key| of_key.until.is_some_and(|until| until > now))
@@ -156,7 +155,7 @@ impl fmt::Debug for Faults {
     }
 }
 
-/// Under which key, and of which node, a value is kept: by this its faults are named.
+/// Identifies the key and the node that a value belongs to, for attributing faults.
 #[derive(Debug)]
 pub(crate) struct Label {
     key: Box<str>,

@@ -1,12 +1,12 @@
-//! The gossip store: every node holds all keys, changes travel as broadcasts, and push/pull repairs what they missed.
+//! The gossip store. Every node holds all keys, changes are broadcast, and push/pull repairs missed broadcasts.
 //!
-//! A pure core. Broadcasts that arrive, and the state that a push/pull brought, go in through [`GossipStore::handle`];
-//! what is to be broadcast and which keys changed come out of [`GossipStore::poll_output`]. Operations are plain
-//! method calls, because exactly one actor owns the store.
+//! This is a state machine without I/O. Pass received broadcasts and push/pull state to [`GossipStore::handle`], and
+//! read outgoing broadcasts and key changes from [`GossipStore::poll_output`]. Operations are plain method calls,
+//! because exactly one actor owns the store.
 //!
-//! Values only ever grow by [`join`](crate::kv::Mergeable::join): a compare-and-swap is turned into the difference
-//! between what its callback was given and what it returned, removed entries become tombstones, and the difference is
-//! joined. So replicas that saw the same changes hold the same value, in whatever order the changes came.
+//! Values change only by [`join`](crate::kv::Mergeable::join). A compare-and-swap is converted to the delta between the
+//! callback's input and output, with removed entries as tombstones, and that delta is joined. Replicas that have seen
+//! the same changes therefore hold the same value, regardless of order.
 //!
 //! ```
 //! use annulus_core::clock::Now;
@@ -77,20 +77,20 @@ pub struct GossipStore {
     stats: GossipStats,
     prints: Prints,
     comparing: Comparing,
-    /// The whole pairs that were taken last.
+    /// Recently merged broadcasts, for skipping duplicates.
     repeats: Repeats,
-    /// Whether somebody wants heartbeats at length.
+    /// Whether some member needs heartbeats in the full encoding.
     whole_wanted: bool,
 }
 
 impl GossipStore {
-    /// An empty store. Only keys that `codecs` knows are accepted; codecs may be registered later.
+    /// Creates an empty store. It accepts only keys that have a codec in `codecs`. Codecs may be registered later.
     #[must_use]
     pub fn new(config: GossipConfig, codecs: Arc<Codecs>) -> Self {
         Self::resume(config, codecs, Contents::default())
     }
 
-    /// A store that goes on with what another one held when its actor died.
+    /// Creates a store from the contents of one whose actor died.
     #[must_use]
     pub fn resume(config: GossipConfig, codecs: Arc<Codecs>, contents: Contents) -> Self {
         let stats = contents.lock().stats;
@@ -115,20 +115,19 @@ impl GossipStore {
         store
     }
 
-    /// Says whether there are members that do not understand [few bytes](crate::wire::compact): for them heartbeats are
-    /// encoded at length as well. Without this call there are.
+    /// Sets whether some members do not understand the [compact encoding](crate::wire::compact). If so, heartbeats are
+    /// also encoded in full. The default is `true`.
     pub const fn want_whole(&mut self, wanted: bool) {
         self.whole_wanted = wanted;
     }
 
-    /// A handle to everything needed to go on after a crash. It stays current by itself.
+    /// Returns a live handle to the state needed to resume after a crash.
     #[must_use]
     pub fn contents(&self) -> Contents {
         self.contents.clone()
     }
 
-    /// Takes what happened outside. Never fails: what is wrong with the bytes of others is counted in the
-    /// [statistics](Self::stats).
+    /// Processes an input. Never fails: invalid data from peers is counted in the [statistics](Self::stats).
     pub fn handle(&mut self, now: Now, input: Input) {
         match input {
             Input::UserMessage(bytes) => {
@@ -154,27 +153,27 @@ impl GossipStore {
         self.contents.lock().stats = self.stats;
     }
 
-    /// The next thing to do. Call it until it returns `None` after every input and every operation.
+    /// Returns the next output. After every input and operation, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.contents.lock().outputs.pop_front()
     }
 
-    /// When to send [`Input::Tick`]: tombstones or deleted keys may have expired then, or another node be asked whether
-    /// it holds the same.
+    /// Returns when to send the next [`Input::Tick`], which expires tombstones and deleted keys and starts comparisons
+    /// with peers.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let sweep = self.contents.lock().next_sweep;
         [sweep, self.comparing.at].into_iter().flatten().min()
     }
 
-    /// The current entry. A deleted key is absent.
+    /// Returns the current entry, or `None` if the key is missing or deleted.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<Entry> {
         let state = self.contents.lock();
         state.entries.get(key).and_then(entry)
     }
 
-    /// All keys that begin with `prefix`, in order.
+    /// Returns all keys that begin with `prefix`, in order.
     #[must_use]
     pub fn list(&self, prefix: &str) -> Vec<String> {
         let state = self.contents.lock();
@@ -187,13 +186,13 @@ impl GossipStore {
             .collect()
     }
 
-    /// Compare-and-swap. The callback is given the current value, tombstones included, or `None` for a missing or
-    /// deleted key, and runs exactly once: one actor owns the store, so nobody writes in between.
+    /// Runs a compare-and-swap. The callback receives the current value including tombstones, or `None` for a missing
+    /// or deleted key. It runs exactly once, because a single actor owns the store and no write can intervene.
     ///
     /// # Errors
-    /// [`StoreError::NoCodec`], [`StoreError::Aborted`], [`StoreError::Type`], [`StoreError::Panicked`],
-    /// [`StoreError::TooLarge`], and [`StoreError::Refused`] for a key that is empty or too long, or when there are too
-    /// many. Nothing is changed then.
+    /// Returns [`StoreError::NoCodec`], [`StoreError::Aborted`], [`StoreError::Type`], [`StoreError::Panicked`] or
+    /// [`StoreError::TooLarge`]. Returns [`StoreError::Refused`] if the key is empty or too long, or the store is full.
+    /// Nothing is changed on error.
     pub fn cas(
         &mut self,
         now: Now,
@@ -211,8 +210,8 @@ impl GossipStore {
         }
     }
 
-    /// A compare-and-swap that was decided elsewhere, on what [`Contents`] showed under this version. `None` when
-    /// somebody wrote in between: then it must be decided anew.
+    /// Applies an action that was computed from `version` of the key in [`Contents`]. Returns `None` if the key has
+    /// changed since, in which case the caller must retry.
     ///
     /// # Errors
     /// As for [`GossipStore::cas`].
@@ -224,7 +223,7 @@ impl GossipStore {
         action: CasAction,
     ) -> Result<Option<CasOutcome>, StoreError> {
         let found = self.lookup(key).map_or(0, |stored| stored.version);
-        // Who writes nothing has lost nothing.
+        // An action that writes nothing cannot conflict.
         if found != version && matches!(action, CasAction::Write(_) | CasAction::Join(_)) {
             return Ok(None);
         }
@@ -232,7 +231,7 @@ impl GossipStore {
         self.cas(now, key, &mut |_| decided.take().unwrap_or(CasAction::Keep)).map(Some)
     }
 
-    /// Joins `delta` into what is stored. A deleted key exists again, with `delta` as its value.
+    /// Joins `delta` into the stored value. A deleted key is recreated with `delta` as its value.
     ///
     /// # Errors
     /// As for [`GossipStore::cas`].
@@ -242,20 +241,20 @@ impl GossipStore {
         self.write(now, key, codec, stored, delta, merge::joined)
     }
 
-    /// Deletes a key. The delete of a key that this node has not heard of is passed on as well: another node may have
-    /// created it a moment ago.
+    /// Deletes a key. The delete is broadcast even if the key is unknown here, because another node may have just
+    /// created it.
     ///
     /// # Errors
-    /// [`StoreError::Type`] or [`StoreError::Panicked`] when the stored value does not encode with its codec (a bug in
-    /// the codec) and there is no [empty](Codec::empty) one to put in its place, and [`StoreError::Refused`] when there
-    /// are too many keys to remember one more.
+    /// Returns [`StoreError::Type`] or [`StoreError::Panicked`] if the stored value fails to encode (a codec bug) and
+    /// the codec has no [empty](Codec::empty) value to substitute. Returns [`StoreError::Refused`] if the key limit
+    /// leaves no room to record the delete.
     pub fn delete(&mut self, now: Now, key: &str) -> Result<(), StoreError> {
         let stored = self.lookup(key).or_else(|| write::unheard(&self.codecs, key));
         let Some(mut stored) = stored.filter(|stored| !stored.liveness.deleted) else { return Ok(()) };
         stored.liveness = stored.liveness.deleted(now);
         let merged = Merged::whole(stored.value.clone());
         let committed = match self.commit(now, key, stored.clone(), merged, None, Origin::Local) {
-            // What does not encode must go all the same: the delete then says nothing of what was inside.
+            // A value that fails to encode must still be deletable, so send the delete with an empty value.
             Err(error @ (CommitError::Encode | CommitError::Panicked(_))) => match stored.codec.empty() {
                 Some(empty) => self.commit(now, key, stored, Merged::whole(empty), None, Origin::Local),
                 None => Err(error),
@@ -265,9 +264,9 @@ impl GossipStore {
         committed.map(drop).map_err(|error| self.failure(key, &error))
     }
 
-    /// Queues the broadcasts of what was changed here within the last minute once more. For use after the actor that
-    /// holds the broadcast queue has died: what it had not sent yet would otherwise wait for a push/pull. And when the
-    /// first member comes that understands what only Annulus has.
+    /// Queues the local changes of the last minute for broadcast again. Call this after the actor that holds the
+    /// broadcast queue has died, or its unsent messages would wait for a push/pull. Also call it when the first member
+    /// appears that understands Annulus-only values.
     pub fn rebroadcast_own(&mut self, now: Now) {
         if self.config.node.is_some() {
             self.comparing.soon(now.mono);
@@ -304,14 +303,14 @@ impl GossipStore {
         }
     }
 
-    /// Counters.
+    /// Returns the store's counters.
     #[must_use]
     pub const fn stats(&self) -> &GossipStats {
         &self.stats
     }
 
-    /// All keys with their sizes, deleted ones included, for status pages. Encodes what changed since the last
-    /// push/pull.
+    /// Returns all keys with their sizes, including deleted keys, for status pages. Encodes any value that changed
+    /// since the last push/pull.
     #[must_use]
     pub fn describe(&self) -> Vec<KeyInfo> {
         let sizes: BTreeMap<_, _> =
@@ -328,12 +327,12 @@ impl GossipStore {
         state.entries.iter().map(info).collect()
     }
 
-    /// Whether values of this codec are only for members that say that they are of ours.
+    /// Returns `true` if values of this codec are sent only to Annulus members.
     fn is_only_ours(&self, codec: &KeyCodec) -> bool {
         !self.config.own_types_to_all && !codec.is_known_to_others()
     }
 
-    /// The codec of a key that is about to be written.
+    /// Validates a key that is about to be written and returns its codec.
     fn codec(&self, key: &str, operation: &'static str) -> Result<Arc<KeyCodec>, StoreError> {
         let codec = self.codecs.of_key(key).ok_or_else(|| StoreError::NoCodec { key: key.to_owned() })?;
         pair::check_key(key).map_err(|error| StoreError::Refused {
@@ -350,7 +349,7 @@ impl GossipStore {
     }
 }
 
-/// What readers see of a stored key.
+/// Returns the entry that readers see for a stored key.
 fn entry(stored: &Stored) -> Option<Entry> {
     (!stored.liveness.deleted).then(|| Entry { value: stored.value.clone(), version: stored.version })
 }

@@ -1,7 +1,7 @@
-//! Whether a type of your own merges as a store needs it: a check for your tests.
+//! A test helper that checks whether your own type obeys the merge laws.
 //!
-//! Replicas are joined in any order, some of them twice. A type that breaks a law of [`Mergeable`] still seems to work,
-//! until two nodes keep different values for ever.
+//! Replicas are joined in any order, and some more than once. A type that breaks a law of [`Mergeable`] may appear to
+//! work until two nodes diverge permanently.
 
 use std::fmt;
 
@@ -12,24 +12,24 @@ use crate::clock::Now;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Law {
-    /// Joining what is there already changes nothing, and says so.
+    /// Repeating a join changes nothing and returns `None`.
     Idempotent,
-    /// It does not matter which of two is joined into the other.
+    /// Joining `a` into `b` gives the same value as joining `b` into `a`.
     Commutative,
-    /// It does not matter which two of three are joined first.
+    /// The grouping of three joined values does not affect the result.
     Associative,
-    /// What a join returns is all that it changed: who joins that alone has the same.
+    /// A join returns its complete change: joining only that change gives the same value.
     Change,
-    /// What [`Mergeable::delta`] returns leads from the old value to the new one.
+    /// Joining the result of [`Mergeable::delta`] into the old value produces the new value.
     Delta,
 }
 
-/// A law that does not hold for some values.
+/// A violation of a merge law.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokenLaw {
-    /// Which one.
+    /// The law that was violated.
     pub law: Law,
-    /// For which values, and what came of them.
+    /// The input values and the results that show the violation.
     pub example: String,
 }
 
@@ -48,8 +48,8 @@ impl fmt::Display for BrokenLaw {
 
 impl std::error::Error for BrokenLaw {}
 
-/// Checks the laws for all pairs and triples of these values. Give it some that meet: with the same entries, the same
-/// times, removals. Twenty take some thousand joins.
+/// Checks the laws for all pairs and triples of `samples`. Include samples that conflict: the same entries, equal
+/// timestamps and removals. Twenty samples take thousands of joins.
 ///
 /// ```
 /// # use annulus_core as annulus;
@@ -70,7 +70,7 @@ impl std::error::Error for BrokenLaw {}
 /// ```
 ///
 /// # Errors
-/// [`BrokenLaw`]: the first law that does not hold, with an example.
+/// Returns the first [`BrokenLaw`] found, with an example.
 pub fn check<T: Mergeable + PartialEq>(samples: &[T], now: Now) -> Result<(), BrokenLaw> {
     let join = |one: &T, other: &T| {
         let mut both = one.clone();
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
     use crate::kv::LwwMap;
 
-    /// A number, joined as the constant says.
+    /// A number whose join rule is selected by the const parameter.
     #[derive(Clone, Debug, PartialEq)]
     struct Number<const RULE: char>(i64);
 
@@ -142,7 +142,7 @@ mod tests {
             self.0 = match RULE {
                 '+' => self.0 + other.0,
                 '<' => other.0,
-                // The distance decides, but not always.
+                // The result depends on the distance, except in some cases.
                 'd' if (self.0 - other.0).abs() > 2 => self.0.min(other.0),
                 _ => self.0.max(other.0),
             };

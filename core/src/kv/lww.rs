@@ -1,4 +1,4 @@
-//! A ready-made mergeable value: a map whose entries are written last-writer-wins.
+//! A mergeable last-writer-wins map.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -13,29 +13,30 @@ use super::value::Mergeable;
 use crate::clock::Now;
 use crate::shared_map::Change;
 
-/// Id of the codec that [`LwwMap::codec`] makes.
+/// The id of the codec returned by [`LwwMap::codec`].
 pub const LWW_MAP_CODEC: &str = "annulus.lwwmap";
 
-/// No clock is this wrong (the year 2500, in microseconds): such a stamp is damage, and would win over every write.
+/// The year 2500, in microseconds. A later stamp indicates corruption and would win over every write.
 const LATEST_MICROS: i64 = 16_725_225_600_000_000;
 
 /// A map from names to values in which the latest write of each entry wins.
 ///
-/// Copies share what they have in common, so a copy costs nothing, and a change of one entry among many what that entry
-/// costs.
+/// Clones share structure, so cloning is cheap and changing one entry does not copy the rest.
 ///
-/// Each entry carries the time of its last write in microseconds since the Unix epoch. The greater stamp wins; on
-/// equal stamps a removal wins over a value, and of two values the one whose CBOR encoding is greater. So any two
-/// replicas agree, as long as equal values have equal encodings (no `HashMap` inside `V`). A removed entry stays
-/// behind as a tombstone until the store forgets it. Entries stamped ahead of our clock are taken like others, for a
-/// clock that was wrong must not cost a write; only stamps beyond the year 2500 are not.
+/// Each entry has a stamp: the time of its last write, in microseconds since the Unix epoch. The greater stamp wins. On
+/// equal stamps, a removal wins over a value, and otherwise the greater CBOR encoding wins. Replicas therefore
+/// converge, provided that equal values have equal encodings (do not use `HashMap` inside `V`).
 ///
-/// In a compare-and-swap, change the map that the callback was given: [`LwwMap::insert`] then stamps later than the
-/// write that it replaces, even if that came from a faster clock.
+/// A removed entry remains as a tombstone until the store expires it. Stamps in the future are accepted, so that a
+/// wrong clock does not lose a write. Only stamps beyond the year 2500 are rejected.
+///
+/// In a compare-and-swap, modify the map that the callback receives. [`LwwMap::insert`] then stamps the entry later
+/// than the write that it replaces, even if that write came from a faster clock.
 ///
 /// ```
-/// use annulus_core::clock::Now;
-/// use annulus_core::kv::{LwwMap, Mergeable};
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::{LwwMap, Mergeable};
 ///
 /// let now = Now::read();
 /// let (mut here, mut there) = (LwwMap::new(), LwwMap::new());
@@ -58,7 +59,7 @@ pub struct LwwMap<V> {
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
 struct Slot<V> {
-    /// Left out for a tombstone. A value that serialises as null is not one: hence the presence, not the null, decides.
+    /// Omitted for a tombstone. A value may serialise as null, so only the field's absence marks a tombstone.
     #[serde(default = "Option::default", skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     value: Option<V>,
     /// Microseconds since the Unix epoch.
@@ -69,20 +70,20 @@ fn present<'de, V: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> R
     V::deserialize(deserializer).map(Some)
 }
 
-/// What a value of a [`LwwMap`] must be able to do.
+/// The bounds required of values in a [`LwwMap`].
 ///
 /// Implemented for every type that qualifies. `Serialize` must be deterministic.
 pub trait LwwValue: Clone + fmt::Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static {}
 
 impl<V: Clone + fmt::Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static> LwwValue for V {}
 
-/// As dates of entries have it.
+/// Returns `now` in microseconds since the Unix epoch, the unit of stamps.
 pub(super) fn micros(now: Now) -> i64 {
     i64::try_from(now.unix.as_micros()).unwrap_or(i64::MAX)
 }
 
 impl<V: LwwValue> Slot<V> {
-    /// The order of writes: total up to equality of encodings.
+    /// Orders two writes. Only writes with equal stamps and encodings compare equal.
     fn order(&self, other: &Self) -> Ordering {
         self.stamp.cmp(&other.stamp).then_with(|| match (&self.value, &other.value) {
             (None, None) => Ordering::Equal,
@@ -100,36 +101,36 @@ fn encoding<V: Serialize>(value: &V) -> Option<Vec<u8>> {
 }
 
 impl<V> LwwMap<V> {
-    /// An empty map.
+    /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Self {
         Self { entries: DigestMap::new() }
     }
 
-    /// The value of an entry.
+    /// Returns the value for a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&V> {
         self.entries.get(key).and_then(|slot| slot.value.as_ref())
     }
 
-    /// All entries, in order of their names. Tombstones are left out.
+    /// Iterates over the entries in key order, skipping tombstones.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
         self.entries.iter().filter_map(|(key, slot)| Some((&**key, slot.value.as_ref()?)))
     }
 
-    /// How many entries there are, tombstones not counted. Takes time in proportion to the size.
+    /// Returns the number of entries, excluding tombstones. Takes linear time.
     #[must_use]
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// Whether there is no entry. ([`Mergeable::is_empty`] counts tombstones as well.)
+    /// Returns `true` if the map has no entries. Unlike [`Mergeable::is_empty`], this ignores tombstones.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.iter().next().is_none()
     }
 
-    /// When an entry was last written or removed, in microseconds since the Unix epoch.
+    /// Returns when an entry was last written or removed, in microseconds since the Unix epoch.
     #[must_use]
     pub fn stamp(&self, key: &str) -> Option<i64> {
         self.entries.get(key).map(|slot| slot.stamp)
@@ -142,7 +143,7 @@ impl<V: LwwValue> LwwMap<V> {
         self.write(now, key.as_ref().into(), Some(value));
     }
 
-    /// Removes an entry and returns its value. A tombstone remains; an entry that does not exist leaves none.
+    /// Removes an entry and returns its value. Leaves a tombstone if the entry existed.
     pub fn remove(&mut self, now: Now, key: &str) -> Option<V> {
         let value = self.get(key)?.clone();
         self.write(now, key.into(), None);
@@ -154,8 +155,8 @@ impl<V: LwwValue> LwwMap<V> {
         self.entries.insert(key, Slot { value, stamp: micros(now).max(earliest) });
     }
 
-    /// The names that were written since this map was a copy of `earlier`, each with its value in both: what a watcher
-    /// has to look at. Costs what was written, and not what the maps hold.
+    /// Iterates over the entries that changed since this map was cloned from `earlier`, as `(key, old, new)`. The cost
+    /// is proportional to the number of writes, not to the size of the map.
     ///
     /// ```
     /// # use annulus_core::clock::Now;
@@ -176,14 +177,14 @@ impl<V: LwwValue> LwwMap<V> {
         changes.map(move |one| (&**one.key, value(one.before), value(one.after))).filter(|(_, old, new)| old != new)
     }
 
-    /// A fingerprint of all entries with their stamps, tombstones included: equal maps have equal digests on every
-    /// node. Costs what was written since it was last asked for.
+    /// Returns a fingerprint of all entries and stamps, including tombstones. Equal maps have equal digests on every
+    /// node. After the first call, the digest is maintained incrementally.
     #[must_use]
     pub fn digest(&self) -> u128 {
         self.entries.digest()
     }
 
-    /// The codec for maps of this type: CBOR, with the id [`LWW_MAP_CODEC`].
+    /// Returns a CBOR codec for this map type, with the id `annulus.lwwmap`.
     ///
     /// Its JSON form shows the stamps: `{"entry": {"value": …, "stamp": …}}`, without `value` for a tombstone. For
     /// plain JSON use [`LwwMap::from_plain_json`].
@@ -192,11 +193,11 @@ impl<V: LwwValue> LwwMap<V> {
         CborCodec::new(LWW_MAP_CODEC)
     }
 
-    /// A map from plain JSON, `{"entry": value}`, every entry written `now`. To be joined, or given to a
+    /// Builds a map from plain JSON, `{"entry": value}`, with every entry stamped `now`. Use the result in a join or a
     /// compare-and-swap.
     ///
     /// # Errors
-    /// When a value is not a `V`.
+    /// Returns an error if a value does not deserialise as `V`.
     pub fn from_plain_json(now: Now, json: serde_json::Map<String, serde_json::Value>) -> serde_json::Result<Self> {
         let stamp = micros(now);
         let slot =
@@ -243,7 +244,7 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
                 (old, Some(new)) if new.stamp < LATEST_MICROS && old.is_none_or(|old| new.order(old).is_gt()) => {
                     delta.push((key.clone(), new.clone()));
                 }
-                // An absent tombstone is not a removal: readers are given maps without them.
+                // A missing tombstone is not a removal, because readers receive maps without tombstones.
                 (Some(old), None) if old.value.is_some() => {
                     let stamp = micros(now).max(old.stamp.saturating_add(1));
                     delta.push((key.clone(), Arc::new(Slot { value: None, stamp })));

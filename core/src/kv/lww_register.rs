@@ -1,4 +1,4 @@
-//! A ready-made mergeable value: one value that is written as a whole.
+//! A mergeable last-writer-wins register.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,14 +6,15 @@ use super::lww::{LwwMap, LwwValue};
 use super::value::Mergeable;
 use crate::clock::Now;
 
-/// The name of the one entry.
+/// The name of the single entry.
 const ONLY: &str = "value";
 
-/// One value, of which the latest write counts; see [`LwwMap`], of which this is one entry.
+/// A single value for which the latest write wins. Behaves like one entry of a [`LwwMap`].
 ///
 /// ```
-/// use annulus_core::clock::Now;
-/// use annulus_core::kv::LwwRegister;
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::LwwRegister;
 ///
 /// let now = Now::read();
 /// let mut motto = LwwRegister::new();
@@ -29,13 +30,13 @@ pub struct LwwRegister<V> {
 }
 
 impl<V> LwwRegister<V> {
-    /// Without a value.
+    /// Creates an empty register.
     #[must_use]
     pub const fn new() -> Self {
         Self { entry: LwwMap::new() }
     }
 
-    /// The value, if there is one.
+    /// Returns the value, if one is set.
     #[must_use]
     pub fn get(&self) -> Option<&V> {
         self.entry.get(ONLY)

@@ -1,4 +1,4 @@
-//! A ready-made mergeable value: a set of names.
+//! A mergeable set of names.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,12 +6,13 @@ use super::lww::LwwMap;
 use super::value::Mergeable;
 use crate::clock::Now;
 
-/// A set of names that many nodes add to and remove from. Of what was done to one name the latest counts, and of the
-/// same microsecond the removal; see [`LwwMap`], which this is without values.
+/// A set of names that many nodes can modify concurrently. The latest operation on a name wins, and a removal wins a
+/// tie within the same microsecond. Behaves like a [`LwwMap`] without values.
 ///
 /// ```
-/// use annulus_core::clock::Now;
-/// use annulus_core::kv::LwwSet;
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::LwwSet;
 ///
 /// let now = Now::read();
 /// let mut blocked = LwwSet::new();
@@ -27,7 +28,7 @@ pub struct LwwSet {
 }
 
 impl LwwSet {
-    /// An empty set.
+    /// Creates an empty set.
     #[must_use]
     pub const fn new() -> Self {
         Self { members: LwwMap::new() }
@@ -38,29 +39,29 @@ impl LwwSet {
         self.members.insert(now, name, ());
     }
 
-    /// Removes a name. Returns whether it was there.
+    /// Removes a name. Returns `true` if it was in the set.
     pub fn remove(&mut self, now: Now, name: &str) -> bool {
         self.members.remove(now, name).is_some()
     }
 
-    /// Whether a name is in it.
+    /// Returns `true` if the set contains the name.
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
         self.members.get(name).is_some()
     }
 
-    /// All names, in order.
+    /// Iterates over the names in order.
     pub fn iter(&self) -> impl Iterator<Item = &str> {
         self.members.iter().map(|(name, ())| name)
     }
 
-    /// How many names there are. Takes time in proportion to the size.
+    /// Returns the number of names. Takes linear time.
     #[must_use]
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether there is none. ([`Mergeable::is_empty`] counts removed ones as well.)
+    /// Returns `true` if the set has no names. Unlike [`Mergeable::is_empty`], this ignores tombstones.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()

@@ -1,4 +1,4 @@
-//! A ready-made mergeable value: a map whose values merge themselves.
+//! A mergeable map of mergeable values.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use super::value::Mergeable;
 use crate::clock::Now;
 use crate::shared_map::Change;
 
-/// A map from names to values that are mergeable themselves: counters by tenant, sets by zone.
+/// A map from names to mergeable values, such as counters by tenant or sets by zone.
 ///
-/// What happens to an entry is merged by the rules of its value, also where two nodes make the same entry at the same
-/// time. A removal ends that: of what others wrote to the entry meanwhile nothing remains, and whoever makes it again
-/// begins anew.
+/// Concurrent changes to an entry are merged by the value's own rules, even if two nodes create the entry at the same
+/// time. A removal discards all concurrent writes to the entry, and a recreated entry starts empty.
 ///
 /// ```
-/// use annulus_core::clock::Now;
-/// use annulus_core::kv::{Counter, MergeMap, Mergeable};
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::{Counter, MergeMap, Mergeable};
 ///
 /// let now = Now::read();
 /// let mut here = MergeMap::<Counter>::new();
@@ -37,17 +37,17 @@ pub struct MergeMap<V> {
     entries: DigestMap<Life<V>>,
 }
 
-/// One life of an entry, from one removal to the next. Without a value it is a tombstone.
+/// One generation of an entry, between two removals. Without a value it is a tombstone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
 struct Life<V> {
     #[serde(default = "Option::default", skip_serializing_if = "Option::is_none")]
     value: Option<V>,
-    /// When the entry was removed last, in microseconds since the Unix epoch; 0 when it never was.
+    /// When the entry was last removed, in microseconds since the Unix epoch, or 0 if never.
     since: i64,
 }
 
-/// What a value of a [`MergeMap`] must be able to do. Implemented for every type that qualifies; `Serialize` must be
+/// The bounds required of values in a [`MergeMap`]. Implemented for every type that qualifies. `Serialize` must be
 /// deterministic.
 pub trait MergeValue: Mergeable + PartialEq + Serialize + DeserializeOwned {}
 
@@ -63,26 +63,26 @@ impl<V: MergeValue> MapEntry for Life<V> {
         self == other
     }
 
-    /// Also one whose value has tombstones, so that they are found.
+    /// Also `true` if the value contains tombstones, so that a sweep finds them.
     fn is_tombstone(&self) -> bool {
         self.value.as_ref().is_none_or(|value| value.clone().remove_tombstones(None) > 0)
     }
 }
 
 impl<V: MergeValue> Life<V> {
-    /// The tombstone that ends this life.
+    /// Returns the tombstone that ends this generation.
     fn removed(&self, now: Now) -> Self {
         Self { value: None, since: micros(now).max(self.since.saturating_add(1)) }
     }
 
-    /// What `theirs` adds to this, to be joined into it; `None` when that is nothing.
+    /// Returns the change that `theirs` would make to this entry, if any.
     fn news(&self, theirs: &Self, now: Now) -> Option<Self> {
         match theirs.since.cmp(&self.since) {
             std::cmp::Ordering::Greater => Some(theirs.clone()),
             std::cmp::Ordering::Less => None,
             std::cmp::Ordering::Equal => match (&self.value, &theirs.value) {
                 (_, None) => None,
-                // Made again after that removal.
+                // The entry was recreated after that removal.
                 (None, Some(_)) => Some(theirs.clone()),
                 (Some(mine), Some(theirs)) => {
                     let change = mine.clone().join(theirs, now)?;
@@ -94,26 +94,26 @@ impl<V: MergeValue> Life<V> {
 }
 
 impl<V> MergeMap<V> {
-    /// An empty map.
+    /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Self {
         Self { entries: DigestMap::new() }
     }
 
-    /// The value of an entry.
+    /// Returns the value for a name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&V> {
         self.entries.get(name).and_then(|life| life.value.as_ref())
     }
 
-    /// All entries, in order of their names. Removed ones are left out.
+    /// Iterates over the entries in name order, skipping removed ones.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
         self.entries.iter().filter_map(|(name, life)| Some((&**name, life.value.as_ref()?)))
     }
 }
 
 impl<V: MergeValue> MergeMap<V> {
-    /// Changes the value of an entry. One that is not there is made first.
+    /// Modifies an entry in place. A missing entry is first created with the default value.
     pub fn update(&mut self, name: &str, change: impl FnOnce(&mut V))
     where
         V: Default,
@@ -129,7 +129,7 @@ impl<V: MergeValue> MergeMap<V> {
         self.entries.insert(name.into(), life);
     }
 
-    /// Removes an entry. Returns whether it was there.
+    /// Removes an entry. Returns `true` if it existed.
     pub fn remove(&mut self, now: Now, name: &str) -> bool {
         let Some(known) = self.entries.get(name).filter(|life| life.value.is_some()) else { return false };
         let removed = known.removed(now);
@@ -175,11 +175,11 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
                     (Some(base), Some(value)) if old.since == new.since => {
                         value.delta(Some(base), now).map(|value| Life { value: Some(value), since: new.since })
                     }
-                    // Whoever made it was given a map without the tombstone.
+                    // The writer that created the entry saw a map without the tombstone.
                     (None, Some(_)) => Some(Life { value: new.value.clone(), since: old.since.max(new.since) }),
                     _ => old.news(new, now),
                 },
-                // An absent tombstone is not a removal: readers are given maps without them.
+                // A missing tombstone is not a removal, because readers receive maps without tombstones.
                 (Some(old), None) if old.value.is_some() => Some(old.removed(now)),
                 _ => None,
             };

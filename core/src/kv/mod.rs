@@ -1,17 +1,14 @@
-//! The key-value store: the contract of a store, mergeable values and their codecs, and the gossip store's core.
+//! The key-value layer: the store trait, mergeable values, codecs and the gossip store.
 //!
-//! - [`store`]: what every store keeps, whether it gossips, talks to Consul, or lives in this process.
-//! - [`value`], [`codec`]: what is stored, and how it becomes bytes. [`cbor`] is a codec for any value that serde
-//!   knows.
-//! - Values ready to use: [`lww`], a map of plain values; `lww_set` and `lww_register`; `counter`; and `merge_map`, a
-//!   map
-//!   of any of these.
-//! - `fault`: the boundary around what applications bring, their codecs and types; [`Panicked`] is what comes out of
-//!   it.
-//! - [`beacons`]: proof that gossip arrives.
-//! - [`laws`]: a check for types of applications.
-//! - [`typed`]: the client that applications use.
-//! - [`gossip`], [`pair`]: the gossip store and its wire form; [`roll`]: values whose entries have heartbeats.
+//! - [`store`]: the trait that all stores implement.
+//! - [`value`], [`codec`]: stored values and their encoding. [`cbor`] is a codec for any serde type.
+//! - [`LwwMap`], [`LwwSet`], [`LwwRegister`], [`Counter`], [`MergeMap`]: ready-made mergeable values.
+//! - `fault`: catches panics in application codecs and types, and reports them as [`Panicked`].
+//! - [`beacons`]: measures gossip propagation delay.
+//! - [`laws`]: checks the merge laws for application types.
+//! - [`typed`]: the client for applications.
+//! - [`gossip`], [`pair`]: the gossip store and its wire format.
+//! - [`roll`]: compact heartbeats for the entries of a value.
 
 pub mod admission;
 pub mod beacons;

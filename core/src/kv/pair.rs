@@ -1,8 +1,8 @@
-//! The wire form of gossiped keys: one `KeyValuePair` in a user message, many of them in the state of a push/pull.
+//! The wire format of gossiped keys. A user message holds one `KeyValuePair`, and a push/pull state holds many.
 //!
-//! The layout is that of dskit's `memberlist` package: a user message is the protobuf encoding of one pair and nothing
-//! else; the user state of a push/pull is, for each pair, its length as a big-endian `u32` and then its encoding, with
-//! no count and no checksum.
+//! The layout matches dskit's `memberlist` package. A user message is the protobuf encoding of one pair. The user state
+//! of a push/pull is a sequence of pairs, each prefixed with its length as a big-endian `u32`. It has no count and no
+//! checksum.
 //!
 //! ```
 //! use annulus_core::kv::pair::{KeyValuePair, append_state, read_state};
@@ -18,29 +18,28 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-/// Longest key that is sent or taken, in bytes.
+/// Maximum key length, in bytes.
 pub const MAX_KEY_LEN: usize = 512;
 
-/// Largest encoded value that is sent or taken, in bytes (16 MiB).
+/// Maximum size of an encoded value, in bytes (16 MiB).
 pub const MAX_VALUE_LEN: usize = 16 << 20;
 
-/// Longest codec id that is taken, in bytes.
+/// Maximum length of a codec id, in bytes.
 pub const MAX_CODEC_LEN: usize = 128;
 
-/// Largest encoding of one pair: its fields at their limits, and room for tags, lengths and fields that a newer
-/// version may add.
+/// Maximum size of an encoded pair: the field limits plus room for tags, lengths and future fields.
 pub const MAX_PAIR_LEN: usize = MAX_VALUE_LEN + MAX_KEY_LEN + MAX_CODEC_LEN + 1024;
 
-/// Bytes that each pair of a state adds to its own.
+/// Size of the length prefix of each pair in a state, in bytes.
 pub const STATE_FRAME: usize = 4;
 
-/// One key as it travels (dskit: `memberlist.KeyValuePair`).
+/// One key in its wire format (dskit: `memberlist.KeyValuePair`).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct KeyValuePair {
     /// The key.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// The value, or a change of it, encoded by the codec.
+    /// The encoded value or delta.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
     /// Id of the codec that encoded the value.
@@ -49,44 +48,43 @@ pub struct KeyValuePair {
     /// Whether the key is deleted.
     #[prost(bool, tag = "4")]
     pub deleted: bool,
-    /// When the key was deleted, or created again after a delete, in milliseconds since the Unix epoch; 0 when neither
-    /// ever happened.
+    /// When the key was last deleted or created, in milliseconds since the Unix epoch, or 0 if unknown.
     #[prost(int64, tag = "5")]
     pub update_time_millis: i64,
 }
 
-/// Why bytes are not a pair. Nothing of the pair was used.
+/// An error from decoding a pair. No part of the pair was used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PairError {
-    /// A pair of no bytes: it can carry no key, and would let an endless loop look like data.
+    /// The pair has zero bytes. It cannot hold a key, and accepting it would make a run of zeros look like data.
     #[error("the key-value pair is empty")]
     Empty,
     /// The bytes end inside a pair or its length.
     #[error("the push/pull state ends inside a key-value pair: {missing} bytes are missing")]
     Truncated {
-        /// How many bytes are missing, as far as that is known.
+        /// The number of missing bytes, as far as it is known.
         missing: usize,
     },
     /// A field is longer than its limit, or the key is empty.
     #[error("the {field} has {len} bytes, but must have {min} to {max}")]
     Length {
-        /// Which part.
+        /// The name of the field.
         field: &'static str,
-        /// Its length.
+        /// The actual length.
         len: usize,
-        /// Shortest allowed.
+        /// The minimum length.
         min: usize,
-        /// Longest allowed.
+        /// The maximum length.
         max: usize,
     },
-    /// The state has more pairs than we take.
+    /// The state has more pairs than the limit.
     #[error("the push/pull state has more than {limit} key-value pairs")]
     TooMany {
         /// The limit.
         limit: usize,
     },
-    /// Not protobuf, or another message.
+    /// The bytes are not a protobuf encoding of a pair.
     #[error("not a key-value pair: {0}")]
     Protobuf(String),
 }
@@ -98,7 +96,7 @@ const fn check_len(field: &'static str, len: usize, min: usize, max: usize) -> R
 /// Checks the length of a key.
 ///
 /// # Errors
-/// [`PairError::Length`] unless it has 1 to [`MAX_KEY_LEN`] bytes.
+/// Returns [`PairError::Length`] unless the key has 1 to [`MAX_KEY_LEN`] bytes.
 pub const fn check_key(key: &str) -> Result<(), PairError> {
     check_len("key", key.len(), 1, MAX_KEY_LEN)
 }
@@ -107,7 +105,7 @@ impl KeyValuePair {
     /// Decodes the payload of a user message, or one pair of a state. The value shares the memory of `bytes`.
     ///
     /// # Errors
-    /// [`PairError`]; fields that we do not know are skipped.
+    /// Returns [`PairError`] if the pair is malformed or exceeds a limit. Unknown fields are skipped.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, PairError> {
         if bytes.is_empty() {
             return Err(PairError::Empty);
@@ -120,15 +118,15 @@ impl KeyValuePair {
         Ok(pair)
     }
 
-    /// The encoding: fields in ascending order, zero values left out.
+    /// Encodes the pair, with fields in ascending order and zero values omitted.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.encode_to_vec().into()
     }
 }
 
-/// Appends one encoded pair to the user state of a push/pull. A pair that no receiver would take (nothing, or more
-/// than [`MAX_PAIR_LEN`]) is left out; returns whether it was appended.
+/// Appends an encoded pair to the user state of a push/pull. Returns `false` and appends nothing if the pair is empty
+/// or longer than [`MAX_PAIR_LEN`], because receivers would reject it.
 pub fn append_state(state: &mut BytesMut, pair: &[u8]) -> bool {
     let Some(len) = u32::try_from(pair.len()).ok().filter(|_| (1..=MAX_PAIR_LEN).contains(&pair.len())) else {
         return false;
@@ -139,11 +137,11 @@ pub fn append_state(state: &mut BytesMut, pair: &[u8]) -> bool {
     true
 }
 
-/// Reads the user state of a push/pull, pair by pair, at most `max_pairs` of them.
+/// Returns an iterator over at most `max_pairs` pairs of a push/pull's user state.
 ///
-/// Whole pairs in front of a fault are delivered. A fault in the framing (truncation, zero length, too many) ends the
-/// reading with that one error, because what follows cannot be trusted; a pair that is framed well and does not
-/// decode is an error of its own, and the reading goes on behind it.
+/// Pairs before an error are still returned. A framing error (truncation, zero length, too many pairs) ends the
+/// iteration, because the rest cannot be trusted. A correctly framed pair that fails to decode yields an error, and
+/// iteration continues.
 #[must_use]
 pub const fn read_state(state: Bytes, max_pairs: usize) -> StatePairs {
     StatePairs { rest: state, left: max_pairs, limit: max_pairs }

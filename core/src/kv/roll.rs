@@ -1,44 +1,43 @@
-//! Values whose entries say again and again that they are still there: what lets a store say so in ten bytes.
+//! Support for sending the heartbeats of a value's entries in ten bytes each.
 
 use std::sync::Arc;
 
 use super::value::Value;
 use crate::wire::compact::Beat;
 
-/// Follows one value whose entries have a writer each and a date, such as a ring with its heartbeats, and knows each by
-/// a [print](crate::wire::compact): a hash of the key, the entry's name, and all that is in it but the date.
+/// Tracks a value whose entries each have one writer and a timestamp, such as a ring. Identifies each entry by a
+/// [fingerprint](crate::wire::compact): a hash of the key, the entry's name and all its fields except the timestamp.
 ///
-/// Entries that are tombstones have no print: they go as wholes.
+/// Tombstones have no fingerprint and are always sent in full.
 pub trait Roll: Send + Sync {
-    /// Brings the list up to date with the value. Costs what was written since the last time.
+    /// Updates the fingerprints to match `value`. The cost is proportional to the writes since the last call.
     fn follow(&mut self, value: &Value) -> Followed;
 
-    /// What a change says, if that is nothing but later dates of entries that the list has as they are.
+    /// Returns the change as heartbeats, if it only advances the timestamps of known entries.
     fn beats(&self, change: &Value) -> Option<Vec<Beat>>;
 
-    /// What beats say of a stored value, as something to be joined into it: of these entries, those that it has with an
-    /// earlier date, with the later one.
+    /// Converts heartbeats into a delta for `stored`, covering the entries whose timestamps they advance.
     fn change(&self, stored: &Value, beats: &[(Arc<str>, i64)]) -> Option<Value>;
 
-    /// All entries of a value with their dates, as far as the list has them.
+    /// Returns the fingerprint and timestamp of every tracked entry of `value`.
     fn dates(&self, value: &Value) -> Vec<Beat>;
 
-    /// These entries of a value alone, tombstones included.
+    /// Returns a value with only the named entries, including tombstones.
     fn part(&self, value: &Value, names: &[Arc<str>]) -> Option<Value>;
 
-    /// The names of the entries of `theirs` that a value has in a later version.
+    /// Returns the names of the entries in `theirs` that are newer in `value`.
     fn newer(&self, value: &Value, theirs: &Value) -> Vec<Arc<str>>;
 
-    /// The entries whose last heartbeat seems to be missing here, with the dates that are known: those that were not
-    /// heard of for longest, and not for ever, as many as that.
+    /// Returns up to `count` entries whose heartbeats are most overdue, with their known timestamps. Skips entries that
+    /// have been silent long enough to be dead.
     fn stalest(&self, value: &Value, now_unix_secs: i64, count: usize) -> Vec<Beat>;
 }
 
-/// What became of the prints of a value.
+/// The fingerprints that changed in a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Followed {
-    /// Those that mean nothing any more, with the names of their entries.
+    /// Obsolete fingerprints, with their entry names.
     pub gone: Vec<(u64, Arc<str>)>,
-    /// New ones, likewise.
+    /// New fingerprints, with their entry names.
     pub new: Vec<(u64, Arc<str>)>,
 }

@@ -1,20 +1,20 @@
-//! The raw snappy blocks in which dskit keeps its values.
+//! Raw snappy blocks, the format in which dskit stores values.
 
 mod packer;
 
 pub(crate) use self::packer::Packer;
 
-/// What is in a block. The bytes come from others, so one that declares more than `most` bytes, or than snappy can make
-/// of so many, is refused before anything is allocated for it.
+/// Decompresses an untrusted block. Before allocating, rejects a block that declares more than `most` bytes or more
+/// than snappy could expand it to.
 pub(crate) fn unpack(block: &[u8], most: usize) -> Result<Vec<u8>, String> {
     declared(block, most)?;
     snap::raw::Decoder::new().decompress_vec(block).map_err(damaged)
 }
 
-/// How much is in a block, as it says itself; see [`unpack`].
+/// Returns the validated size that a block declares; see [`unpack`].
 fn declared(block: &[u8], most: usize) -> Result<usize, String> {
     let declared = snap::raw::decompress_len(block).map_err(|error| format!("not a snappy block: {error}"))?;
-    // Snappy's best is 64 bytes for 3, so a block that promises more lies.
+    // Snappy expands 3 bytes to at most 64, so a larger declared size is invalid.
     let most = most.min(block.len().saturating_mul(22).saturating_add(16));
     if declared > most {
         return Err(format!(
@@ -29,24 +29,24 @@ fn damaged(error: snap::Error) -> String {
     format!("damaged snappy block: {error}")
 }
 
-/// Who writes a block packs so many bytes for themselves, and repeats nothing beyond them.
+/// Snappy encoders compress pieces of this size independently, with no references between them.
 const PIECE: usize = 1 << 16;
 
-/// What is in a block, piece by piece, for whoever reads it from front to end: a large value then takes the memory of
-/// one piece, the same for each, which stays in the processor's cache. A block that is not made of pieces comes as one.
+/// Decompresses a block piece by piece, for sequential readers. A large value then reuses one piece-sized buffer, which
+/// stays in the CPU cache. A block without independent pieces is returned whole.
 pub(crate) struct Pieces<'a> {
-    /// A block that is one piece, unless it was taken.
+    /// The unread block, if it is a single piece.
     whole: Option<&'a [u8]>,
-    /// Those that were not taken: packed, and without their sizes.
+    /// The unread pieces, compressed and without size headers.
     pieces: std::vec::IntoIter<&'a [u8]>,
-    /// How much is in all that were not taken.
+    /// The uncompressed size of the unread pieces.
     left: usize,
-    /// A piece as a block of its own.
+    /// A buffer that holds one piece as a standalone block.
     block: Vec<u8>,
 }
 
 impl<'a> Pieces<'a> {
-    /// Refuses what [`unpack`] refuses.
+    /// Applies the same size checks as [`unpack`].
     pub(crate) fn of(block: &'a [u8], most: usize) -> Result<Self, String> {
         let left = declared(block, most)?;
         let pieces = if left > PIECE { pieces(block, left) } else { None };
@@ -54,19 +54,19 @@ impl<'a> Pieces<'a> {
         Ok(Self { whole, pieces: pieces.unwrap_or_default().into_iter(), left, block: Vec::new() })
     }
 
-    /// Whether all were taken.
+    /// Returns `true` if all pieces have been read.
     pub(crate) fn is_empty(&self) -> bool {
         self.whole.is_none() && self.pieces.as_slice().is_empty()
     }
 
-    /// Appends what is in the next piece. False if there is none.
+    /// Appends the next decompressed piece, or returns `false` if none is left.
     pub(crate) fn append_next(&mut self, out: &mut Vec<u8>) -> Result<bool, String> {
         let (size, block) = match (self.whole.take(), self.pieces.next()) {
             (Some(whole), _) => (self.left, whole),
             (None, Some(piece)) => {
                 let size = self.left.min(PIECE);
                 self.block.clear();
-                // The size, seven bits a byte: always in three.
+                // The size as a varint, padded to three bytes.
                 self.block.extend([size as u8 | 0x80, (size >> 7) as u8 | 0x80, (size >> 14) as u8]);
                 self.block.extend_from_slice(piece);
                 (size, &*self.block)
@@ -81,8 +81,8 @@ impl<'a> Pieces<'a> {
     }
 }
 
-/// The pieces that a block is made of, if each can be read without the others. Of a damaged block they may be anything:
-/// that is found when they are read.
+/// Splits a block into pieces, if each can be decompressed independently. A damaged block may split arbitrarily;
+/// decompression detects the damage.
 fn pieces(block: &[u8], declared: usize) -> Option<Vec<&[u8]>> {
     let size_of_size = 1 + block.iter().take_while(|byte| **byte >= 0x80).count();
     let mut rest = block.get(size_of_size..)?;
@@ -107,13 +107,13 @@ fn pieces(block: &[u8], declared: usize) -> Option<Vec<&[u8]>> {
     (all == declared).then_some(pieces)
 }
 
-/// What a block is made of: bytes, and repetitions of what was before.
+/// An element of a block: a literal or a back-reference.
 struct Element {
-    /// How many bytes it stands for.
+    /// The uncompressed length.
     len: usize,
-    /// How far back those begin that it repeats; 0 when it holds them itself.
+    /// The offset of a back-reference, or 0 for a literal.
     back: usize,
-    /// Where the next one begins.
+    /// The position of the next element.
     next: usize,
 }
 
@@ -159,11 +159,11 @@ mod tests {
         Ok((all, count))
     }
 
-    /// Whether both ways find the same in a block, or both that it is damaged. Returns how many pieces there were.
+    /// Checks that both decoders give the same result or both fail. Returns the number of pieces.
     fn agree(block: &[u8]) -> Option<usize> {
         match (by_pieces(block), unpack(block, MOST)) {
             (Ok((all, count)), Ok(whole)) => {
-                // Without `assert_eq`, which would print all of it.
+                // Avoid `assert_eq`, which would print all the data.
                 assert!(all == whole, "{} and {} bytes", all.len(), whole.len());
                 Some(count)
             }
@@ -172,7 +172,7 @@ mod tests {
         }
     }
 
-    /// A block of these elements: bytes that it holds (`None`), or that are so far back.
+    /// Builds a block from literals (`None`) and back-references with the given offsets.
     fn block(elements: &[(usize, Option<usize>)]) -> Vec<u8> {
         let mut size: usize = elements.iter().map(|(len, _)| len).sum();
         let mut block = Vec::new();
@@ -210,7 +210,7 @@ mod tests {
         }
         let half = PIECE / 2;
         assert_eq!(agree(&block(&[(half, None), (half, None), (half, None)])), Some(2));
-        // Over the end of a piece, and from one into the one before.
+        // Elements that cross a piece boundary or refer to the previous piece.
         assert_eq!(agree(&block(&[(half + 1, None), (half, None), (half, None)])), Some(1));
         assert_eq!(agree(&block(&[(half, None), (half, None), (60, Some(1))])), Some(1));
         assert_eq!(agree(&block(&[(half, None), (half, None), (60, None), (60, Some(60))])), Some(2));

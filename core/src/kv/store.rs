@@ -1,7 +1,7 @@
-//! The contract that every store keeps: gossip, Consul, in-memory, and the multi store over two of them.
+//! The trait that every store implements: gossip, Consul, etcd, in-memory, and the multi store that combines two.
 //!
-//! A store is a replica of mergeable values. Values are handed out *with* their tombstones, because whoever joins two
-//! stores needs them; the typed client and the ring leave them out.
+//! A store is a replica of mergeable values. It returns values *with* their tombstones, because joining two stores
+//! needs them. The typed client and the ring filter them out.
 
 mod error;
 mod kind;
@@ -18,86 +18,88 @@ pub use self::kind::StoreKind;
 use super::value::Value;
 use crate::clock::Now;
 
-/// What is stored under a key.
+/// A stored value and its version.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// The value, tombstones of its entries included.
+    /// The value, including the tombstones of its entries.
     pub value: Value,
-    /// Grows with every change, local to this store (Consul: `ModifyIndex`). For showing and for conditional writes.
+    /// A number that increases with every change and is local to this store (`ModifyIndex` in Consul). Used for display
+    /// and conditional writes.
     pub version: u64,
 }
 
-/// What a compare-and-swap callback decides.
+/// The result of a compare-and-swap callback.
 #[derive(Clone, Debug)]
 pub enum CasAction {
-    /// Store this value. Entries of the value that the callback was given, and that are missing in this one, are
-    /// removed.
+    /// Store this value. Entries that were in the callback's input but are missing here are removed.
     Write(Value),
-    /// Join this into the value that the callback was given: never removes, never makes anything older. The version
-    /// that is returned for such a write may be a lower bound, as that of [`Store::join`].
+    /// Join this delta into the callback's input. It never removes or reverts an entry. As with [`Store::join`], the
+    /// returned version may be a lower bound.
     Join(Value),
     /// Leave the stored value as it is; the operation succeeds.
     Keep,
-    /// Give up; the operation fails with [`StoreError::Aborted`].
+    /// Abort; the operation fails with [`StoreError::Aborted`].
     Abort(String),
 }
 
 /// A compare-and-swap callback. It may be called several times, each time with the current value.
 pub type CasFn = Box<dyn FnMut(Option<&Value>) -> CasAction + Send>;
 
-/// A compare-and-swap callback that may take its time: it is asked with the current value, and the store waits for what
-/// it decides, elsewhere perhaps. It may be asked several times, and an answer that nobody waits for any more is
-/// dropped.
+/// An asynchronous compare-and-swap callback. The store calls it with the current value and awaits the result. It may
+/// be called several times, and the store drops a future whose result it no longer needs.
 pub type Decide = Box<dyn FnMut(Option<Value>) -> BoxFuture<'static, CasAction> + Send>;
 
-/// How a compare-and-swap ended.
+/// The result of a successful compare-and-swap or join.
 #[derive(Clone, Debug)]
 pub enum CasOutcome {
     /// The store acknowledged the write.
     Written {
-        /// What the operation changed against the value that its callback was given.
+        /// The change relative to the callback's input.
         delta: Value,
-        /// Version of the entry after the write. Where asking for it costs a request, a join returns a lower bound.
+        /// The entry's version after the write. A join may return a lower bound if the exact version would cost another
+        /// request.
         version: u64,
     },
-    /// The callback kept the value, or wrote what was there already. This is success, not an error.
+    /// The callback kept the value or wrote an identical one. This is a success.
     Unchanged,
 }
 
-/// One step of a watch.
+/// An item of a [`Watch`].
 #[derive(Clone, Debug)]
 pub struct KeyChange {
     /// The key.
     pub key: Arc<str>,
-    /// Its entry, or `None` when the key does not exist (any more).
+    /// The key's entry, or `None` if the key does not exist.
     pub entry: Option<Entry>,
-    /// Whether the store was reached just now. `false` marks a report that the store is out of reach, or (of a watch on
-    /// one key) that what it holds does not decode: `entry` is then the last one known, and consumers go on from it.
-    /// The next report with `true` says that it is back.
+    /// Whether the item comes from a successful read. `false` means that the store is unreachable or, for a single-key
+    /// watch, that the stored value fails to decode. `entry` is then the last known entry, which consumers should keep
+    /// using. The next item with `true` signals recovery.
     pub fresh: bool,
 }
 
-/// Changes of a key or a prefix. The first items are the current values (for a missing single key: one item with no
-/// entry). Changes that come faster than they are read are coalesced to the latest. It ends only when the store closes.
+/// A stream of changes to a key or a prefix.
+///
+/// The first items are the current values. A missing single key yields one item without an entry. Changes that arrive
+/// faster than they are read are coalesced to the latest. The stream ends only when the store closes.
 pub type Watch = Pin<Box<dyn Stream<Item = KeyChange> + Send>>;
 
-/// How much room a value takes in a store.
+/// The encoded size of a value and the store's limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueSize {
-    /// Bytes of the value as the store keeps it.
+    /// The size of the value as stored, in bytes.
     pub size: usize,
-    /// The most that the store takes for this key, in bytes.
+    /// The store's size limit for this key, in bytes.
     pub limit: usize,
 }
 
 impl ValueSize {
-    /// Whether the store would refuse it.
+    /// Returns `true` if the value exceeds the limit.
     #[must_use]
     pub const fn is_over(&self) -> bool {
         self.size > self.limit
     }
 
-    /// Whether it has more than 80 % of what the store takes.
+    /// Returns `true` if the value exceeds 80 % of the limit.
     #[must_use]
     pub const fn is_near(&self) -> bool {
         self.size > self.limit / 5 * 4
@@ -108,42 +110,42 @@ impl ValueSize {
 ///
 /// Every operation may be cancelled by dropping its future; a dropped write may or may not have happened.
 pub trait Store: Send + Sync + 'static {
-    /// Which kind this is: `memberlist`, `consul`, `etcd`, `inmemory` or `multi`.
+    /// Returns the kind of store: `memberlist`, `consul`, `etcd`, `inmemory` or `multi`.
     fn kind(&self) -> StoreKind;
 
-    /// The current entry, or `None` when the key does not exist.
+    /// Returns the current entry, or `None` if the key does not exist.
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
 
-    /// All keys that begin with `prefix`, in order.
+    /// Returns all keys that begin with `prefix`, in order.
     fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
 
-    /// The current entry, as a write would find it: not from a server that may be behind, where the store has several,
-    /// and not before a node that gossips has joined. What brings one store up to date from another reads so. A store
-    /// that always answers so answers as [`Store::get`].
+    /// Returns the entry as a write would see it. Never reads from a server that may lag, and on gossip waits until the
+    /// node has joined. Used when copying one store to another. Equivalent to [`Store::get`] for a store whose reads
+    /// are always current.
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
 
-    /// All keys that begin with `prefix`, in order, asked like [`Store::get_latest`].
+    /// Like [`Store::list`], with the consistency of [`Store::get_latest`].
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
 
-    /// Reads, calls `f`, writes what it returned if nobody wrote in between, else starts over.
+    /// Runs a compare-and-swap: reads the value, calls `f` and writes the result. Retries if another write intervened.
     ///
-    /// A node's store calls `f` in the task that awaits this, never on the node's own thread: it may
-    /// take its time, read the store, and its panic is that task's. A callback that takes longer than others need to
-    /// write loses against them, and ends as [`StoreError::Conflict`] after many attempts.
+    /// A node's store calls `f` in the awaiting task, never on the node's own thread. `f` may therefore be slow or read
+    /// the store, and a panic affects only that task. A callback that is slower than competing writers keeps losing and
+    /// eventually fails with [`StoreError::Conflict`].
     fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
 
-    /// The same with a callback that is waited for. While it decides, nobody else is held up for long.
+    /// Like [`Store::cas`], with an asynchronous callback. A slow callback does not block other operations for long.
     fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
 
-    /// What a compare-and-swap that began now would probably find, where that is known without asking anybody. Its
-    /// caller then decides on it beforehand, and the store need not wake it to ask. `None`, the default, when it is not
-    /// known or there is no such key.
+    /// Returns the cached value that a compare-and-swap would probably read, without any I/O. The caller can run its
+    /// callback on this value in advance, which saves a task wake-up. Returns `None` (the default) if no value is
+    /// cached or the key does not exist.
     fn at_hand(&self, key: &str) -> Option<Value> {
         let _ = key;
         None
     }
 
-    /// Joins `delta` into what is stored: `v ⊔ δ`. Never removes, never makes anything older.
+    /// Joins `delta` into the stored value. Never removes or reverts an entry.
     fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
 
     /// Deletes the key. Deleting a key that does not exist succeeds.
@@ -155,50 +157,50 @@ pub trait Store: Send + Sync + 'static {
     /// Watches all keys under a prefix.
     fn watch_prefix(&self, prefix: &str) -> Watch;
 
-    /// Why this store can never hold the key, whatever its value. Asks nobody; what the store answered before may
-    /// count. `None` when nothing is known against it.
+    /// Returns the reason why this store can never hold the key, or `None` if no reason is known. Does no I/O, but may
+    /// use earlier responses from the store.
     fn refuses_key(&self, key: &str) -> Option<String>;
 
-    /// Whether the store remembers that this key was deleted, so that what still comes of it is a leftover. Stores
-    /// that keep no tombstones of keys say no.
+    /// Returns `true` if the store has a tombstone for this key, which means that updates still arriving for it are
+    /// stale. Stores without key tombstones return `false`.
     fn remembers_deletion(&self, key: &str) -> bool;
 
-    /// How large `value` would be here, encoded as it would be written, and how large it may be. Asks nobody.
-    /// `None`, the default, when there is no such limit, or no codec for the key.
+    /// Returns the encoded size of `value` and the store's limit, without any I/O. Returns `None` (the default) if the
+    /// store has no limit or the key has no codec.
     fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
         let _ = (key, value);
         None
     }
 
-    /// How long ago the store last answered one of its watches, with news or without; of several watches the one that
-    /// has waited longest, and of one that was never answered since it began. `None`, the default, when there is no
-    /// watch, or when watches are fed within this process and cannot be lost.
+    /// Returns the time since the store last responded to a watch, with or without changes. With several watches,
+    /// returns the longest time. A watch without any response counts from its start. Returns `None` (the default) if
+    /// there are no watches, or if they are served in-process and cannot be lost.
     fn watch_age(&self, now: Now) -> Option<Duration> {
         let _ = now;
         None
     }
 
-    /// The servers of this store that failed and are not asked any more, because another of several answers. Default:
-    /// none, for stores that have one server or none.
+    /// Returns the servers that failed and are being bypassed in favour of another. The default is empty, for stores
+    /// with at most one server.
     fn failed_servers(&self) -> Vec<FailedServer> {
         Vec::new()
     }
 
-    /// Asks the servers that failed whether they are back. Nothing else does: the others go on being used as long as
-    /// they answer. Default: does nothing.
+    /// Checks whether the failed servers have recovered. Nothing else does so while the remaining servers respond. The
+    /// default does nothing.
     fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 }
 
-/// A server of a store that failed while another one answers.
+/// A store server that failed while another one is still responding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedServer {
-    /// Its address, as far as it can be shown.
+    /// The server's address, in a form suitable for display.
     pub address: String,
-    /// How it failed.
+    /// A description of the failure.
     pub reason: String,
 }
 
-/// A store that many parts share.
+/// A shared handle to a store.
 pub type SharedStore = Arc<dyn Store>;

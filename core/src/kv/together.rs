@@ -1,14 +1,15 @@
-//! Ready-made mergeable values: several that are written together.
+//! Mergeable pairs of values that are written together.
 
 use super::value::Mergeable;
 use crate::clock::Now;
 
-/// Values that belong together: each part is merged by its own rules. A write that changes both is one write. The
-/// default of each must be a value with nothing inside, which changes nothing where it is joined.
+/// A pair of mergeable values. Each part is merged by its own rules, and a change to both is a single write. The
+/// default of each part must be an empty value, so that joining it changes nothing.
 ///
 /// ```
-/// use annulus_core::clock::Now;
-/// use annulus_core::kv::{LwwMap, LwwSet};
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::{LwwMap, LwwSet};
 ///
 /// let now = Now::read();
 /// let (mut limits, mut blocked) = <(LwwMap<u32>, LwwSet)>::default();
@@ -25,7 +26,7 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
     }
 
     fn content(&self) -> Vec<String> {
-        // One without names has to be told from one with nothing inside.
+        // Distinguish a non-empty part without entry names from an empty part.
         let whole = |names: Vec<String>, is_empty: bool| {
             if names.is_empty() && !is_empty { vec![String::new()] } else { names }
         };
@@ -33,7 +34,7 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
         numbered(first, second)
     }
 
-    /// What each part names. One that has no names inside adds none, as when it stands alone.
+    /// Returns the changed names of both parts. A part without entry names contributes none, as it does on its own.
     fn changed_since(&self, earlier: &Self) -> Vec<String> {
         numbered(self.0.changed_since(&earlier.0), self.1.changed_since(&earlier.1))
     }
@@ -52,7 +53,7 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
     }
 }
 
-/// The names of both parts, each behind the number of its part.
+/// Returns the names of both parts, each prefixed with its part's index.
 fn numbered(first: Vec<String>, second: Vec<String>) -> Vec<String> {
     let first = first.into_iter().map(|name| format!("0/{name}"));
     first.chain(second.into_iter().map(|name| format!("1/{name}"))).collect()

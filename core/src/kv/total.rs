@@ -1,17 +1,17 @@
-//! What is worked out when somebody asks for it, and then known.
+//! A lazily computed value that is cheap to clone.
 
 use std::sync::OnceLock;
 
-/// A value that may be known: a `OnceLock` whose copies cost what the value does. Those of a plain one are locked and
-/// written like the first, and maps are copied all the time.
+/// Like `OnceLock`, but cloning costs only a clone of the value. Cloning a plain `OnceLock` repeats its synchronised
+/// initialisation, and maps are cloned constantly.
 pub(super) enum Total<T> {
     Known(T),
-    /// It was not known when this was made.
+    /// The value was not yet computed when this was created.
     Asked(OnceLock<T>),
 }
 
 impl<T> Total<T> {
-    /// Not known.
+    /// Creates an uncomputed value.
     pub(super) const fn new() -> Self {
         Self::Asked(OnceLock::new())
     }

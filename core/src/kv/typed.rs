@@ -1,4 +1,4 @@
-//! The typed client: one type of value in a store, below a prefix, without tombstones.
+//! The typed client: access to values of one type under a key prefix, with tombstones removed.
 
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use super::exchange::cas_here;
 use super::store::{CasAction, CasOutcome, Entry, KeyChange, SharedStore, StoreError, Watch};
 use super::value::{Mergeable, TypeMismatch, Value};
 
-/// Values of type `T` in a store. Keys are relative to the prefix. Clones share the store.
+/// A client for values of type `T` in a store. Keys are relative to the client's prefix. Clones share the store.
 ///
 /// A codec for `T` must be registered for the prefix ([`Codecs::register`](super::Codecs::register)).
 ///
@@ -34,43 +34,43 @@ use super::value::{Mergeable, TypeMismatch, Value};
 pub struct Kv<T> {
     store: SharedStore,
     prefix: Arc<str>,
-    /// Tells keys of other values below the prefix from ours.
+    /// Used to exclude keys under the prefix that belong to another codec.
     codecs: Option<Arc<Codecs>>,
     value: PhantomData<fn() -> T>,
 }
 
 impl<T: Mergeable> Kv<T> {
-    /// A client of `store` for the keys that begin with `prefix`.
+    /// Creates a client for the keys in `store` that begin with `prefix`.
     pub fn new(store: SharedStore, prefix: impl Into<Arc<str>>) -> Self {
         Self { store, prefix: prefix.into(), codecs: None, value: PhantomData }
     }
 
-    /// The same where prefixes may lie below this one that have values of other types: [`Kv::list`] leaves their keys
-    /// out.
+    /// Makes [`Kv::list`] skip keys that belong to a more specific registration in `codecs`. Use this if nested
+    /// prefixes hold values of other types.
     #[must_use]
     pub fn with_codecs(self, codecs: Arc<Codecs>) -> Self {
         Self { codecs: Some(codecs), ..self }
     }
 
-    /// The current value, or `None` when the key does not exist.
+    /// Returns the current value, or `None` if the key does not exist.
     ///
     /// # Errors
-    /// What the store says, and [`StoreError::Type`] when the stored value is not a `T`.
+    /// Returns the store's error, or [`StoreError::Type`] if the stored value is not a `T`.
     pub async fn get(&self, key: &str) -> Result<Option<T>, StoreError> {
         let key = self.key(key);
         let Some(entry) = self.store.get(&key).await? else { return Ok(None) };
         typed(&entry.value).map(Some).ok_or(StoreError::Type { key, source: TypeMismatch })
     }
 
-    /// Compare-and-swap: `f` is given the current value and returns the new one, or `Ok(None)` to leave it, or an error
-    /// to give up. It may be called several times.
+    /// Runs a compare-and-swap. `f` receives the current value and returns the new value, `Ok(None)` to keep it, or an
+    /// error to abort. `f` may be called several times.
     ///
-    /// `f` runs in the task that awaits this, never on a node's own thread: so it may borrow, take its time and read
-    /// the store, and when it panics, so does this.
+    /// `f` runs in the awaiting task, never on the node's own thread. It may borrow, be slow and read the store. A
+    /// panic in `f` propagates to the caller.
     ///
     /// # Errors
-    /// What the store says, [`StoreError::Aborted`] with the error of `f`, and [`StoreError::Type`] when the stored
-    /// value is not a `T`.
+    /// Returns the store's error, [`StoreError::Aborted`] with the error from `f`, or [`StoreError::Type`] if the
+    /// stored value is not a `T`.
     pub async fn cas<F>(&self, key: &str, mut f: F) -> Result<CasOutcome, StoreError>
     where
         F: FnMut(Option<T>) -> Result<Option<T>, String> + Send,
@@ -99,15 +99,14 @@ impl<T: Mergeable> Kv<T> {
         outcome
     }
 
-    /// Changes the value of a key, and makes one first where there is none: a compare-and-swap for whoever only wants
-    /// to change it in place, with errors of its own. `change` may be called several times; what it did before an error
-    /// is dropped.
+    /// Modifies a value in place with a compare-and-swap, starting from `T::default()` if the key does not exist.
+    /// `change` may be called several times. If it returns an error, its modifications are discarded.
     ///
     /// ```
     /// # use annulus_core::clock::Now;
     /// # use annulus_core::kv::{Kv, LwwMap, SharedStore, UpdateError};
     /// #[derive(Debug, thiserror::Error)]
-    /// #[error("{0} is more than anybody gets")]
+    /// #[error("{0} exceeds the maximum burst")]
     /// struct TooMuch(u32);
     ///
     /// # async fn example(limits: Kv<LwwMap<u32>>, burst: u32) -> Result<(), UpdateError<TooMuch>> {
@@ -124,7 +123,7 @@ impl<T: Mergeable> Kv<T> {
     /// ```
     ///
     /// # Errors
-    /// [`UpdateError`]: what `change` returned, or what the store says.
+    /// Returns [`UpdateError`] with the error from `change` or from the store.
     pub async fn update<E, F>(&self, key: &str, mut change: F) -> Result<CasOutcome, UpdateError<E>>
     where
         T: Default,
@@ -151,30 +150,29 @@ impl<T: Mergeable> Kv<T> {
     /// Deletes a key. Deleting a key that does not exist succeeds.
     ///
     /// # Errors
-    /// What the store says.
+    /// Returns the store's error.
     pub async fn delete(&self, key: &str) -> Result<(), StoreError> {
         self.store.delete(&self.key(key)).await
     }
 
-    /// All keys, without the prefix, in order.
+    /// Returns all keys in order, without the prefix.
     ///
     /// # Errors
-    /// What the store says.
+    /// Returns the store's error.
     pub async fn list(&self) -> Result<Vec<String>, StoreError> {
         let keys = self.store.list(&self.prefix).await?;
         let is_ours = |key: &String| self.codecs.as_ref().is_none_or(|all| all.belong_together(&self.prefix, key));
         Ok(keys.into_iter().filter(is_ours).map(|key| self.relative(&key)).collect())
     }
 
-    /// The value of a key, now and after each change; `None` while it does not exist. Changes that come faster than
-    /// they are read are coalesced. While the store is out of reach nothing is reported.
+    /// Returns a stream of the key's current value and each later one. Yields `None` while the key does not exist.
+    /// Changes that arrive faster than they are read are coalesced. Yields nothing while the store is unreachable.
     pub fn watch_key(&self, key: &str) -> impl Stream<Item = Option<T>> + Send + Unpin + use<T> {
         TypedWatch::new(self.store.watch_key(&self.key(key)), |_key: &str, value: Option<T>| value)
     }
 
-    /// As [`Kv::watch_key`], and with each value the names of the entries in which it differs from the one before: so
-    /// what a reader does for a change of one entry need not grow with the value. Between two items there may have been
-    /// many writes.
+    /// Like [`Kv::watch_key`], but each item also names the entries that changed since the previous item. A reader can
+    /// then process a change without scanning the whole value. One item may cover many writes.
     ///
     /// ```
     /// # use futures_core::Stream;
@@ -190,7 +188,7 @@ impl<T: Mergeable> Kv<T> {
     /// # }
     /// ```
     pub fn watch_changes(&self, key: &str) -> impl Stream<Item = Changed<T>> + Send + Unpin + use<T> {
-        // Boxed, so that it may move whatever it is.
+        // Boxed, so that the stream is `Unpin` for any `T`.
         let mut last: Option<Box<T>> = None;
         TypedWatch::new(self.store.watch_key(&self.key(key)), move |_key: &str, value: Option<T>| {
             let names = match (&value, last.as_deref()) {
@@ -203,8 +201,8 @@ impl<T: Mergeable> Kv<T> {
         })
     }
 
-    /// The keys (without the prefix) and values below the prefix, now and after each change; `None` for a key that
-    /// was deleted.
+    /// Returns a stream of the current keys and values under the prefix, followed by each change. Keys omit the prefix.
+    /// A deleted key has the value `None`.
     pub fn watch_prefix(&self) -> impl Stream<Item = (String, Option<T>)> + Send + Unpin + use<T> {
         let this = self.clone();
         TypedWatch::new(self.store.watch_prefix(&self.prefix), move |key: &str, value: Option<T>| {
@@ -221,10 +219,10 @@ impl<T: Mergeable> Kv<T> {
     }
 }
 
-/// Why [`Kv::update`] changed nothing.
+/// An error from [`Kv::update`].
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError<E> {
-    /// The caller's own code gave up.
+    /// The caller's closure returned an error.
     #[error(transparent)]
     Refused(E),
     /// The store failed.
@@ -232,23 +230,23 @@ pub enum UpdateError<E> {
     Store(StoreError),
 }
 
-/// A value that was written, and what of it is new; see [`Kv::watch_changes`].
+/// A value and the names of its changed entries; see [`Kv::watch_changes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changed<T> {
-    /// The value as it is now; `None` while the key does not exist.
+    /// The current value, or `None` if the key does not exist.
     pub value: Option<T>,
-    /// Names of the entries that were written or removed since the item before; all, in the first item.
+    /// The names of the entries written or removed since the previous item. The first item names all entries.
     pub names: Vec<String>,
 }
 
-/// A value as its real type, without tombstones.
+/// Downcasts a value and removes its tombstones.
 fn typed<T: Mergeable>(value: &Value) -> Option<T> {
     let mut typed = value.downcast_ref::<T>()?.clone();
     typed.remove_tombstones(None);
     Some(typed)
 }
 
-/// A watch whose items are converted. Values of another type and reports without contact are passed over.
+/// A watch that converts its items. Skips values of another type and items that are not fresh.
 struct TypedWatch<T, F> {
     watch: Watch,
     map: F,

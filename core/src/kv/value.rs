@@ -1,4 +1,4 @@
-//! Values that can be merged, and the type-erased form in which stores pass them around.
+//! Mergeable values, and the type-erased form that stores use.
 
 use std::any::{Any, TypeId};
 use std::collections::BTreeSet;
@@ -8,50 +8,51 @@ use std::sync::{Arc, OnceLock};
 use super::fault::{Label, Panicked, guarded};
 use crate::clock::Now;
 
-/// A value that replicas can change apart and join again: a join-semilattice.
+/// A value that replicas can change independently and then merge (a join-semilattice).
 ///
-/// `join` must be idempotent, commutative and associative; [`Mergeable::delta`] must satisfy
-/// `base.join(new.delta(base)) ⊒ new`, with what `new` no longer has turned into explicit tombstones. Nothing in
-/// Annulus ever removes by absence.
+/// `join` must be idempotent, commutative and associative. [`Mergeable::delta`] must satisfy
+/// `base.join(new.delta(base)) ⊒ new`, and must turn entries missing from `new` into explicit tombstones. A join never
+/// treats a missing entry as a removal.
 ///
-/// A node calls all of this, `Clone`, `Debug` and `Drop` included, so that a panic ends nothing of its own: what was
-/// being handled is left out, and the key is named among the node's problems. Code that never
-/// returns, or overflows the stack, cannot be helped; nor can anything where a binary is built with `panic = "abort"`.
+/// A node catches panics in these methods and in `Clone`, `Debug` and `Drop`. It skips the value being handled and
+/// reports the key as a problem. It cannot recover from code that never returns or overflows the stack, or from any
+/// panic in a binary built with `panic = "abort"`.
 pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
-    /// Joins `other` into `self`. Returns what changed, as a value to pass on, or `None` when nothing did.
+    /// Joins `other` into `self`. Returns the change as a value to propagate, or `None` if nothing changed.
     fn join(&mut self, other: &Self, now: Now) -> Option<Self>;
 
-    /// What must be joined into `base` (absent: an empty value) to obtain `self`; entries of `base` that `self` lacks
-    /// become tombstones dated `now`. `None` when the two are equal.
+    /// Returns the value to join into `base` to obtain `self`, or `None` if the two are equal. A `base` of `None`
+    /// counts as empty. Entries of `base` that `self` lacks become tombstones with the timestamp `now`.
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self>;
 
-    /// Names of the entries inside, so that a newer broadcast can replace an older one that it covers.
+    /// Returns the names of the value's entries. They let a newer broadcast replace an older one that it covers.
     fn content(&self) -> Vec<String>;
 
-    /// Names of the entries that were written or removed since this value was a copy of `earlier`: what a watcher of a
-    /// large value has to look at ([`Kv::watch_changes`](super::Kv::watch_changes)). The default names all that either
-    /// of the two holds, which is right for every type and saves nothing.
+    /// Returns the names of the entries written or removed since this value was cloned from `earlier`, for
+    /// [`Kv::watch_changes`](super::Kv::watch_changes). The default returns every name in either value, which is always
+    /// correct but saves watchers no work.
     fn changed_since(&self, earlier: &Self) -> Vec<String> {
         let names: BTreeSet<String> = self.content().into_iter().chain(earlier.content()).collect();
         names.into_iter().collect()
     }
 
-    /// Forgets tombstones dated before `before_unix_secs` (`None`: all of them). Returns how many were forgotten. The
-    /// default is for types out of which nothing is ever removed: none.
+    /// Removes tombstones older than `before_unix_secs`, or all of them for `None`, and returns their number. The
+    /// default removes none, which suits types without removals.
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
         let _ = before_unix_secs;
         0
     }
 
-    /// The tombstones that [`Mergeable::remove_tombstones`] would forget, joined with those forgotten `earlier`: what a
-    /// store remembers about removals after they have left the value, to refuse entries that come back. Must be
-    /// bounded. `None`, the default, when the type needs no such memory.
+    /// Returns the tombstones that [`Mergeable::remove_tombstones`] would remove, joined with those removed `earlier`.
+    /// The store keeps the result in order to refuse removed entries that reappear. Its size must be bounded. The
+    /// default is `None`, for types that do not need this.
     fn forgotten(&self, earlier: Option<&Self>, before_unix_secs: Option<i64>) -> Option<Self> {
         let _ = (earlier, before_unix_secs);
         None
     }
 
-    /// Whether nothing is inside, tombstones included: such a value is not worth keeping. The default is no.
+    /// Returns `true` if the value has no entries and no tombstones, so that it need not be stored. The default is
+    /// `false`.
     fn is_empty(&self) -> bool {
         false
     }
@@ -60,28 +61,28 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
 /// The result of [`Value::join`].
 #[derive(Clone, Debug)]
 pub struct Joined {
-    /// Both values joined.
+    /// The joined value.
     pub value: Value,
-    /// What the join changed, or `None` when the other value held nothing new.
+    /// The change, or `None` if the other value added nothing.
     pub change: Option<Value>,
 }
 
-/// A mergeable value of a type that the store need not know. Immutable and cheap to clone.
+/// A type-erased mergeable value. Immutable and cheap to clone.
 #[derive(Clone)]
 pub struct Value(Arc<dyn Erased>);
 
-/// Two values of different types met under one key.
+/// The error for two values of different types under one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value's type differs from the type stored under this key; all nodes must use the same codec")]
 pub struct TypeMismatch;
 
-/// Why two values could not be joined or compared. Neither was changed.
+/// An error from joining or comparing two values. Neither value was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// They are of different types.
+    /// The values have different types.
     #[error(transparent)]
     Type(#[from] TypeMismatch),
-    /// The code of their type panicked.
+    /// The value type's code panicked.
     #[error(transparent)]
     Panicked(#[from] Panicked),
 }
@@ -99,16 +100,16 @@ trait Erased: Send + Sync {
     fn is_empty(&self) -> Result<bool, Panicked>;
 }
 
-/// A value of the application's, behind the boundary around its code.
+/// An application value whose code is only called with panics caught.
 struct Held<T: Mergeable> {
-    /// Absent only while it is dropped.
+    /// `None` only during drop.
     value: Option<T>,
-    /// Under which key it is kept, once that is known. What is made from the value inherits it.
+    /// The value's key, once known. Derived values inherit it.
     label: OnceLock<Arc<Label>>,
 }
 
 impl<T: Mergeable> Held<T> {
-    /// Calls code of the type, and notes a panic under the key.
+    /// Calls the type's code and records a panic under the key.
     fn run<R>(&self, operation: &'static str, f: impl FnOnce(&T) -> R) -> Result<R, Panicked> {
         let Some(value) = &self.value else {
             return Err(Panicked { operation, message: "the value was already dropped".to_owned() });
@@ -120,7 +121,7 @@ impl<T: Mergeable> Held<T> {
         result
     }
 
-    /// Another value of the same key.
+    /// Wraps another value with the same label.
     fn alike(&self, value: T) -> Self {
         Self { value: Some(value), label: self.label.clone() }
     }
@@ -133,14 +134,14 @@ impl<T: Mergeable> Held<T> {
 impl<T: Mergeable> Drop for Held<T> {
     fn drop(&mut self) {
         let value = self.value.take();
-        // The last clone may be anybody's, and go while a lock is held or a stack unwinds.
+        // The last clone may be dropped anywhere, including under a lock or during unwinding.
         if let (Err(fault), Some(label)) = (guarded("drop", move || drop(value)), self.label.get()) {
             label.note(&fault);
         }
     }
 }
 
-/// The other value as the same type.
+/// Downcasts the other value to `T`.
 fn typed<T: Mergeable>(other: &dyn Erased) -> Result<&T, TypeMismatch> {
     other.as_any().and_then(|other| other.downcast_ref()).ok_or(TypeMismatch)
 }
@@ -171,7 +172,7 @@ impl<T: Mergeable> Erased for Held<T> {
             let _ = self.label.set(label.clone());
         }
         Ok(self.run("join", |value| {
-            // Held from the beginning: a panic of the join drops it.
+            // Wrap the clone first, so that it is dropped safely if the join panics.
             let mut joined = self.alike(value.clone());
             let change = joined.value.as_mut().and_then(|joined| joined.join(update, now))?;
             let change = self.wrap(change);
@@ -212,24 +213,24 @@ impl Value {
         Self(Arc::new(Held { value: Some(value), label: OnceLock::new() }))
     }
 
-    /// The value as its real type, or `None` when it is another.
+    /// Returns a reference to the value if it is a `T`.
     #[must_use]
     pub fn downcast_ref<T: Mergeable>(&self) -> Option<&T> {
         typed(&*self.0).ok()
     }
 
-    /// Whether the value is a `T`.
+    /// Returns `true` if the value is a `T`.
     #[must_use]
     pub fn is<T: Mergeable>(&self) -> bool {
         self.0.type_of() == TypeId::of::<T>()
     }
 
-    /// Whether both are copies of one value.
+    /// Returns `true` if both are clones of the same value.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Says under which key the value is kept, if nobody has said it yet.
+    /// Labels the value with its key, unless it already has a label.
     pub(super) fn keep_under(&self, label: &Arc<Label>) {
         if self.0.label().get().is_none() {
             let _ = self.0.label().set(label.clone());
@@ -239,7 +240,7 @@ impl Value {
     /// Joins two values.
     ///
     /// # Errors
-    /// [`ValueError`] when the two are of different types, or their type panicked; neither is changed.
+    /// Returns [`ValueError`] if the values have different types or the type's code panicked. Neither is changed.
     pub fn join(&self, other: &Self, now: Now) -> Result<Joined, ValueError> {
         Ok(match self.0.join(&*other.0, now)? {
             Some((value, change)) => Joined { value, change: Some(change) },
@@ -247,46 +248,46 @@ impl Value {
         })
     }
 
-    /// What must be joined into `base` to obtain this value; see [`Mergeable::delta`].
+    /// Returns the value to join into `base` to obtain this one; see [`Mergeable::delta`].
     ///
     /// # Errors
-    /// [`ValueError`] when `base` is of another type, or the type panicked.
+    /// Returns [`ValueError`] if `base` has a different type or the type's code panicked.
     pub fn delta(&self, base: Option<&Self>, now: Now) -> Result<Option<Self>, ValueError> {
         self.0.delta(base.map(|base| &*base.0), now)
     }
 
-    /// Names of the entries inside; none when the type panicked over them.
+    /// Returns the names of the entries, or an empty list if the type's code panicked.
     #[must_use]
     pub fn content(&self) -> Vec<String> {
         self.try_content().unwrap_or_default()
     }
 
-    /// As [`Value::content`], for whoever must not go on with less than all.
+    /// Like [`Value::content`], but returns a panic as an error.
     pub(crate) fn try_content(&self) -> Result<Vec<String>, Panicked> {
         self.0.content()
     }
 
-    /// A copy without tombstones dated before `before_unix_secs` (`None`: without any), and how many went. All stay
-    /// when the type panicked.
+    /// Returns a copy without tombstones older than `before_unix_secs` (without any for `None`), and the number
+    /// removed. If the type's code panics, returns the value unchanged.
     #[must_use]
     pub fn without_tombstones(&self, before_unix_secs: Option<i64>) -> (Self, usize) {
         self.try_without_tombstones(before_unix_secs).unwrap_or_else(|_| (self.clone(), 0))
     }
 
-    /// As [`Value::without_tombstones`], for whoever must not go on with them.
+    /// Like [`Value::without_tombstones`], but returns a panic as an error.
     pub fn try_without_tombstones(&self, before_unix_secs: Option<i64>) -> Result<(Self, usize), Panicked> {
         self.0.without_tombstones(before_unix_secs)
     }
 
-    /// The tombstones that [`Value::without_tombstones`] drops, joined with those dropped earlier; see
-    /// [`Mergeable::forgotten`]. The earlier ones alone when the type panicked.
+    /// Returns the tombstones that [`Value::without_tombstones`] removes, joined with `earlier`; see
+    /// [`Mergeable::forgotten`]. If the type's code panics, returns `earlier`.
     #[must_use]
     pub fn forgotten(&self, earlier: Option<&Self>, before_unix_secs: Option<i64>) -> Option<Self> {
         let forgotten = self.0.forgotten(earlier.map(|earlier| &*earlier.0), before_unix_secs);
         forgotten.unwrap_or_else(|_| earlier.cloned())
     }
 
-    /// Whether nothing is inside, tombstones included. No, when the type panicked.
+    /// Returns `true` if the value has no entries and no tombstones. Returns `false` if the type's code panicked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty().unwrap_or(false)

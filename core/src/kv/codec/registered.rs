@@ -1,4 +1,4 @@
-//! A codec that is registered. It is the application's code, so it is called under guard.
+//! Wrappers that catch panics in registered codecs, which are application code.
 
 use std::sync::Arc;
 
@@ -9,22 +9,22 @@ use crate::kv::fault::{Label, Panicked, guarded};
 use crate::kv::roll::Roll;
 use crate::kv::value::{Joined, Value, ValueError};
 
-/// A registered codec: the application's code, called under guard.
+/// A registered codec and the keys that it covers.
 pub(super) struct Route {
     pub(super) covers: Covers,
-    /// A whole key, or what keys begin with.
+    /// A whole key or a prefix.
     pub(super) name: String,
-    /// Asked once, so that looking for a codec runs nobody's code.
+    /// Cached at registration, so that codec lookups run no application code.
     pub(super) id: String,
-    /// Asked once, too.
+    /// Cached at registration.
     pub(super) goes_first: bool,
-    /// Likewise.
+    /// Cached at registration.
     pub(super) known_to_others: bool,
-    /// Whether the key is of no concern to any store but gossip.
+    /// Whether the key exists only in gossip.
     pub(super) apart: bool,
-    /// Under which faults are noted, where there is one key only.
+    /// The label for recording faults, if the route covers a single key.
     pub(super) label: Option<Arc<Label>>,
-    /// Absent only while it is dropped.
+    /// `None` only during drop.
     pub(super) codec: Option<Arc<dyn Codec>>,
 }
 
@@ -35,7 +35,7 @@ impl Drop for Route {
     }
 }
 
-/// The codec of one key. It cannot panic; what the application's does is noted under the key.
+/// The codec for one key. Catches panics in the application's codec and records them under the key.
 pub(crate) struct KeyCodec {
     pub(super) route: Arc<Route>,
     pub(super) label: Arc<Label>,
@@ -49,7 +49,7 @@ impl KeyCodec {
         guarded(operation, || f(codec)).inspect_err(|fault| self.label.note(fault))
     }
 
-    /// A call that itself may fail.
+    /// Like `run`, for fallible calls.
     fn call<R>(
         &self,
         operation: &'static str,
@@ -66,7 +66,7 @@ impl KeyCodec {
         value
     }
 
-    /// As [`Codec::admit`], for whoever has to tell what was refused from what could not be judged.
+    /// Like [`Codec::admit`], but returns a panic as an error, so that it can be distinguished from a refusal.
     pub(in crate::kv) fn try_admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Result<Admitted, Panicked> {
         let admitted = self.run("admit", |codec| codec.admit(incoming, known, now))?;
         admitted.value.keep_under(&self.label);
@@ -74,15 +74,14 @@ impl KeyCodec {
     }
 }
 
-/// Every method is passed on, also one that has a default: that would take the place of the codec's own, and nobody
-/// would see it.
+/// Forwards every method, including those with defaults. A default would silently replace the codec's own method.
 impl Codec for KeyCodec {
     fn id(&self) -> &str {
         &self.route.id
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
-        // Whatever is stored or sent comes by here, so from now on its faults have a name.
+        // Every stored or sent value passes through here, so label it to attribute later faults to the key.
         value.keep_under(&self.label);
         self.call("encode", |codec| codec.encode(value))
     }
@@ -132,7 +131,7 @@ impl Codec for KeyCodec {
     fn admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Admitted {
         let unjudged = incoming.clone();
         self.try_admit(incoming, known, now).unwrap_or_else(|_| {
-            // What could not be judged brings nothing new.
+            // If admission panicked, substitute a value that adds nothing.
             known.value.cloned().or_else(|| self.empty()).unwrap_or(unjudged).into()
         })
     }
@@ -146,12 +145,12 @@ impl Codec for KeyCodec {
     }
 }
 
-/// Which keys a codec is for.
+/// The keys that a registration covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Covers {
-    /// The one key of this name. What only begins so is another key: a copy, a backup, another ring.
+    /// Exactly this key. A key that only starts with the name may be a copy, a backup or another ring.
     Key,
-    /// All keys that begin so.
+    /// All keys with this prefix.
     Prefix,
 }
 

@@ -1,9 +1,9 @@
-//! Talking with nodes of ours: heartbeats in ten bytes, and repairing what gossip missed without sending everything.
+//! The compact protocol between Annulus nodes: ten-byte heartbeats, and repair without a full state exchange.
 //!
-//! Now and then a node asks a random one whether it holds the same. If not, the other one answers with a sketch of all
-//! that it holds, and from that and its own the first one knows what differs: it asks for what it lacks, and tells what
-//! the other one lacks. While nothing changes this is one small packet now and then; after a change it is each second.
-//! When it does not help, the two exchange everything, as Go's programs always do.
+//! A node periodically sends a checksum of its state to a random peer. On a mismatch the peer replies with a sketch of
+//! its state, from which the first node computes the differences. It requests the entries that it lacks and sends those
+//! that the peer lacks. An idle cluster sends only an occasional small packet; after a change, nodes compare every
+//! second. If repair fails, the node falls back to a full push/pull, which Go peers always use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,42 +24,42 @@ use crate::kv::value::Value;
 use crate::wire::NodeName;
 use crate::wire::compact::{Beat, Compact, Said, Symbol};
 
-/// Time between two comparisons after a change.
+/// Interval between comparisons after a change.
 const SOON: Duration = Duration::from_secs(1);
 
-/// Time between two comparisons when nothing happens.
+/// Interval between comparisons when idle.
 const SELDOM: Duration = Duration::from_secs(16);
 
-/// The same entry is asked for again after this time.
+/// Minimum time before the same entry is requested again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// After so many questions for one entry, comparing does not help.
+/// Number of requests for one entry after which repair falls back to push/pull.
 const IN_VAIN: u32 = 5;
 
-/// Most entries that are asked for in one message, and that are remembered as asked for.
+/// Maximum entries requested in one message, and maximum requests remembered.
 const ASKED: (usize, usize) = (512, 4096);
 
-/// Most bytes of entries in one message. Who needs more asks again.
+/// Maximum bytes of entries in one message. A peer that needs more sends another request.
 const TOLD: usize = 1 << 20;
 
-/// Heartbeats that seem to be missing, in one comparison.
+/// Maximum number of overdue heartbeats listed in one comparison.
 const STALE: usize = 8;
 
-/// Most bytes of values whose prints are made for one comparison. If there are more, it waits.
+/// Maximum bytes of values fingerprinted in one step. If more remain, the comparison is postponed.
 const PRINTED: usize = 4 << 20;
 
-/// Of some entries their names and dates, by the key of their value.
+/// Entry names and timestamps, grouped by key.
 type DatesByKey = BTreeMap<Arc<str>, Vec<(Arc<str>, i64)>>;
 
-/// Where comparing stands.
+/// The state of periodic comparison.
 #[derive(Debug)]
 pub(super) struct Comparing {
-    /// When the next one is due; `None` when there is nothing to compare.
+    /// When the next comparison is due, or `None` if there is nothing to compare.
     pub(super) at: Option<Instant>,
     pause: Duration,
-    /// Makes nodes that begin together compare at different times.
+    /// Random state for jitter, so that nodes started together compare at different times.
     chance: u64,
-    /// What was asked for, when, and how often.
+    /// The time and count of requests, by fingerprint.
     asked: BTreeMap<u64, (Instant, u32)>,
 }
 
@@ -68,7 +68,7 @@ impl Comparing {
         Self { at: None, pause: SOON, chance: digest_of([node.as_bytes()]) as u64 | 1, asked: BTreeMap::new() }
     }
 
-    /// Something changed besides heartbeats: others may have missed it.
+    /// Schedules an early comparison after a change other than a heartbeat, which peers may have missed.
     pub(super) fn soon(&mut self, now: Instant) {
         self.pause = SOON;
         let at = now + self.with_chance(SOON);
@@ -81,13 +81,13 @@ impl Comparing {
         self.pause = (self.pause * 2).min(SELDOM);
     }
 
-    /// Three to five quarters of a pause.
+    /// Returns `pause` with a jitter of ±25 %.
     fn with_chance(&mut self, pause: Duration) -> Duration {
         self.chance = self.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         pause * 3 / 4 + pause.mul_f64((self.chance >> 40) as f64 / f64::from(1 << 25))
     }
 
-    /// Of these, what may be asked for now; and whether one was asked for too often.
+    /// Returns the fingerprints that may be requested now, and whether any has been requested too often.
     fn may_ask(&mut self, now: Instant, prints: Vec<u64>) -> (Vec<u64>, bool) {
         if self.asked.len() > ASKED.1 {
             self.asked.retain(|_, (at, _)| now.saturating_duration_since(*at) < ASK_AGAIN);
@@ -110,7 +110,7 @@ impl Comparing {
 }
 
 impl GossipStore {
-    /// What another node of ours says.
+    /// Handles a compact message from another Annulus node.
     pub(super) fn take_compact(&mut self, now: Now, message: Bytes) {
         let Ok(Compact { from, said }) = Compact::decode(message) else {
             self.stats.invalid_pair += 1;
@@ -141,7 +141,7 @@ impl GossipStore {
         }
     }
 
-    /// Asks a random node whether it holds the same, if it is time.
+    /// Starts a comparison with a random peer if one is due.
     pub(super) fn compare_if_due(&mut self, now: Now) {
         if self.comparing.at.is_none_or(|at| at > now.mono) {
             return;
@@ -160,7 +160,7 @@ impl GossipStore {
         self.contents.lock().outputs.push_back(Output::SendAnybody(message));
     }
 
-    /// Makes the prints of values that changed. False when that is too much for one time.
+    /// Fingerprints the values that changed. Returns `false` if the work exceeds the budget for one step.
     fn make_prints(&mut self) -> bool {
         let mut room = PRINTED;
         while let Some(key) = self.prints.next_changed() {
@@ -168,7 +168,7 @@ impl GossipStore {
                 self.prints.whole(&key, None);
                 continue;
             };
-            // Tombstones are forgotten at different times.
+            // Exclude tombstones, because nodes expire them at different times.
             let bytes = match stored.value.without_tombstones(None) {
                 (_, 0) => self
                     .encoded(&key, &stored)
@@ -220,7 +220,7 @@ impl GossipStore {
                 self.tell(now, from, &only_ours, false);
                 self.ask(now, from, only_theirs);
             }
-            // Twice as many as there are entries tell every difference.
+            // A sketch with twice as many symbols as there are entries resolves every difference.
             None if theirs.len() * 4 <= MOST_SYMBOLS && theirs.len() < 2 * self.prints.len().max(FIRST_SYMBOLS) => {
                 self.say(from, Said::Larger((theirs.len() * 4) as u32));
             }
@@ -228,14 +228,14 @@ impl GossipStore {
         }
     }
 
-    /// Comparing does not help: everything is exchanged with somebody.
+    /// Falls back to a full push/pull.
     fn exchange(&mut self) {
         self.comparing.asked.clear();
         self.stats.exchanges += 1;
         self.contents.lock().outputs.push_back(Output::Exchange);
     }
 
-    /// Of these entries, those that are known with a later date, with it.
+    /// Returns the local heartbeats that are newer than the given ones.
     fn fresher(&self, beats: &[Beat]) -> Vec<Beat> {
         let mut fresher = Vec::new();
         for (key, beats) in self.by_key(beats).0 {
@@ -254,7 +254,7 @@ impl GossipStore {
         source.is_some_and(|source| *source.key == *key && source.entry.as_deref() == Some(name))
     }
 
-    /// Beats by the keys and names of their entries, and those that mean nothing here.
+    /// Groups heartbeats by key and entry name. Also returns the unknown fingerprints.
     fn by_key(&self, beats: &[Beat]) -> (DatesByKey, Vec<u64>) {
         let (mut keys, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for Beat { print, date } in beats {
@@ -266,7 +266,7 @@ impl GossipStore {
                         None => _ = keys.insert(source.key.clone(), vec![(name.clone(), *date)]),
                     }
                 }
-                // Whoever says that has not heard yet what is in the entry now.
+                // The sender has an outdated version of the entry.
                 None if self.prints.former(*print).is_some() => {}
                 None => unknown.push(*print),
             }
@@ -274,7 +274,7 @@ impl GossipStore {
         (keys, unknown)
     }
 
-    /// Takes over later dates. Returns the prints that mean nothing here.
+    /// Applies newer heartbeats and returns the unknown fingerprints.
     fn take_beats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
         beats.retain(|beat| !self.prints.repeats.has(beat));
         let (keys, unknown) = self.by_key(&beats);
@@ -305,7 +305,7 @@ impl GossipStore {
         }
     }
 
-    /// Sends what these prints stand for, as it is now.
+    /// Sends the current version of the entries with these fingerprints.
     fn tell(&mut self, now: Now, to: &NodeName, prints: &[u64], is_answer: bool) {
         let mut keys = BTreeMap::<Arc<str>, Vec<Arc<str>>>::new();
         for print in prints {
@@ -316,7 +316,7 @@ impl GossipStore {
         self.tell_pairs(now, to, parts, is_answer);
     }
 
-    /// These entries of a value; the whole of one that is not made of entries.
+    /// Encodes the named entries of a value, or the whole value if it has no per-entry fingerprints.
     fn part(&self, key: &str, names: &[Arc<str>]) -> Option<Bytes> {
         let stored = self.lookup(key)?;
         let value = match self.prints.roll(key).filter(|_| !stored.liveness.deleted) {
@@ -340,7 +340,7 @@ impl GossipStore {
         }
     }
 
-    /// Entries that somebody has, and we may not. What we have in a later version goes back, once.
+    /// Merges entries sent for repair. Unless they are themselves a reply, replies with any newer local versions.
     fn take_told(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
         let mut newer = Vec::new();
         for pair in read_state(pairs, self.config.max_keys) {
@@ -368,7 +368,7 @@ impl GossipStore {
         self.contents.lock().outputs.push_back(Output::Send { to: to.clone(), bytes });
     }
 
-    /// A message by which another node takes over what was just written under a key, and says so.
+    /// Builds a message that asks a peer to store a change to `key` and acknowledge it.
     #[must_use]
     pub fn to_keep(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
         let (stored, from) = (self.lookup(key)?, self.config.node.clone()?);

@@ -1,8 +1,8 @@
-//! The latest messages of a gossip store, for whoever looks for what went wrong. Nothing is kept unless
-//! [`GossipConfig::history_bytes`](super::GossipConfig::history_bytes) says so.
+//! A history of recent gossip messages, for debugging. Disabled unless
+//! [`GossipConfig::history_bytes`](super::GossipConfig::history_bytes) is set.
 //!
-//! There is a list for each direction. Each takes so many bytes at most, and the oldest messages make room. One that is
-//! larger than that by itself is not kept: it would take the place of all others, and have none.
+//! Each direction has its own list with that byte limit, and the oldest messages are evicted first. A message larger
+//! than the limit is not recorded, because it would evict all others and still not fit.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,47 +15,47 @@ use crate::kv::codec::Codec;
 use crate::kv::pair::{KeyValuePair, read_state};
 use crate::kv::value::Value;
 
-/// Most names of entries that are kept of one message.
+/// Maximum number of entry names recorded per message.
 const NAMES: usize = 16;
 
-/// What a message takes besides its bytes and names, about.
+/// Approximate per-message overhead in bytes, excluding the payload and names.
 const FRAME: usize = 256;
 
-/// On which way a message went.
+/// The mechanism by which a gossip message was sent or received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MessageWay {
-    /// A change, said to many.
+    /// A change gossiped to many members.
     Broadcast,
-    /// Entries that are still there, in few bytes: see [`wire::compact`](crate::wire::compact).
+    /// Heartbeats in the compact encoding used between Annulus nodes.
     Heartbeats,
-    /// One key of a whole state, in a push/pull.
+    /// One key of a full state exchange (push/pull).
     PushPull,
-    /// What a comparison of two nodes found missing.
+    /// Entries that a comparison between two nodes found to be missing.
     Repair,
 }
 
 /// One key of a message that was sent or received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastMessage {
-    /// Both directions count on by one number.
+    /// A sequence number, shared by both directions.
     pub id: u64,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of the message, in milliseconds since the Unix epoch.
     pub unix_millis: i64,
-    /// Its way.
+    /// How the message was carried.
     pub way: MessageWay,
-    /// What was said. Heartbeats have no value.
+    /// The message's content. Heartbeats have no value.
     pub pair: KeyValuePair,
-    /// Names of some of the entries inside: 16 at most.
+    /// The names of up to 16 entries in the message.
     pub names: Vec<String>,
-    /// How many there are.
+    /// The total number of entries in the message.
     pub entries: usize,
-    /// The key's version: when it was sent, or after it was received. 0 of a received message that changed nothing.
+    /// The key's version at sending, or after merging. 0 for a received message that changed nothing.
     pub version: u64,
 }
 
 impl PastMessage {
-    /// Bytes of the pair's value on the wire; 0 of heartbeats.
+    /// Returns the size of the encoded value in bytes, or 0 for heartbeats.
     #[must_use]
     pub fn size(&self) -> usize {
         self.pair.value.len()
@@ -67,26 +67,26 @@ impl PastMessage {
     }
 }
 
-/// Both lists, the oldest messages first.
+/// The recorded messages, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PastMessages {
-    /// What this node sent.
+    /// Messages that this node sent.
     pub sent: Vec<PastMessage>,
-    /// What it received.
+    /// Messages that this node received.
     pub received: Vec<PastMessage>,
 }
 
-/// Whether a message came or went.
+/// Whether a message was sent or received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Direction {
     Sent,
     Received,
 }
 
-/// What is kept.
+/// The recorded messages.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// Bytes of each list at most.
+    /// Maximum bytes per list.
     limit: usize,
     last_id: u64,
     sent: Messages,
@@ -104,7 +104,7 @@ impl History {
         self.limit = config.history_bytes;
     }
 
-    /// What was sent, and what was received.
+    /// Returns the sent list and the received list.
     pub(super) fn lists(&self) -> [&VecDeque<Arc<PastMessage>>; 2] {
         [&self.sent.list, &self.received.list]
     }
@@ -134,17 +134,17 @@ impl History {
 }
 
 impl GossipStore {
-    /// Whether messages are kept: otherwise nobody should go to any trouble for them.
+    /// Returns `true` if the history is enabled.
     pub(super) const fn keeps_messages(&self) -> bool {
         self.config.history_bytes > 0
     }
 
-    /// The version that a key has now, for a message that may change it; 0 where nobody will ask.
+    /// Returns the key's version before a message is merged, or 0 if the history is disabled.
     pub(super) fn version_before(&self, key: &str) -> u64 {
         if self.keeps_messages() { self.contents.current_version(key) } else { 0 }
     }
 
-    /// Notes a message that was received, if messages are kept. `before` is the key's version before it was taken.
+    /// Records a received message. `before` is the key's version before the merge.
     pub(super) fn note_received(&self, now: Now, way: MessageWay, pair: &KeyValuePair, names: &[String], before: u64) {
         if !self.keeps_messages() {
             return;
@@ -154,7 +154,7 @@ impl GossipStore {
         self.note(now, Direction::Received, way, pair, names, version);
     }
 
-    /// Notes heartbeats that were received in few bytes, if messages are kept.
+    /// Records received compact heartbeats.
     pub(super) fn note_beats(&self, now: Now, key: &str, before: u64, beats: &[(Arc<str>, i64)]) {
         if !self.keeps_messages() {
             return;
@@ -166,7 +166,7 @@ impl GossipStore {
         self.note_received(now, MessageWay::Heartbeats, &pair, &names, before);
     }
 
-    /// The names of the entries in a pair that was taken, if messages are kept.
+    /// Returns the entry names in a pair, or nothing if the history is disabled.
     pub(super) fn names_in(&self, pair: &KeyValuePair) -> Vec<String> {
         if !self.keeps_messages() {
             return Vec::new();
@@ -176,7 +176,7 @@ impl GossipStore {
         value.as_ref().map(Value::content).unwrap_or_default()
     }
 
-    /// Notes a message, if messages are kept.
+    /// Records a message if the history is enabled.
     pub(super) fn note(
         &self,
         now: Now,
@@ -190,13 +190,13 @@ impl GossipStore {
             return;
         }
         let (entries, names) = (names.len(), names.iter().take(NAMES).cloned().collect());
-        // A copy: the bytes are part of a packet, which would stay as a whole.
+        // Copy the bytes, because a slice would keep the whole packet alive.
         let pair = KeyValuePair { value: Bytes::copy_from_slice(&pair.value), ..pair.clone() };
         let message = PastMessage { id: 0, unix_millis: now.unix_millis(), way, pair, names, entries, version };
         self.contents.lock().history.add(direction, message);
     }
 
-    /// Counts a state that was sent in a push/pull, and notes its keys, if messages are kept.
+    /// Counts a state sent in a push/pull, and records its keys if the history is enabled.
     pub fn state_sent(&mut self, now: Now, state: &Bytes) {
         self.stats.states_sent += 1;
         self.stats.state_bytes_sent += state.len() as u64;
@@ -204,7 +204,7 @@ impl GossipStore {
         self.contents.lock().stats = self.stats;
     }
 
-    /// Notes pairs that were sent behind each other, if messages are kept.
+    /// Records a sequence of sent pairs.
     pub(super) fn note_sent_pairs(&self, now: Now, way: MessageWay, pairs: &Bytes) {
         if !self.keeps_messages() {
             return;

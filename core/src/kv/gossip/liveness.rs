@@ -1,19 +1,18 @@
-//! Whether a key exists: a register that travels with every pair and merges like everything else.
+//! Tracks whether a key exists, as a mergeable register that is sent with every pair.
 
 use std::time::Duration;
 
 use crate::clock::Now;
 use crate::kv::pair::KeyValuePair;
 
-/// When a key was last created or deleted, and which of the two.
+/// The latest creation or deletion of a key, and its time.
 ///
-/// The later event wins, a delete wins a tie; so this is a lattice, ordered like the tuple. `(0, alive)`, the bottom,
-/// is what peers send who know no such event; dskit sends the time only with deletes and ignores it on live pairs, so
-/// a created-again key reads as deleted there until its tombstone is purged, and is taken over from us afterwards.
+/// The later event wins and a delete wins a tie, so this is a lattice ordered like the tuple. Peers that know of no
+/// event send the bottom value, `(0, alive)`. dskit sends the time only with deletes and ignores it on live pairs. A
+/// recreated key therefore appears deleted to dskit until it purges the tombstone and accepts the key again.
 ///
-/// Times order events and do nothing else: whoever deletes or creates dates that after what it knows of the key,
-/// whatever its clock says. So a clock that was wrong does not keep deletes and creations from holding, then or later,
-/// and a pair is not refused for being dated ahead.
+/// The times only order events. A node timestamps each event after the last one that it knows, regardless of its clock.
+/// A wrong clock therefore never blocks a delete or a creation, and a future timestamp is no reason to refuse a pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Liveness {
     /// Milliseconds since the Unix epoch, 0 for never.
@@ -22,48 +21,48 @@ pub(super) struct Liveness {
     pub(super) deleted: bool,
 }
 
-/// The date cannot be one: a delete without any, or beyond [`LATEST`].
+/// An invalid timestamp on a delete: missing, or beyond [`LATEST`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BadTime;
 
-/// No clock is this wrong (the year 2500): such a date is damage. The bound is the same for all nodes, whatever their
-/// clocks say, so what they make of a pair is the same, too.
+/// The year 2500. Later timestamps indicate corruption. The bound is a constant, so that all nodes treat a pair the
+/// same way regardless of their clocks.
 const LATEST: i64 = 16_725_225_600_000;
 
 impl Liveness {
-    /// What a pair says. A creation whose date cannot be one counts as not dated: what is inside must not suffer for
-    /// it.
+    /// Reads the liveness of a pair. A creation with an invalid timestamp counts as having none, so that its value is
+    /// still accepted.
     pub(super) fn of(pair: &KeyValuePair) -> Result<Self, BadTime> {
         match (pair.update_time_millis, pair.deleted) {
             (millis @ 1..LATEST, deleted) => Ok(Self { millis, deleted }),
-            // Nobody sends a delete without a time, and no peer would take it for one.
+            // No valid sender omits the time of a delete, and no peer would honour such a delete.
             (_, true) => Err(BadTime),
             (_, false) => Ok(Self::default()),
         }
     }
 
-    /// How far the event lies ahead of the clock, beyond what clocks may differ by; `None` when it does not.
+    /// Returns how far in the future the event is, if that exceeds `max_clock_skew`.
     pub(super) fn ahead(self, now: Now, max_clock_skew: Duration) -> Option<Duration> {
         let ahead = u64::try_from(self.millis.saturating_sub(now.unix_millis())).ok().map(Duration::from_millis)?;
         (ahead > max_clock_skew).then_some(ahead)
     }
 
-    /// The event "deleted now". Later than what was there, whatever the clocks say.
+    /// Returns a delete at `now`, ordered after `self` regardless of the clocks.
     pub(super) fn deleted(self, now: Now) -> Self {
         Self { millis: self.after(now), deleted: true }
     }
 
-    /// The event "created now".
+    /// Returns a creation at `now`, ordered after `self`.
     pub(super) fn created(self, now: Now) -> Self {
         Self { millis: self.after(now), deleted: false }
     }
 
-    /// What stands for a deleted key that is not remembered any more: nothing created is dated before it.
+    /// Returns a stand-in for purged deletes, so that new keys are timestamped after them.
     pub(super) const fn purged(millis: i64) -> Self {
         Self { millis, deleted: true }
     }
 
-    /// Whether this is a delete that happened longer than `timeout` ago (zero: deletes are kept for ever).
+    /// Returns `true` for a delete older than `timeout`. A zero timeout never expires.
     pub(super) fn expired(self, now: Now, timeout: Duration) -> bool {
         self.deleted && !timeout.is_zero() && self.millis < now.unix_millis().saturating_sub(millis(timeout))
     }

@@ -1,4 +1,4 @@
-//! The three ways in which a value enters the store.
+//! The ways in which a value is merged into the store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,15 +14,15 @@ pub(super) struct Merged {
     pub(super) change: Value,
 }
 
-/// How a value that is written meets the stored one, by the rules of their codec.
+/// A function that combines a written value with the stored one, using the codec's rules.
 pub(super) type Combine = fn(&dyn Codec, &Value, &Value, Now) -> Result<Option<Merged>, ValueError>;
 
-/// The first value of a key. It is normalised by taking its difference to nothing; `None` when nothing is inside.
+/// Returns the first value of a key, normalised as a delta from the empty value, or `None` if it is empty.
 pub(super) fn first(codec: &dyn Codec, incoming: &Value, now: Now) -> Result<Option<Merged>, ValueError> {
     Ok(codec.delta(incoming, None, now)?.map(|value| Merged { change: value.clone(), value }))
 }
 
-/// `incoming` joined into a stored value; `None` when it holds nothing new.
+/// Joins `incoming` into the stored value. Returns `None` if nothing changes.
 pub(super) fn joined(
     codec: &dyn Codec,
     stored: &Value,
@@ -33,7 +33,7 @@ pub(super) fn joined(
     Ok(joined.change.map(|change| Merged { value: joined.value, change }))
 }
 
-/// `new` in place of a stored value; what `new` lacks becomes tombstones. `None` when the two are equal.
+/// Replaces the stored value with `new`, turning missing entries into tombstones. Returns `None` if they are equal.
 pub(super) fn replaced(codec: &dyn Codec, stored: &Value, new: &Value, now: Now) -> Result<Option<Merged>, ValueError> {
     match codec.delta(new, Some(stored), now)? {
         Some(delta) => joined(codec, stored, &delta, now),
@@ -41,10 +41,10 @@ pub(super) fn replaced(codec: &dyn Codec, stored: &Value, new: &Value, now: Now)
     }
 }
 
-/// `new` as the value of a key whose deleted value was `retained`.
+/// Recreates a deleted key with the value `new`. `retained` is its value before the delete.
 ///
-/// Peers still hold what the key had inside before, so a plain join would bring it back. The delete removed it: now is
-/// the time to say so entry by entry. The whole result is the change, because a peer may have purged the old value.
+/// Peers still hold the old entries, and a plain join would restore them, so each gets a tombstone. The change is the
+/// whole result, because a peer may have purged the old value.
 pub(super) fn recreated(
     codec: &dyn Codec,
     retained: &Value,
@@ -59,16 +59,16 @@ pub(super) fn recreated(
 }
 
 impl Merged {
-    /// A merge that changed nothing inside: what changed is whether the key exists, which concerns all of it.
+    /// Returns a merge that changes only whether the key exists. The whole value counts as the change.
     pub(super) fn whole(value: Value) -> Self {
         Self { change: value.clone(), value }
     }
 
-    /// What of it is stored and passed on, in place of what was `stored`: all but tombstones older than `timeout`
-    /// (zero: tombstones are kept for ever). `None` when nothing remains of the change.
+    /// Drops tombstones older than `timeout` from the value and the change. A zero timeout keeps them all. Returns
+    /// `None` if nothing remains of the change.
     ///
-    /// A tombstone that removes an entry which is alive in the stored value stays, however old it is: it is news to
-    /// this node, and maybe to those around it. The next sweep forgets it.
+    /// An expired tombstone is kept if it removes an entry that is live in `stored`, because this node and perhaps its
+    /// peers have missed the removal. The next sweep drops it.
     pub(super) fn without_expired(self, stored: Option<&Value>, now: Now, timeout: Duration) -> Option<Self> {
         let Some(before) = expiry(now, timeout) else { return Some(self) };
         let (change, expired) = self.change.without_tombstones(Some(before));
@@ -81,8 +81,7 @@ impl Merged {
         Some(Self { value: self.value.without_tombstones(Some(before)).0, change })
     }
 
-    /// Whether the change removes, by tombstones that are not among the `recent` ones, entries that are alive in the
-    /// stored value.
+    /// Returns `true` if the change has a tombstone, not in `recent`, for an entry that is live in `stored`.
     fn buries(&self, stored: &Value, recent: &Value) -> bool {
         let [alive, recent] =
             [&stored.without_tombstones(None).0, recent].map(|value| BTreeSet::from_iter(value.content()));
@@ -90,7 +89,7 @@ impl Merged {
     }
 }
 
-/// Tombstones dated before this many seconds since the Unix epoch have expired; `None` when they never do.
+/// Returns the Unix time in seconds before which tombstones have expired, or `None` if they never expire.
 pub(super) fn expiry(now: Now, timeout: Duration) -> Option<i64> {
     let timeout = i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX);
     (timeout > 0).then(|| now.unix_secs().saturating_sub(timeout))

@@ -1,4 +1,4 @@
-//! What goes into a gossip store and comes out of it.
+//! Configuration, inputs and outputs of the gossip store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,29 +12,28 @@ use crate::wire::message::{NodeName, UserBroadcast};
 /// Settings of a gossip store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipConfig {
-    /// How long tombstones of entries inside a value are kept. 0 keeps them for ever. Default 5 minutes, as in dskit.
+    /// How long tombstones of entries inside a value are kept. 0 keeps them forever. Default 5 minutes, as in dskit.
     pub left_timeout: Duration,
-    /// How long deleted keys are kept. 0 keeps them for ever. Must outlive two push/pull periods, or a node that
-    /// missed the delete brings the key back. Default 5 minutes (dskit: 30 seconds, which is too short).
+    /// How long deleted keys are kept. 0 keeps them forever. Must exceed two push/pull periods, or a node that missed
+    /// the delete restores the key. Default 5 minutes (dskit's 30 seconds is too short).
     pub obsolete_timeout: Duration,
-    /// Keys held at most, deleted ones included. More are refused and counted. Default 100 000.
+    /// Maximum number of keys, including deleted ones. Further keys are refused and counted. Default 100 000.
     pub max_keys: usize,
-    /// Bytes of all encoded values together, about. A write that would take more is refused, and what others send is
-    /// left out, both by name; rings ([`Codec::goes_first`](crate::kv::Codec::goes_first)) are taken all the same.
-    /// Default 512 MiB.
+    /// Approximate limit on the total size of all encoded values. Above it, local writes are refused and updates from
+    /// peers are dropped, and the key is reported. Rings ([`Codec::goes_first`](crate::kv::Codec::goes_first)) are
+    /// exempt. Default 512 MiB.
     pub max_bytes: usize,
-    /// A key that is dated further in the future than this was created or deleted where a clock was wrong. That is
-    /// told, and its delete is remembered for [`obsolete_timeout`](Self::obsolete_timeout), not until its date has
-    /// passed. Default 30 minutes.
+    /// How far in the future a key's creation or delete may be timestamped. A later timestamp is reported as a wrong
+    /// clock, and such a delete is kept for [`obsolete_timeout`](Self::obsolete_timeout) rather than until its
+    /// timestamp has passed. Default 30 minutes.
     pub max_clock_skew: Duration,
-    /// Whether values that only Annulus has are told to everybody, as 0.1.0-alpha.1 did. Otherwise only members get
-    /// them that say that they understand them. Default: no.
+    /// Whether Annulus-only values are sent to all members, as in 0.1.0-alpha.1. Otherwise only members that advertise
+    /// support receive them. Default `false`.
     pub own_types_to_all: bool,
-    /// Under which name this store talks to those of other nodes, in [few bytes](crate::wire::compact). `None`, the
-    /// default: it does not.
+    /// This node's name in the [compact protocol](crate::wire::compact). The default, `None`, disables the protocol.
     pub node: Option<NodeName>,
-    /// How many bytes of the latest messages are kept for people, for each direction; see
-    /// [`Contents::past_messages`](super::Contents::past_messages). Default 0: none.
+    /// Bytes of recent messages to keep per direction, for debugging; see
+    /// [`Contents::past_messages`](super::Contents::past_messages). The default, 0, keeps none.
     pub history_bytes: usize,
 }
 
@@ -53,7 +52,7 @@ impl Default for GossipConfig {
     }
 }
 
-/// What happened outside.
+/// An event for the store to process.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A broadcast arrived: the payload of a memberlist user message.
@@ -62,150 +61,151 @@ pub enum Input {
     RemoteState {
         /// The user state as it was received.
         bytes: Bytes,
-        /// Whether the exchange was made to join. Keys that are new to us are then not broadcast again: the other side
-        /// has told its own peers, or will.
+        /// Whether the exchange was part of a join. If so, new keys are not rebroadcast, because the sender gossips
+        /// them to its own peers.
         join: bool,
     },
     /// [`next_deadline`](super::GossipStore::next_deadline) has passed.
     Tick,
 }
 
-/// What the store wants done or known.
+/// An action for the caller to perform, or an event to report.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Queue this for gossip.
+    /// Queue this broadcast for gossip.
     Broadcast(UserBroadcast),
-    /// The value of a key changed, or its existence.
+    /// A key was created, changed or deleted.
     Changed {
-        /// Which key.
+        /// The key.
         key: Arc<str>,
-        /// What it is now; `None` when it was deleted.
+        /// The new entry, or `None` if the key was deleted.
         entry: Option<Entry>,
     },
-    /// Send this to one member, as a message of the application.
+    /// Send this user message to one member.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeName,
         /// The message.
         bytes: Bytes,
     },
-    /// Send this to a random live member that understands it.
+    /// Send this message to a random live member that supports the compact protocol.
     SendAnybody(Bytes),
-    /// Exchange everything with somebody: in few bytes it did not work.
+    /// Start a full push/pull, because compact repair failed.
     Exchange,
-    /// Another node keeps what was sent to it by [`GossipStore::to_keep`](super::GossipStore::to_keep).
+    /// A peer acknowledged a message built by [`GossipStore::to_keep`](super::GossipStore::to_keep).
     Kept {
-        /// The number that it was sent with.
+        /// The id of the acknowledged message.
         id: u64,
-        /// Which node.
+        /// The peer.
         by: NodeName,
-        /// The time there, in milliseconds since the Unix epoch.
+        /// The peer's time, in milliseconds since the Unix epoch.
         unix_millis: i64,
     },
-    /// Entries of other nodes were refused by the [rules of admission](crate::kv::admission), or only just accepted.
-    /// Told once a minute at most, with the sums since the last time.
+    /// [Admission](crate::kv::admission) refused entries from peers, or accepted them only because the local clock
+    /// seems wrong. Emitted at most once a minute, with the totals since the last report.
     Refused {
-        /// The key of the latest.
+        /// The most recently affected key.
         key: Arc<str>,
-        /// How many, and why.
+        /// The number of entries, by reason.
         refused: Refused,
-        /// The names of some of the latest that were dated ahead.
+        /// The names of some recent entries with timestamps in the future.
         ahead: Vec<String>,
     },
-    /// Something that another node sent has no room here. Told once in ten seconds at most.
+    /// An update from a peer was dropped because of a store limit. Emitted at most once every ten seconds.
     NoRoom {
-        /// The key of the latest.
+        /// The most recently affected key.
         key: Arc<str>,
-        /// Which limit it is, in words.
+        /// A description of the limit.
         reason: String,
     },
-    /// The creation or the delete of a key is dated further in the future than clocks may differ. Nothing is lost by
-    /// that, but a clock is or was wrong. Told once in ten seconds at most.
+    /// A key's creation or delete is timestamped beyond the allowed clock skew. No data is lost, but a clock is or was
+    /// wrong. Emitted at most once every ten seconds.
     DatedAhead {
-        /// The key of the latest.
+        /// The most recently affected key.
         key: Arc<str>,
-        /// How far ahead of our clock it is dated.
+        /// How far the timestamp is ahead of the local clock.
         ahead: Duration,
     },
 }
 
-/// What a node sends in a push/pull; see [`GossipStore::local_state_within`](super::GossipStore::local_state_within).
+/// The state that a node sends in a push/pull; see
+/// [`GossipStore::local_state_within`](super::GossipStore::local_state_within).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalState {
     /// The user state.
     pub bytes: Bytes,
-    /// Keys that had no room in it, the largest first.
+    /// Keys that did not fit, largest first.
     pub left_out: Vec<LeftOut>,
 }
 
-/// A key that has no room in a push/pull. Changes of it still travel as broadcasts.
+/// A key that does not fit in a push/pull. Its changes are still broadcast.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeftOut {
     /// The key.
     pub key: Arc<str>,
-    /// Bytes of its pair on the wire.
+    /// The size of its encoded pair, in bytes.
     pub size: usize,
 }
 
 /// Counters since the store was created, and two gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipStats {
-    /// Changes of values that were published, whoever made them.
+    /// Value changes published to watchers, local or remote.
     pub changed: u64,
     /// User messages received.
     pub received: u64,
-    /// Their bytes.
+    /// Bytes of user messages received.
     pub received_bytes: u64,
-    /// Those of them in which something was not valid, or of a key or codec that is not known here.
+    /// User messages that were partly or wholly invalid, or had an unknown key or codec.
     pub received_invalid: u64,
     /// States received by push/pull.
     pub states: u64,
-    /// Their bytes.
+    /// Bytes of state received by push/pull.
     pub state_bytes: u64,
     /// States sent by push/pull.
     pub states_sent: u64,
-    /// Their bytes.
+    /// Bytes of state sent by push/pull.
     pub state_bytes_sent: u64,
-    /// Heartbeats received in few bytes.
+    /// Heartbeats received in the compact encoding.
     pub beats: u64,
     /// Comparisons with another node that found no difference.
     pub compared_equal: u64,
-    /// Those that found some.
+    /// Comparisons that found a difference.
     pub compared_different: u64,
-    /// Entries that were asked for after that.
+    /// Entries requested from peers for repair.
     pub asked: u64,
-    /// How often everything was exchanged, as comparing did not help.
+    /// Full exchanges started because compact repair failed.
     pub exchanges: u64,
     /// Pairs that did not decode, were truncated, or exceeded a limit.
     pub invalid_pair: u64,
-    /// Pairs of a key that no codec is registered for, or of another codec than the registered one.
+    /// Pairs whose key has no registered codec, or a different one.
     pub invalid_key: u64,
-    /// Values that the codec refused, or of another type than the stored one.
+    /// Values that the codec refused, or whose type differs from the stored one.
     pub invalid_value: u64,
-    /// Pairs over which code of the application (its codec, its type) panicked.
+    /// Pairs that caused a panic in the application's codec or value type.
     pub panicked: u64,
-    /// Pairs dropped unseen because of a key over which that code had panicked a short while before.
+    /// Pairs dropped because their key was quarantined after such a panic.
     pub quarantined: u64,
-    /// Deletes without a date, or with one that no clock can have had.
+    /// Deletes with a missing or impossible timestamp.
     pub invalid_time: u64,
-    /// Creations and deletes of keys, new here, that are dated further in the future than clocks may differ.
+    /// Newly seen key creations and deletes that were timestamped beyond the allowed clock skew.
     pub dated_ahead: u64,
-    /// Pairs that were valid and had no room: too many keys, or the joined value would have been too large.
+    /// Valid pairs dropped because of the key limit or a size limit.
     pub dropped: u64,
     /// Entries refused inside values that were otherwise accepted, by reason.
     pub entries_refused: Refused,
-    /// Tombstones of entries forgotten after their time.
+    /// Entry tombstones removed after expiring.
     pub tombstones_removed: u64,
-    /// Deleted keys forgotten after their time.
+    /// Deleted keys purged after expiring.
     pub keys_purged: u64,
     /// Keys that exist (a gauge).
     pub keys: u64,
-    /// Deleted keys that are remembered (a gauge).
+    /// Deleted keys that are still retained (a gauge).
     pub deleted_keys: u64,
 }
 
 impl GossipStats {
-    /// Everything of others that was not valid.
+    /// Returns the total count of invalid data from peers.
     pub(super) const fn invalid(&self) -> u64 {
         self.invalid_pair + self.invalid_key + self.invalid_value + self.invalid_time
     }
@@ -216,14 +216,14 @@ impl GossipStats {
 pub struct KeyInfo {
     /// The key.
     pub key: String,
-    /// Id of its codec.
+    /// The id of the key's codec.
     pub codec: String,
     /// Version at this node.
     pub version: u64,
-    /// Whether it is deleted and only remembered.
+    /// Whether the key is deleted and retained only as a tombstone.
     pub deleted: bool,
     /// When it was last created or deleted, in milliseconds since the Unix epoch; 0 when unknown.
     pub update_time_millis: i64,
-    /// Bytes of its pair on the wire, 0 when it cannot be encoded.
+    /// The size of its encoded pair in bytes, or 0 if it cannot be encoded.
     pub size: usize,
 }

@@ -1,7 +1,8 @@
-//! All that this node holds, as prints: what two nodes compare. See [`wire::compact`](crate::wire::compact).
+//! Fingerprints ("prints") of everything this node stores, for comparison with peers. See
+//! [`wire::compact`](crate::wire::compact).
 //!
-//! An entry of a ring has a print of its own, and follows it with every change. Any other value has one as a whole,
-//! which is made when somebody wants to compare: that takes its encoding.
+//! Each ring entry has its own fingerprint, updated on every change. Any other value has a single fingerprint, which
+//! requires encoding the value and is therefore computed only when a comparison needs it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,10 +15,10 @@ use crate::kv::roll::{Followed, Roll};
 use crate::kv::value::Value;
 use crate::wire::compact::Beat;
 
-/// Most prints of former entries that are remembered: others may still say them, and ask for them.
+/// Maximum number of outdated fingerprints remembered. Peers may still send or request them.
 const FORMER: usize = 4096;
 
-/// What a print stands for: a key, or one entry of its value.
+/// The key, or the entry of a key, that a fingerprint identifies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Source {
     pub(super) key: Arc<str>,
@@ -26,17 +27,17 @@ pub(super) struct Source {
 
 /// See the [module](self).
 pub(super) struct Prints {
-    /// Of all prints: the same on nodes that hold the same.
+    /// The sum of all fingerprints. Equal on nodes with equal state.
     pub(super) sum: u64,
     pub(super) repeats: Repeats,
     sketch: Sketch,
     sources: BTreeMap<u64, Source>,
     former: BTreeMap<u64, Source>,
     former_in_order: VecDeque<u64>,
-    /// Of each key whether its value has entries with prints of their own.
+    /// By key: the tracker of per-entry fingerprints, if the value has them.
     rolls: BTreeMap<Arc<str>, Option<Box<dyn Roll>>>,
     wholes: BTreeMap<Arc<str>, u64>,
-    /// Keys whose value changed since their print was made.
+    /// Keys whose fingerprint is out of date.
     changed: BTreeSet<Arc<str>>,
 }
 
@@ -57,7 +58,7 @@ impl Default for Prints {
 }
 
 impl Prints {
-    /// What a change says, if that is nothing but that entries are still there.
+    /// Returns the change as heartbeats, if it contains nothing else.
     pub(super) fn beats(&self, key: &str, change: &Value) -> Option<Vec<Beat>> {
         self.roll(key)?.beats(change)
     }
@@ -66,7 +67,7 @@ impl Prints {
         self.rolls.get(key)?.as_deref()
     }
 
-    /// A key has another value, or is deleted. Returns the prints that mean nothing any more.
+    /// Records that a key was written or deleted. Returns the fingerprints that became obsolete.
     pub(super) fn wrote(&mut self, key: &str, codec: &KeyCodec, value: &Value, deleted: bool) -> Vec<u64> {
         if !self.rolls.contains_key(key) {
             self.rolls.insert(key.into(), codec.roll(key));
@@ -82,7 +83,7 @@ impl Prints {
         };
         let empty = if deleted { codec.empty() } else { None };
         let Followed { gone, new } = roll.follow(empty.as_ref().unwrap_or(value));
-        // Nearly always: a heartbeat changes no print.
+        // The common case: a heartbeat changes no fingerprint.
         if gone.is_empty() && new.is_empty() {
             return Vec::new();
         }
@@ -96,19 +97,19 @@ impl Prints {
         gone.into_iter().map(|(print, _)| print).collect()
     }
 
-    /// A key is not remembered any more.
+    /// Removes a purged key.
     pub(super) fn forget(&mut self, key: &str) {
         self.changed.remove(key);
         self.whole(key, None);
         self.rolls.remove(key);
     }
 
-    /// The next key whose print has to be made anew.
+    /// Removes and returns the next key whose fingerprint is out of date.
     pub(super) fn next_changed(&mut self) -> Option<Arc<str>> {
         self.changed.pop_first()
     }
 
-    /// Sets the print of a whole value; `None` where there is none.
+    /// Sets or clears the fingerprint of a whole value.
     pub(super) fn whole(&mut self, key: &str, print: Option<u64>) {
         let old = match print {
             Some(print) => self.wholes.insert(key.into(), print),
@@ -151,12 +152,12 @@ impl Prints {
         }
     }
 
-    /// What a print stands for now.
+    /// Resolves a current fingerprint.
     pub(super) fn source(&self, print: u64) -> Option<&Source> {
         self.sources.get(&print)
     }
 
-    /// What a print stood for before.
+    /// Resolves an outdated fingerprint.
     pub(super) fn former(&self, print: u64) -> Option<&Source> {
         self.former.get(&print)
     }
@@ -165,7 +166,8 @@ impl Prints {
         self.sources.len()
     }
 
-    /// A sketch of so many symbols. That of the first size is kept up; a larger one takes a look at everything.
+    /// Returns a sketch with this many symbols. The smallest size is maintained incrementally; larger ones visit every
+    /// fingerprint.
     pub(super) fn sketch(&self, symbols: usize) -> Sketch {
         if symbols == FIRST_SYMBOLS {
             return self.sketch.clone();
@@ -175,7 +177,7 @@ impl Prints {
         sketch
     }
 
-    /// The entries of all values that were not heard of for longest.
+    /// Returns up to `count` entries whose heartbeats are most overdue.
     pub(super) fn stalest<'a>(
         &self,
         values: impl Fn(&str) -> Option<&'a Stored>,

@@ -1,4 +1,4 @@
-//! The whole state, as two nodes exchange it in a push/pull: taken pair by pair, and encoded once for all who ask.
+//! Full state exchange (push/pull). Incoming state is merged pair by pair, and outgoing encodings are cached.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::{GossipStore, LeftOut, LocalState, MessageWay};
 use crate::clock::Now;
 use crate::kv::pair::{STATE_FRAME, StatePairs, append_state, read_state};
 
-/// What is left of another node's state. See [`GossipStore::begin_state`].
+/// The unmerged remainder of a peer's state. See [`GossipStore::begin_state`].
 #[derive(Debug)]
 pub struct Arriving {
     pairs: StatePairs,
@@ -19,7 +19,7 @@ pub struct Arriving {
 }
 
 impl Arriving {
-    /// Whether it came with a join.
+    /// Returns `true` if the state was received as part of a join.
     #[must_use]
     pub fn is_join(&self) -> bool {
         self.origin == Origin::RemoteQuiet
@@ -27,9 +27,8 @@ impl Arriving {
 }
 
 impl GossipStore {
-    /// Begins to take the state of another node, as [`Input::RemoteState`](super::Input::RemoteState) does, but one
-    /// pair at a time: for whoever must not be busy for as long as a large state takes. See
-    /// [`GossipStore::take_next`].
+    /// Starts merging a peer's state. Unlike [`Input::RemoteState`](super::Input::RemoteState), this lets the caller
+    /// merge one pair at a time with [`GossipStore::take_next`], so that a large state does not block it.
     pub fn begin_state(&mut self, bytes: Bytes, join: bool) -> Arriving {
         self.stats.states += 1;
         self.stats.state_bytes += bytes.len() as u64;
@@ -37,7 +36,7 @@ impl GossipStore {
         Arriving { pairs: read_state(bytes, self.config.max_keys), origin }
     }
 
-    /// Takes the next pair of a state; false when there was none left. In between, the store may be used for anything.
+    /// Merges the next pair, or returns `false` if none is left. The store may be used freely between calls.
     pub fn take_next(&mut self, now: Now, state: &mut Arriving) -> bool {
         let pair = state.pairs.next();
         let some = pair.is_some();
@@ -48,18 +47,18 @@ impl GossipStore {
         some
     }
 
-    /// The user state for a push/pull: every key, deleted ones and tombstones included. See
+    /// Returns the user state for a push/pull, including deleted keys and tombstones. See
     /// [`GossipStore::local_state_within`].
     #[must_use]
     pub fn local_state(&self) -> Bytes {
         self.local_state_within(usize::MAX, true).bytes
     }
 
-    /// The user state for a push/pull in at most `limit` bytes: peers refuse a larger one whole. Without `ours`, it is
-    /// for somebody who may not know the values that only Annulus has.
+    /// Returns the user state for a push/pull, limited to `limit` bytes because peers reject a larger state entirely.
+    /// If `ours` is `false`, omits the values that only Annulus understands.
     ///
-    /// Values that [go first](crate::kv::Codec::goes_first) come first, then the small ones, so what is left out, if
-    /// anything, is the largest; of two that are as large, the one with the later name.
+    /// [Priority values](crate::kv::Codec::goes_first) come first, then the rest by size and name. If anything is left
+    /// out, it is therefore the largest values.
     #[must_use]
     pub fn local_state_within(&self, limit: usize, ours: bool) -> LocalState {
         let mut entries: Vec<_> = self
@@ -79,9 +78,8 @@ impl GossipStore {
         LocalState { bytes: state.freeze(), left_out }
     }
 
-    /// Encodes the next value behind the key `after` (none: from the first on) that was not encoded since it changed,
-    /// and returns its key. A push/pull needs them all; whoever must not be busy for as long as that takes does them
-    /// one by one before it asks for the state.
+    /// Encodes the next value after the key `after` that has no cached encoding, and returns its key. `None` starts at
+    /// the first key. A push/pull needs all encodings, so call this repeatedly beforehand to avoid one long pause.
     #[must_use]
     pub fn encode_next(&self, after: Option<&str>) -> Option<Arc<str>> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -94,7 +92,7 @@ impl GossipStore {
         Some(key)
     }
 
-    /// The encoded pairs of all keys, in order of keys. Fills the cache of encodings.
+    /// Returns the encoded pairs of all keys in key order, and caches the encodings.
     pub(super) fn encoded_entries(&self, ours: bool) -> Vec<(Arc<str>, Bytes)> {
         let entries: Vec<_> = {
             let state = self.contents.lock();
@@ -104,12 +102,12 @@ impl GossipStore {
         entries.into_iter().filter_map(|(key, stored)| Some((key.clone(), self.encoded(&key, &stored)?))).collect()
     }
 
-    /// The encoded pair of a key, which is remembered.
+    /// Returns the encoded pair of a key, and caches it.
     pub(super) fn encoded(&self, key: &Arc<str>, stored: &Stored) -> Option<Bytes> {
         if let Some(bytes) = &stored.encoded {
             return Some(bytes.clone());
         }
-        // A value that its own codec does not encode cannot have been stored; if it is there, others must not suffer.
+        // A stored value should always encode. If one does not, skip it so that other keys are unaffected.
         let pair = stored.pair(key, &stored.value).ok()?;
         let bytes = pair.to_bytes();
         self.contents.lock().encoded(key, bytes.clone(), pair.value.len());

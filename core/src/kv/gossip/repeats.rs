@@ -1,34 +1,33 @@
-//! Gossip brings each heartbeat a dozen times. The repeats are told by one look into a table, instead of a search for
-//! the entry that they are about.
+//! Duplicate detection. Gossip delivers each heartbeat about a dozen times, and one table lookup is cheaper than
+//! searching for its entry.
 
 use siphasher::sip::SipHasher13;
 
 use crate::clock::Now;
 use crate::wire::compact::Beat;
 
-/// Most places: more than heartbeats are under way at a time in a ring of thousands.
+/// Maximum number of slots. Exceeds the number of heartbeats in flight in a ring of thousands.
 const MOST: usize = 4096;
 
-/// For so many seconds at most a whole message counts as a repeat: by then gossip has stopped sending it.
+/// How long a whole message counts as a duplicate, at most. Gossip has stopped retransmitting it by then.
 const WINDOW_SECS: i64 = 8;
 
-/// What stands for a whole message in the table: its hash, and about when it came.
+/// Returns the table entry for a whole message: its hash and approximate arrival time.
 pub(super) fn mark_of(message: &[u8], now: Now) -> Beat {
     Beat { print: SipHasher13::new().hash(message), date: now.unix_secs() / WINDOW_SECS }
 }
 
-/// The beats that were taken last, each at a place that its print says. One that lost its place to another is merely
-/// taken once more.
+/// Recently merged heartbeats, in slots chosen by fingerprint. A collision only causes a redundant merge.
 #[derive(Debug, Default)]
 pub(super) struct Repeats(Vec<Option<Beat>>);
 
 impl Repeats {
-    /// Whether this very beat was taken.
+    /// Returns `true` if exactly this heartbeat was merged.
     pub(super) fn has(&self, beat: &Beat) -> bool {
         self.place(beat.print).is_some_and(|place| self.0[place] == Some(*beat))
     }
 
-    /// A beat was taken, by a node that holds so many entries.
+    /// Records a merged heartbeat. `entries` is the number of entries in the store, which sizes the table.
     pub(super) fn note(&mut self, beat: Beat, entries: usize) {
         let places = entries.min(MOST).next_power_of_two();
         if self.0.len() < places {
@@ -37,7 +36,8 @@ impl Repeats {
         self.set(beat.print, Some(beat));
     }
 
-    /// An entry is gone. It may come back with an earlier date, and then its beats are news again.
+    /// Clears the slot of a removed entry. If the entry returns with an earlier timestamp, its heartbeats are new
+    /// again.
     pub(super) fn forget(&mut self, print: u64) {
         self.set(print, None);
     }

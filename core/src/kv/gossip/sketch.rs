@@ -1,26 +1,26 @@
-//! What differs between two sets of prints, for a few bytes for each difference and none for what both have.
+//! Set reconciliation for fingerprints. Costs a few bytes per difference and nothing for common elements.
 //!
-//! A print is in the first symbol, and in fewer and fewer of the later ones. The difference of two sketches is a sketch
-//! of the differences alone: a symbol that holds just one print names it, and once that is taken out of the others,
-//! some of them hold just one. Some 1.4 to 1.7 symbols for each difference are enough; whoever took too few asks for
-//! more, and nobody has to know how many there are.
+//! Each fingerprint is added to the first symbol, and to later symbols with decreasing probability. Subtracting two
+//! sketches gives a sketch of the differences. A symbol that holds a single fingerprint reveals it, and removing that
+//! fingerprint from the other symbols reveals more. About 1.4 to 1.7 symbols per difference are enough. A node that
+//! received too few requests more, so the number of differences need not be known in advance.
 //!
 //! Source: Yang, Gilad, Alizadeh: Practical Rateless Set Reconciliation, SIGCOMM 2024, §4 and §5.
 
 use crate::wire::compact::Symbol;
 
-/// Symbols of a sketch that fits a packet: enough for some forty differences.
+/// Size of the first sketch, which fits in a packet and resolves about forty differences.
 pub(super) const FIRST_SYMBOLS: usize = 64;
 
-/// Most symbols of a sketch that anybody may ask for.
+/// Maximum sketch size that a peer may request.
 pub(super) const MOST_SYMBOLS: usize = 4096;
 
-/// A sketch of a set of prints.
+/// A sketch of a set of fingerprints.
 #[derive(Clone, Debug)]
 pub(super) struct Sketch(Vec<Symbol>);
 
 impl Sketch {
-    /// Of no prints.
+    /// Creates a sketch of the empty set.
     pub(super) fn new(symbols: usize) -> Self {
         Self(vec![Symbol::default(); symbols])
     }
@@ -29,7 +29,7 @@ impl Sketch {
         &self.0
     }
 
-    /// Puts a print in, or takes it out.
+    /// Adds or removes a fingerprint.
     pub(super) fn toggle(&mut self, print: u64, is_added: bool) {
         let (check, one) = (check(print), if is_added { 1 } else { -1 });
         for place in places(print, self.0.len()) {
@@ -40,8 +40,8 @@ impl Sketch {
         }
     }
 
-    /// What only this sketch has, and what only the other one has. `None` when that is more than the symbols tell. As
-    /// many symbols count as both have.
+    /// Returns the fingerprints only in this sketch and those only in `other`, or `None` if there are too many to
+    /// resolve. Uses as many symbols as the shorter sketch has.
     pub(super) fn differences(&self, other: &[Symbol]) -> Option<(Vec<u64>, Vec<u64>)> {
         let minus = |(ours, theirs): (&Symbol, &Symbol)| Symbol {
             sum: ours.sum ^ theirs.sum,
@@ -56,7 +56,7 @@ impl Sketch {
             if !matches!(count, 1 | -1) || check(sum) != sums {
                 continue;
             }
-            // Forged symbols could go on for ever.
+            // Forged symbols could otherwise loop forever.
             if ours.len() + theirs.len() >= left.0.len() {
                 return None;
             }
@@ -68,12 +68,12 @@ impl Sketch {
     }
 }
 
-/// Tells a print that stands alone from several together.
+/// A checksum that distinguishes a single fingerprint from the XOR of several.
 fn check(print: u64) -> u32 {
     (scramble(print ^ 0x6a09_e667_f3bc_c909) >> 32) as u32
 }
 
-/// The symbols that a print is in: the first, and then one in `1 + place / 2` on average.
+/// Returns the symbols that contain a fingerprint: the first, then on average one in `1 + place / 2`.
 fn places(print: u64, symbols: usize) -> impl Iterator<Item = usize> {
     let (mut state, mut place) = (scramble(print) | 1, 0_usize);
     std::iter::from_fn(move || {
@@ -86,7 +86,7 @@ fn places(print: u64, symbols: usize) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Every bit of the number decides over every bit of the result (the last step of MurmurHash3).
+/// Mixes the bits so that each input bit affects every output bit (MurmurHash3's finaliser).
 const fn scramble(mut number: u64) -> u64 {
     number ^= number >> 33;
     number = number.wrapping_mul(0xff51_afd7_ed55_8ccd);
@@ -112,7 +112,7 @@ mod tests {
         sketch
     }
 
-    /// Two sets with so many prints in common, and so many that one has alone.
+    /// Returns two sets with the given numbers of common and exclusive fingerprints.
     fn sets(rng: &mut StdRng, common: usize, [ours, theirs]: [usize; 2]) -> [Vec<u64>; 2] {
         let common: Vec<u64> = (0..common).map(|_| rng.random()).collect();
         [ours, theirs].map(|alone| common.iter().copied().chain((0..alone).map(|_| rng.random())).collect())

@@ -1,4 +1,4 @@
-//! What a gossip store holds, in a place that outlives the actor around it.
+//! The gossip store's data, kept where it outlives the owning actor.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -18,77 +18,77 @@ use crate::kv::codec::{Codec, CodecError, KeyCodec};
 use crate::kv::pair::KeyValuePair;
 use crate::kv::value::Value;
 
-/// Everything that a gossip store holds: a handle to it, which stays current and is cheap to clone.
+/// A live handle to all data of a gossip store. Cheap to clone.
 ///
-/// A supervisor keeps one and hands it to [`GossipStore::resume`](super::GossipStore::resume) when the actor that
-/// owned the store has died. Outputs that were not polled yet are inside too. Two stores must not use the same
-/// contents at the same time: each change would still be whole, but outputs would go to either.
+/// A supervisor keeps a handle and passes it to [`GossipStore::resume`](super::GossipStore::resume) if the owning actor
+/// dies. The data includes outputs that have not been polled. Two stores must not use the same contents at once:
+/// changes would stay atomic, but outputs could go to either store.
 #[derive(Clone, Default)]
 pub struct Contents(Arc<Mutex<State>>);
 
 impl Contents {
-    /// The counters of the store that uses the contents.
+    /// Returns the store's counters.
     #[must_use]
     pub fn stats(&self) -> GossipStats {
         self.lock().stats
     }
 
-    /// What a key holds now, and the version that a write must be made over: that of a deleted key, too, and 0 of one
-    /// that is not known.
+    /// Returns a key's current value and the version to pass to a conditional write. A deleted key has a version but no
+    /// value. An unknown key has version 0.
     pub fn current(&self, key: &str) -> (Option<Value>, u64) {
         let state = self.lock();
         let Some(stored) = state.entries.get(key) else { return (None, 0) };
         ((!stored.liveness.deleted).then(|| stored.value.clone()), stored.version)
     }
 
-    /// The version of a key, that of a deleted one included; 0 of one that is not known.
+    /// Returns the version of a key, even a deleted one, or 0 if the key is unknown.
     pub(super) fn current_version(&self, key: &str) -> u64 {
         self.lock().entries.get(key).map_or(0, |stored| stored.version)
     }
 
-    /// Whether a key was deleted and is only remembered.
+    /// Returns `true` if the key is deleted and its tombstone is still retained.
     #[must_use]
     pub fn remembers_deletion(&self, key: &str) -> bool {
         self.lock().entries.get(key).is_some_and(|stored| stored.liveness.deleted)
     }
 
-    /// Keys that others gossip lately as values of this codec, and that this node does not take: no codec is registered
-    /// for them, or another one. At most 16 are remembered, and only those of codecs that are registered for something.
+    /// Returns keys that peers recently gossiped with this codec, and that this node rejects because they have no codec
+    /// or a different one. At most 16 keys are tracked, and only for codecs that are registered for some key.
     #[must_use]
     pub fn unknown_keys(&self, now: Instant, codec: &str) -> Vec<Arc<str>> {
         self.lock().unknown.of_codec(now, codec)
     }
 
-    /// Tombstones inside the values, by key: as the last sweep found them, which is within a minute. At most 64 keys
-    /// are named, and `(others)` has the rest.
+    /// Returns tombstone counts by key, as of the last sweep (at most a minute ago). At most 64 keys are listed by
+    /// name, and the rest are summed under `(others)`.
     #[must_use]
     pub fn tombstones(&self) -> Vec<(Arc<str>, TombstoneCount)> {
         self.lock().tombstones.list()
     }
 
-    /// The latest messages, as far as they are kept.
+    /// Returns the recorded messages.
     #[must_use]
     pub fn past_messages(&self) -> PastMessages {
-        // There may be very many, and the store waits for the lock: so they are copied behind it.
+        // Copy the messages after releasing the lock: there may be many, and the store waits for it.
         let lists = self.lock().history.lists().map(VecDeque::clone);
         let [sent, received] = lists.map(|list| list.into_iter().map(Arc::unwrap_or_clone).collect());
         PastMessages { sent, received }
     }
 
-    /// One of them, if it is still there.
+    /// Returns the recorded message with this id, unless it has been evicted.
     #[must_use]
     pub fn past_message(&self, id: u64) -> Option<PastMessage> {
         let state = self.lock();
         state.history.lists().into_iter().flatten().find(|message| message.id == id).map(|message| (**message).clone())
     }
 
-    /// Forgets them.
+    /// Clears the recorded messages.
     pub fn forget_past_messages(&self) {
         self.lock().history.clear();
     }
 
-    /// The lock is held for map operations only, never while code of a codec or a value runs: a panic there leaves
-    /// the contents as they were.
+    /// Hold the lock only for map operations, never while codec or value code runs, so that a panic there leaves the
+    /// contents unchanged.
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
@@ -101,39 +101,39 @@ impl fmt::Debug for Contents {
     }
 }
 
-/// Behind the handle.
+/// The data behind [`Contents`].
 #[derive(Default)]
 pub(super) struct State {
     pub(super) entries: BTreeMap<Arc<str>, Stored>,
-    /// The sum of their size bounds.
+    /// The sum of the entries' size bounds.
     pub(super) bytes: usize,
-    /// One counter for all keys: a key that is purged and created again goes on above its old versions.
+    /// One counter for all keys, so that versions keep increasing when a key is purged and recreated.
     pub(super) last_version: u64,
     pub(super) outputs: VecDeque<Output>,
     pub(super) next_sweep: Option<Instant>,
-    /// Where the sweep in progress goes on, and whether it has seen something that will expire later.
+    /// Where the current sweep continues, and whether it has seen anything that expires later.
     pub(super) sweep_after: Option<Arc<str>>,
     pub(super) sweep_again: bool,
     pub(super) stats: GossipStats,
-    /// Refused entries that nobody was told of as yet, and when somebody was told last.
+    /// Refused entries not yet reported, and the time of the last report.
     pub(super) refused: Refused,
     pub(super) refused_told: Option<Instant>,
-    /// When somebody was told last that there is no room.
+    /// When a store limit was last reported.
     pub(super) no_room_told: Option<Instant>,
-    /// When somebody was told last of a key that is dated ahead.
+    /// When a key with a future timestamp was last reported.
     pub(super) ahead_told: Option<Instant>,
-    /// The latest date of the deleted keys that were forgotten before it had passed.
+    /// The latest timestamp among deleted keys that were purged before their timestamp expired.
     pub(super) purged_ahead: i64,
-    /// Keys of others that are not taken.
+    /// Keys that peers gossip and this node rejects.
     pub(super) unknown: UnknownKeys,
-    /// The latest messages, for people.
+    /// Recent messages, for debugging.
     pub(super) history: History,
-    /// How many tombstones there are, by key.
+    /// Tombstone counts by key.
     pub(super) tombstones: TombstoneCounts,
 }
 
 impl State {
-    /// Sets what is under a key. What was there is to be dropped after the lock: that is code of the application.
+    /// Stores an entry and returns the old one. Drop it after releasing the lock, because that runs application code.
     pub(super) fn put(&mut self, key: Arc<str>, stored: Stored) -> Option<Stored> {
         self.bytes = self.bytes.saturating_add(stored.size_bound);
         let old = self.entries.insert(key, stored);
@@ -141,7 +141,7 @@ impl State {
         old
     }
 
-    /// Removes a key. What was there is to be dropped after the lock.
+    /// Removes a key and returns its entry. Drop it after releasing the lock.
     pub(super) fn purge(&mut self, key: &str) -> Option<Stored> {
         let old = self.entries.remove(key);
         self.bytes = self.bytes.saturating_sub(old.as_ref().map_or(0, |old| old.size_bound));
@@ -149,7 +149,7 @@ impl State {
         old
     }
 
-    /// Keeps the encoding of a key, and with it its real size.
+    /// Caches a key's encoding and records its exact size.
     pub(super) fn encoded(&mut self, key: &str, pair: Bytes, size: usize) {
         if let Some(stored) = self.entries.get_mut(key) {
             stored.encoded = Some(pair);
@@ -159,26 +159,26 @@ impl State {
     }
 }
 
-/// What is stored under a key.
+/// The stored state of one key.
 #[derive(Clone)]
 pub(super) struct Stored {
     pub(super) codec: Arc<KeyCodec>,
     pub(super) value: Value,
-    /// Tombstones that have left the value after their time; what they removed must not come back.
+    /// Expired tombstones, kept so that the entries they removed cannot return.
     pub(super) forgotten: Option<Value>,
     pub(super) liveness: Liveness,
-    /// When the key was deleted, or we heard of it; `None` for one that exists.
+    /// When this node deleted the key or learned of the delete. `None` for a live key.
     pub(super) deleted_since: Option<Instant>,
     pub(super) version: u64,
-    /// The encoding of the value has at most about this many bytes; saves encoding it all to learn that it fits.
+    /// An approximate upper bound on the encoded size. Avoids encoding the whole value to check the limits.
     pub(super) size_bound: usize,
-    /// The encoded pair, once a push/pull needed it; void after each change.
+    /// The encoded pair, cached for push/pull and cleared on every change.
     pub(super) encoded: Option<Bytes>,
-    /// Whether the last sweep found no tombstone inside, and nothing changed since.
+    /// Whether the last sweep found no tombstones and the value has not changed since.
     pub(super) settled: bool,
-    /// How many the last sweep found.
+    /// The number of tombstones that the last sweep found.
     pub(super) tombstones: u64,
-    /// What was changed here lately.
+    /// Recent local changes.
     pub(super) own: Option<OwnChange>,
 }
 
@@ -189,26 +189,25 @@ pub(super) struct OwnChange {
     pub(super) last: Instant,
 }
 
-/// How long local changes are remembered for another broadcast.
+/// How long local changes are kept for rebroadcast.
 pub(super) const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
 
-/// How often, at most, somebody is told of refused entries.
+/// Minimum interval between reports of refused entries.
 pub(super) const TELL_REFUSED_EVERY: Duration = Duration::from_secs(60);
 
-/// How often, at most, somebody is told that there is no room.
+/// Minimum interval between reports of a store limit.
 pub(super) const TELL_NO_ROOM_EVERY: Duration = Duration::from_secs(10);
 
-/// How often, at most, somebody is told of keys that are dated ahead.
+/// Minimum interval between reports of future timestamps.
 pub(super) const TELL_AHEAD_EVERY: Duration = Duration::from_secs(10);
 
 impl Stored {
-    /// The pair that carries `value`, a part or the whole of what is stored.
+    /// Returns a pair that carries `value`, which is all or part of the stored value.
     pub(super) fn pair(&self, key: &str, value: &Value) -> Result<KeyValuePair, CodecError> {
         pair(key, &*self.codec, value, self.liveness)
     }
 
-    /// Whether a pair holds just what is stored, byte by byte, as far as that is known without work: most of what a
-    /// push/pull brings does.
+    /// Returns `true` if the pair is byte-identical to the cached encoding, as most pairs in a push/pull are.
     pub(super) fn is_the_same(&self, pair: &KeyValuePair, liveness: Liveness) -> bool {
         let encoded =
             self.encoded.as_ref().filter(|encoded| self.liveness == liveness && encoded.len() > pair.value.len());
@@ -217,7 +216,7 @@ impl Stored {
     }
 }
 
-/// A pair for the wire.
+/// Encodes a value as a pair.
 pub(super) fn pair(
     key: &str,
     codec: &dyn Codec,
@@ -227,7 +226,7 @@ pub(super) fn pair(
     Ok(pair_of(key, codec, codec.encode(value)?.into(), liveness))
 }
 
-/// The same, of bytes that are encoded.
+/// Builds a pair from an encoded value.
 pub(super) fn pair_of(key: &str, codec: &dyn Codec, value: Bytes, liveness: Liveness) -> KeyValuePair {
     KeyValuePair {
         key: key.to_owned(),

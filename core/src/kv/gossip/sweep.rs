@@ -1,4 +1,4 @@
-//! Forgetting: tombstones of entries, and deleted keys, after their time.
+//! Removal of expired tombstones and deleted keys.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -9,8 +9,7 @@ use super::{GossipConfig, GossipStore, merge};
 use crate::clock::Now;
 
 impl GossipConfig {
-    /// How often to look for expired tombstones, so that none stays much longer than its time; `None` when none
-    /// ever expires.
+    /// Returns a sweep interval short enough to remove tombstones soon after they expire, or `None` if none expire.
     pub(super) fn sweep_interval(&self) -> Option<Duration> {
         let shortest =
             [self.left_timeout, self.obsolete_timeout].into_iter().filter(|timeout| !timeout.is_zero()).min()?;
@@ -18,12 +17,11 @@ impl GossipConfig {
     }
 }
 
-/// Most keys that are looked at in one step of a sweep, and about how many bytes of values.
+/// Maximum keys, and approximate maximum bytes of values, per sweep step.
 const STEP: (usize, usize) = (512, 4 << 20);
 
 impl GossipStore {
-    /// Forgets what has expired, if it is time to look: a part of all keys, and the next part as soon as this is called
-    /// again.
+    /// Runs one step of the sweep if it is due. Each call continues with the next batch of keys.
     pub(super) fn sweep(&mut self, now: Now) {
         let mut candidates: Vec<(Arc<str>, Stored)> = Vec::new();
         let (mut again, mut more) = (false, false);
@@ -73,9 +71,9 @@ impl GossipStore {
         }
     }
 
-    /// Whether a deleted key is forgotten: when its date and the time since we heard of it both say so, because either
-    /// clock may be wrong; and by that time alone when the date is far ahead, or it would be remembered until that has
-    /// passed.
+    /// Returns `true` if a deleted key can be purged. Both its timestamp and the time since it arrived must have
+    /// expired, because either clock may be wrong. If the timestamp is far in the future, only the time since arrival
+    /// counts.
     fn purges(&self, now: Now, stored: &Stored) -> bool {
         let timeout = self.config.obsolete_timeout;
         let heard = stored.deleted_since.map(|since| now.mono.saturating_duration_since(since));
@@ -85,7 +83,7 @@ impl GossipStore {
                 || stored.liveness.ahead(now, self.config.max_clock_skew).is_some())
     }
 
-    /// Forgets the expired tombstones of one value. Returns whether others remain inside.
+    /// Removes the expired tombstones of one value. Returns `true` if other tombstones remain.
     fn forget_tombstones(&mut self, now: Now, key: &Arc<str>, stored: &Stored) -> bool {
         let Some(before) = merge::expiry(now, self.config.left_timeout) else { return false };
         if stored.settled {

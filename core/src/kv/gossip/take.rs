@@ -1,4 +1,4 @@
-//! What other nodes send of a key: whether it is taken, how much of it, and how it is joined into what is stored.
+//! Validation, admission and merging of pairs received from peers.
 //!
 //! Source: dskit de1ec7541c44, kv/memberlist/memberlist_client.go, `NotifyMsg`, `mergeValueForKey`.
 
@@ -20,20 +20,20 @@ use crate::kv::pair::{KeyValuePair, MAX_VALUE_LEN, PairError};
 use crate::kv::value::{Value, ValueError};
 use crate::wire::message::UserBroadcast;
 
-/// What another node sent of a key, as far as it was admitted.
+/// The admitted part of a peer's update to a key.
 #[derive(Clone, Copy)]
 pub(super) struct Update<'a> {
     pub(super) value: &'a Value,
-    /// As it came, if all of it was.
+    /// The received bytes, if the whole update was admitted.
     pub(super) bytes: Option<&'a Bytes>,
     pub(super) liveness: Liveness,
 }
 
-/// Why a pair of another node was not taken.
+/// The reason why a peer's pair was rejected.
 pub(super) enum NotTaken {
-    /// The codec refused the value, or it is of another type than the stored one.
+    /// The codec refused the value, or its type differs from the stored one.
     Value,
-    /// Code of the application panicked over it.
+    /// Application code panicked.
     Panicked,
 }
 
@@ -47,8 +47,8 @@ impl From<ValueError> for NotTaken {
 }
 
 impl GossipStore {
-    /// A pair in a broadcast. Seven of eight are repeats of one that was just joined, and are not decoded again, unless
-    /// the history is to show them.
+    /// Merges a broadcast pair. Seven in eight duplicate a pair that was just merged, and are skipped without decoding
+    /// unless the history is enabled.
     pub(super) fn take_broadcast(&mut self, now: Now, message: Bytes) {
         let mark = mark_of(&message, now);
         if self.repeats.has(&mark) && !self.keeps_messages() {
@@ -56,14 +56,13 @@ impl GossipStore {
         }
         let (version, refused) = (self.contents.lock().last_version, self.stats.entries_refused);
         self.take_pair(now, KeyValuePair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
-        // What was left out may be welcome the next time.
+        // Do not mark a refused update as a duplicate, because it may be accepted next time.
         if self.contents.lock().last_version != version && self.stats.entries_refused == refused {
             self.repeats.note(mark, self.prints.len());
         }
     }
 
-    /// A pair from another node. One over which code of the application panics is left out, and its key put into
-    /// quarantine.
+    /// Merges a pair from a peer. If application code panics, drops the pair and quarantines its key.
     pub(super) fn take_pair(
         &mut self,
         now: Now,
@@ -85,7 +84,7 @@ impl GossipStore {
         let taken = self.take_valid_pair(now, &pair, origin);
         let names = if taken.is_ok() { self.names_in(&pair) } else { Vec::new() };
         self.note_received(now, way, &pair, &names, version);
-        // Also what did no harm to this pair, such as a panic of what it replaced: the next one is as likely to.
+        // Include panics that did not affect this pair, such as in dropping the old value. They are likely to recur.
         if faults.of_key(&pair.key) != before {
             self.stats.panicked += 1;
             faults.quarantine(&pair.key, now.mono);
@@ -94,15 +93,15 @@ impl GossipStore {
         }
     }
 
-    /// Takes a pair whose writer waits for a confirmation. Returns whether all of it is here now.
+    /// Merges a pair whose writer awaits an acknowledgement. Returns `true` if all of it is now stored.
     pub(super) fn keep_pair(&mut self, now: Now, pair: Result<KeyValuePair, PairError>) -> bool {
         let (sent, refused) = (pair.as_ref().ok().cloned(), self.stats.entries_refused);
         self.take_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
         self.stats.entries_refused == refused && sent.is_some_and(|sent| self.covers(now, &sent))
     }
 
-    /// Whether a pair would add nothing to what is stored. There are many reasons to leave one out, so the result is
-    /// looked at, and not the reasons.
+    /// Returns `true` if the pair would add nothing to the stored value. Checking the result is simpler than tracking
+    /// the many reasons for dropping a pair.
     fn covers(&self, now: Now, pair: &KeyValuePair) -> bool {
         let Some(stored) = self.lookup(&pair.key) else { return false };
         let adds_nothing = |sent: Value| matches!(merge::joined(&*stored.codec, &stored.value, &sent, now), Ok(None));
@@ -138,12 +137,13 @@ impl GossipStore {
         self.merge_remote(now, &pair.key, codec, Update { value: &admitted, bytes, liveness }, stored, origin)
     }
 
-    /// Whether a pair is taken, by the date of its creation or delete: all but deletes that can do nothing here.
+    /// Checks the timestamp of a pair's creation or delete. Rejects only deletes that can have no effect here.
     fn timely(&mut self, now: Now, key: &str, liveness: Liveness) -> bool {
         let stored = self.contents.lock().entries.get(key).map(|stored| stored.liveness);
         if liveness.expired(now, self.config.obsolete_timeout) {
-            // Everybody has purged it, and the key may have been created anew since, by somebody who sends no dates.
-            // But what we know to be older was deleted by it: where a clock is behind, or where ours is ahead.
+            // The delete has expired everywhere, and a peer that sends no timestamps may have recreated the key. Apply
+            // it only to a key known to be older, which happens if the sender's clock is behind or the local one is
+            // ahead.
             return stored.is_some_and(|stored| !stored.deleted && stored.millis > 0 && stored < liveness);
         }
         let Some(ahead) = liveness.ahead(now, self.config.max_clock_skew) else { return true };
@@ -153,11 +153,11 @@ impl GossipStore {
             state.ahead_told = Some(now.mono);
             state.outputs.push_back(Output::DatedAhead { key: key.into(), ahead });
         }
-        // Of a key that is not there, such a delete would be remembered for as long as a clock was wrong.
+        // For an unknown key, such a delete would be retained for as long as the clock error.
         stored.is_some() || !liveness.deleted
     }
 
-    /// What of a value from another node may be joined; `None` when nothing is left of it.
+    /// Returns the part of a peer's value that may be joined, or `None` if nothing remains.
     pub(super) fn admitted(
         &mut self,
         now: Now,
@@ -225,7 +225,7 @@ impl GossipStore {
                     .and_then(|first| first.without_expired(None, now, left_timeout));
                 let merged = match first {
                     Some(merged) => merged,
-                    // Remembered although nothing is inside: the value may come later, by another path.
+                    // Store the delete even without entries, because the value may arrive later by another path.
                     None if liveness.deleted => Merged::whole(incoming.without_tombstones(None).0),
                     None => return Ok(()),
                 };
@@ -262,7 +262,7 @@ impl GossipStore {
         Ok(())
     }
 
-    /// Something of another node's was valid and is left out.
+    /// Counts and reports a valid update that was dropped because of a store limit.
     fn no_room(&mut self, now: Now, key: &str, reason: String) {
         self.stats.dropped += 1;
         let mut state = self.contents.lock();
@@ -273,8 +273,8 @@ impl GossipStore {
     }
 }
 
-/// Decodes a value. dskit's protobuf codecs never emit an empty value, yet receivers take one for the Snappy block of
-/// an empty message.
+/// Decodes a value. dskit's protobuf codecs never emit zero bytes, but its receivers treat them as the Snappy block of
+/// an empty message, so this does too.
 fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, NotTaken> {
     let decoded = match stored {
         Some(stored) => codec.decode_sharing(bytes, stored),

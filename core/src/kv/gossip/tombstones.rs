@@ -1,23 +1,23 @@
-//! How many tombstones there are inside the values, as the last sweep counted them.
+//! Tombstone counts per key, as of the last sweep.
 //!
-//! Others choose how many keys there are, so only some are named: rings as soon as they are there, others when they
-//! have tombstones. The rest is one sum.
+//! Peers control the number of keys, so only some are listed by name: rings from their creation, and other keys once
+//! they have tombstones. The rest are summed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Most keys that are named.
+/// Maximum number of keys listed by name.
 const NAMED: usize = 64;
 
-/// The name of the sum of all others.
+/// The name under which the remaining keys are summed.
 const OTHERS: &str = "(others)";
 
-/// Tombstones inside the value of a key, or of several.
+/// Tombstone counts for one key or a group of keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TombstoneCount {
-    /// Those that are there.
+    /// Tombstones currently stored.
     pub present: u64,
-    /// Those that were forgotten after their time.
+    /// Tombstones removed after expiring.
     pub removed: u64,
 }
 
@@ -26,17 +26,17 @@ pub struct TombstoneCount {
 pub(super) struct TombstoneCounts(BTreeMap<Arc<str>, TombstoneCount>);
 
 impl TombstoneCounts {
-    /// Names a key, of which the last sweep counted so many, if there is room.
+    /// Lists a key by name if there is room. `present` is its count from the last sweep.
     pub(super) fn name(&mut self, key: &Arc<str>, present: u64) {
         if self.0.len() >= NAMED || self.0.contains_key(key) {
             return;
         }
-        // Until now they were among those of the others.
+        // Until now they were counted under `OTHERS`.
         self.take_from_others(present);
         self.0.insert(key.clone(), TombstoneCount { present, removed: 0 });
     }
 
-    /// A sweep counted those of a key, of which there were `before` when it did so last.
+    /// Records a sweep's counts for a key. `before` is its count from the previous sweep.
     pub(super) fn counted(&mut self, key: &Arc<str>, before: u64, present: u64, removed: u64) {
         if before + present + removed == 0 {
             return;
@@ -52,7 +52,7 @@ impl TombstoneCounts {
         }
     }
 
-    /// A key is gone, with its tombstones.
+    /// Removes the counts of a purged key.
     pub(super) fn purged(&mut self, key: &str, present: u64) {
         if self.0.remove(key).is_none() {
             self.take_from_others(present);
@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(counts.0.len(), NAMED + 1);
         assert_eq!(of(&counts, "key-000"), Some(TombstoneCount { present: 3, removed: 0 }));
         assert_eq!(of(&counts, OTHERS), Some(TombstoneCount { present: 6, removed: 0 }));
-        // Each is counted anew, and not added.
+        // A new count replaces the previous one.
         counts.counted(&keys[0], 3, 1, 2);
         counts.counted(&keys[NAMED], 3, 0, 3);
         assert_eq!(of(&counts, "key-000"), Some(TombstoneCount { present: 1, removed: 2 }));

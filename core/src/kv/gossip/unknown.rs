@@ -1,17 +1,17 @@
-//! Keys that others gossip and this node does not hold: those of rings that it has nothing to do with, or that of its
-//! own ring where its configuration has another name for it.
+//! Keys that peers gossip and this node does not store. They belong to unrelated rings, or to this node's ring if it is
+//! configured with a different key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Most keys that are remembered. Others decide how many there are.
+/// Maximum number of keys tracked. Peers control how many exist.
 const MOST: usize = 16;
 
-/// How long a key counts as gossiped after the last pair: five push/pulls of the defaults.
+/// How long a key is listed after its last pair: five default push/pull intervals.
 const LASTS: Duration = Duration::from_secs(150);
 
-/// The keys of the latest pairs that were refused for their key.
+/// The keys of recent pairs that were rejected because of their key.
 #[derive(Debug, Default)]
 pub(super) struct UnknownKeys(BTreeMap<Arc<str>, Heard>);
 
@@ -22,7 +22,7 @@ struct Heard {
 }
 
 impl UnknownKeys {
-    /// A pair of this key was refused.
+    /// Records a rejected pair.
     pub(super) fn heard(&mut self, at: Instant, key: &str, codec: &str) {
         if let Some(known) = self.0.get_mut(key) {
             known.at = at;
@@ -39,7 +39,7 @@ impl UnknownKeys {
         }
     }
 
-    /// The keys of values of this codec that others still gossip.
+    /// Returns the keys that peers still gossip with this codec.
     pub(super) fn of_codec(&self, now: Instant, codec: &str) -> Vec<Arc<str>> {
         let is_gossiped = |known: &Heard| known.codec == codec && now.saturating_duration_since(known.at) < LASTS;
         self.0.iter().filter(|(_, known)| is_gossiped(known)).map(|(key, _)| key.clone()).collect()

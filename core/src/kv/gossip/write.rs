@@ -1,4 +1,4 @@
-//! How values get into the store: local writes, and the one place that stores.
+//! Local writes, and the commit step that all changes go through.
 
 use std::sync::Arc;
 
@@ -17,22 +17,22 @@ use crate::kv::store::{CasOutcome, StoreError, StoreKind};
 use crate::kv::value::{TypeMismatch, Value};
 use crate::wire::message::UserBroadcast;
 
-/// Who caused a change.
+/// The source of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Local,
     Remote,
-    /// A remote change that is not passed on.
+    /// A remote change that is not rebroadcast.
     RemoteQuiet,
 }
 
 /// Why a merged value was not stored.
 pub(super) enum CommitError {
-    /// The codec does not take what was merged.
+    /// The codec failed to encode the merged value.
     Encode,
     Panicked(Panicked),
     TooLarge(usize),
-    /// A limit of all keys together, in words.
+    /// A description of the store-wide limit that was reached.
     NoRoom(String),
 }
 
@@ -43,7 +43,7 @@ impl From<CodecError> for CommitError {
 }
 
 impl GossipStore {
-    /// A local write; `combine` says what it does to the value of a key that exists.
+    /// Performs a local write. `combine` merges the value into an existing key.
     pub(super) fn write(
         &mut self,
         now: Now,
@@ -60,7 +60,7 @@ impl GossipStore {
         };
         let merged = match &stored {
             None => {
-                // Dated, so that the delete of an earlier key of this name, still on its way to us, does not hit it.
+                // Timestamp the creation, so that an in-flight delete of an earlier key of this name cannot remove it.
                 next.liveness = Liveness::purged(self.contents.lock().purged_ahead).created(now);
                 merge::first(&*rules, incoming, now)
             }
@@ -72,7 +72,7 @@ impl GossipStore {
         };
         let merged = merged.map_err(|error| StoreError::of_value(key, error))?;
         let left_timeout = self.config.left_timeout;
-        // A removal may be dated by other clocks than ours.
+        // A removal may carry a timestamp from another node's clock, so it may have expired already.
         let merged = merged
             .and_then(|merged| merged.without_expired(stored.as_ref().map(|stored| &stored.value), now, left_timeout));
         let Some(merged) = merged else { return Ok(CasOutcome::Unchanged) };
@@ -94,10 +94,10 @@ impl GossipStore {
         }
     }
 
-    /// Stores a merged value, with the codec and liveness of `next`, and puts out what follows from it. `encoded`: the
-    /// bytes of the change, where they are known.
+    /// Stores a merged value with the codec and liveness of `next`, and queues the resulting outputs. `encoded` is the
+    /// encoded change, if available.
     ///
-    /// Everything that runs foreign code comes first, so that the store changes at once or not at all.
+    /// All application code runs first, so that the store changes atomically or not at all.
     pub(super) fn commit(
         &mut self,
         now: Now,
@@ -109,7 +109,7 @@ impl GossipStore {
     ) -> Result<u64, CommitError> {
         let Merged { value, change } = merged;
         let beats = self.prints.beats(key, &change).filter(|_| !next.liveness.deleted);
-        // Nobody wants it at length.
+        // Skip the full encoding if no member needs it.
         let in_short = beats.is_some() && !self.whole_wanted;
         let encoded = match encoded {
             Some(encoded) => encoded,
@@ -138,7 +138,7 @@ impl GossipStore {
         next.encoded = None;
         next.settled = false;
         next.deleted_since = next.liveness.deleted.then(|| next.deleted_since.unwrap_or(now.mono));
-        // Without its names a broadcast could be replaced by one that does not cover it.
+        // Without its entry names, a broadcast could be replaced by one that does not cover it.
         let content = if in_short { Vec::new() } else { change.try_content().map_err(CommitError::Panicked)? };
         let payload = if in_short { Bytes::new() } else { wire.to_bytes() };
         let to_note = (origin != Origin::RemoteQuiet && self.keeps_messages()).then(|| match in_short {
@@ -152,7 +152,7 @@ impl GossipStore {
         let (beats, entries) = (beats.unwrap_or_default(), self.prints.len());
         beats.iter().for_each(|beat| self.prints.repeats.note(*beat, entries));
 
-        // Declared first, so that what is replaced is dropped after the lock: that is code of the application.
+        // Declared first, so that the old value's `Drop` (application code) runs after the lock is released.
         #[allow(clippy::needless_late_init, reason = "the place of a declaration decides when it is dropped")]
         let _replaced;
         let mut state = self.contents.lock();
@@ -199,8 +199,8 @@ impl GossipStore {
         Ok(version)
     }
 
-    /// How many bytes the value of a key may have without all of them having too many. What is there may stay as large
-    /// as it is, and rings are not held against the limit.
+    /// Returns the maximum size of this key's value under the store-wide limit. An existing value may keep its size,
+    /// and rings are exempt.
     fn room(&self, key: &str, codec: &KeyCodec) -> Result<usize, CommitError> {
         let state = self.contents.lock();
         let known = state.entries.get(key).map(|stored| stored.size_bound);
@@ -214,7 +214,7 @@ impl GossipStore {
     }
 }
 
-/// A key that was not there.
+/// Returns the stored state for a new key.
 pub(super) fn new_key(codec: Arc<KeyCodec>, value: Value, liveness: Liveness) -> Stored {
     Stored {
         codec,
@@ -231,7 +231,7 @@ pub(super) fn new_key(codec: Arc<KeyCodec>, value: Value, liveness: Liveness) ->
     }
 }
 
-/// A key that we have not heard of, with nothing inside; `None` when there can be no such key.
+/// Returns an empty entry for an unknown key, or `None` if the key is invalid or has no codec with an empty value.
 pub(super) fn unheard(codecs: &Codecs, key: &str) -> Option<Stored> {
     check_key(key).ok()?;
     let codec = codecs.of_key(key)?;
@@ -239,7 +239,7 @@ pub(super) fn unheard(codecs: &Codecs, key: &str) -> Option<Stored> {
     Some(new_key(codec, value, Liveness::default()))
 }
 
-/// Joins a change into the recent ones, unless those are no longer of interest.
+/// Joins a change into the recent local changes, discarding those if they have expired.
 fn own_change(known: Option<OwnChange>, change: &Value, now: Now) -> OwnChange {
     let recent = known.filter(|own| now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME);
     let change =

@@ -1,36 +1,35 @@
-//! Packing a block while it is written.
+//! Streaming compression of a snappy block.
 
 use snap::Error;
 use snap::raw::{Encoder, max_compress_len};
 
-/// Snappy packs so many bytes for themselves: no repetition goes beyond them.
+/// Snappy compresses pieces of this size independently, with no references between them.
 const PIECE: usize = 1 << 16;
 
-/// Packs what is written into it. The result is, byte by byte, what [`Encoder::compress_vec`] makes of all of it at
-/// once. But each piece is packed while it is still in the processor's cache, and the next one is written in its place:
-/// so a large value takes little more memory than what becomes of it.
+/// Compresses data as it is written, with output identical to [`Encoder::compress_vec`]. Each piece is compressed while
+/// it is in the CPU cache and its buffer is reused, so a large value needs little more memory than its output.
 pub(crate) struct Packer {
     encoder: Encoder,
-    /// What was written and is not packed as yet.
+    /// Input that has not been compressed yet.
     plain: Vec<u8>,
-    /// Where a piece is packed.
+    /// Scratch buffer for compressing one piece.
     piece: Vec<u8>,
-    /// Room for the size, and behind it all pieces so far.
+    /// Space for the size header, followed by the compressed pieces.
     packed: Vec<u8>,
-    /// How many bytes were packed.
+    /// The number of input bytes compressed so far.
     size: usize,
-    /// How many will be written in all, about.
+    /// The estimated total input size.
     expected: usize,
 }
 
 impl Packer {
-    /// For so many bytes, about.
+    /// Creates a packer for about `expected` bytes.
     pub(crate) fn new(expected: usize) -> Self {
         let plain = Vec::with_capacity(expected.min(PIECE + PIECE / 4));
         Self { encoder: Encoder::new(), plain, piece: Vec::new(), packed: Vec::new(), size: 0, expected }
     }
 
-    /// Appends something.
+    /// Appends the bytes that `write` produces.
     pub(crate) fn write(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Error> {
         write(&mut self.plain);
         if self.plain.len() < PIECE {
@@ -51,7 +50,7 @@ impl Packer {
         Ok(())
     }
 
-    /// The block.
+    /// Returns the finished block.
     pub(crate) fn finish(mut self) -> Result<Vec<u8>, Error> {
         if self.packed.is_empty() {
             return self.encoder.compress_vec(&self.plain);
@@ -61,13 +60,13 @@ impl Packer {
         if u32::try_from(size).is_err() {
             return Err(Error::TooBig { given: size as u64, max: u32::MAX.into() });
         }
-        // Mostly it has as many bytes as what was expected.
+        // The header usually has the reserved length, so nothing moves.
         self.packed.splice(..varint(self.expected).len(), varint(size));
         Ok(self.packed)
     }
 }
 
-/// Packs a piece, and appends it without its size.
+/// Compresses a piece and appends it without its size header.
 fn append(encoder: &mut Encoder, plain: &[u8], piece: &mut Vec<u8>, packed: &mut Vec<u8>) -> Result<(), Error> {
     piece.resize(max_compress_len(plain.len()), 0);
     let end = encoder.compress(plain, piece)?;
@@ -76,7 +75,7 @@ fn append(encoder: &mut Encoder, plain: &[u8], piece: &mut Vec<u8>, packed: &mut
     Ok(())
 }
 
-/// A size as it is in front of a block: seven bits a byte, the lowest first.
+/// Encodes a block's size header: seven bits per byte, least significant first.
 fn varint(mut size: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(5);
     while size >= 0x80 {
@@ -118,7 +117,7 @@ mod tests {
                 all.extend(part);
             }
             let packed = packer.finish().unwrap();
-            // Without `assert_eq`, which would print all of it.
+            // Avoid `assert_eq`, which would print all the data.
             prop_assert!(packed == Encoder::new().compress_vec(&all).unwrap(), "{} bytes", all.len());
         }
     }

@@ -1,4 +1,4 @@
-//! Why an operation on a store failed.
+//! Errors from store operations.
 
 use std::time::Duration;
 
@@ -7,97 +7,97 @@ use crate::kv::codec::CodecError;
 use crate::kv::fault::Panicked;
 use crate::kv::value::{TypeMismatch, ValueError};
 
-/// Why a store operation failed. Unless a variant says otherwise, the stored value was not changed.
+/// An error from a store operation. The stored value is unchanged unless a variant states otherwise.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// The store cannot be reached or answered with a server error. A write may still have happened. Try again later.
+    /// The store is unreachable or returned a server error. A write may still have been applied. Retry later.
     #[error("{store} is not available: {reason}")]
     Unavailable {
-        /// Which store.
+        /// The store.
         store: StoreKind,
-        /// What happened, in the words of the client.
+        /// The client's error message.
         reason: String,
     },
-    /// The store refuses us (permission, ACL). Check the token or the account.
+    /// The store refused the operation, for example because of an ACL or a limit. For a permission error, check the
+    /// token or account.
     #[error("{store} refused {operation} of key {key:?}: {reason}")]
     Refused {
-        /// Which store.
+        /// The store.
         store: StoreKind,
-        /// What we tried.
+        /// The refused operation.
         operation: &'static str,
-        /// On which key.
+        /// The key.
         key: String,
-        /// Status and text of the answer.
+        /// The store's reason, such as the status and text of its response.
         reason: String,
     },
-    /// The value is larger than the store takes.
+    /// The value exceeds the store's size limit.
     #[error("the value of key {key:?} has {size} bytes, but {store} takes at most {limit}")]
     TooLarge {
-        /// Which store.
+        /// The store.
         store: StoreKind,
-        /// Which key.
+        /// The key.
         key: String,
-        /// Encoded size.
+        /// The encoded size, in bytes.
         size: usize,
-        /// The store's limit; one byte less than `size` when the store did not say it.
+        /// The store's limit, or `size - 1` if the store did not report it.
         limit: usize,
     },
-    /// The key is not there, nor in the store that it would be brought from: somebody deleted it, and it is not created
-    /// again by what had waited. Only a mirror that writes what another store has ends so.
+    /// The key was deleted from both stores, so a queued write does not recreate it. Only writes that mirror another
+    /// store fail with this error.
     #[error("key {key:?} was deleted")]
     Absent {
-        /// Which key.
+        /// The key.
         key: String,
     },
-    /// Others wrote in between each time. Try again.
+    /// Every attempt conflicted with another writer. Retry the operation.
     #[error("compare-and-swap of key {key:?} conflicted with other writers {attempts} times; try again")]
     Conflict {
-        /// Which key.
+        /// The key.
         key: String,
-        /// How often it was tried.
+        /// The number of attempts.
         attempts: u32,
     },
-    /// What is stored does not decode. It is left as it is; repair or delete the key.
+    /// The stored value cannot be decoded and was left unchanged. Repair or delete the key.
     #[error("the stored value of key {key:?} does not decode: {reason}")]
     Decode {
-        /// Which key.
+        /// The key.
         key: String,
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
     /// No codec is registered for this key. Register one before using the key.
     #[error("no codec is registered for key {key:?}")]
     NoCodec {
-        /// Which key.
+        /// The key.
         key: String,
     },
-    /// The value is of another type than what is stored.
+    /// The value's type differs from the stored type.
     #[error("key {key:?}: {source}")]
     Type {
-        /// Which key.
+        /// The key.
         key: String,
         /// The mismatch.
         source: TypeMismatch,
     },
-    /// Code of the application panicked over the value: of its codec, or of its type. The node is unharmed; mend that
-    /// code.
+    /// The application's codec or value type panicked. The node keeps running. Fix the code that panicked.
     #[error("key {key:?}: {source}")]
     Panicked {
-        /// Which key.
+        /// The key.
         key: String,
-        /// What panicked, and with which message.
+        /// The function that panicked and its message.
         source: Panicked,
     },
-    /// The callback gave up.
+    /// The callback aborted with this reason.
     #[error("{0}")]
     Aborted(String),
-    /// No answer in time. A write may still have happened.
+    /// The store did not respond in time. A write may still have been applied.
     #[error("{store} did not answer within {}", humantime::format_duration(*.after))]
     Timeout {
-        /// Which store.
+        /// The store.
         store: StoreKind,
-        /// How long we waited.
+        /// The timeout that elapsed.
         after: Duration,
     },
     /// The node is shutting down, or the actor behind this store died while it handled the operation.
@@ -106,7 +106,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Two values of a key did not go together.
+    /// Converts an error from joining or comparing two values of `key`.
     pub fn of_value(key: &str, error: ValueError) -> Self {
         let key = key.to_owned();
         match error {
@@ -115,12 +115,12 @@ impl StoreError {
         }
     }
 
-    /// A value could not be encoded: it is of another type than its codec's.
+    /// Converts an encoding error into a type mismatch, or into a panic error if the codec panicked.
     pub fn of_encoding(key: &str, error: &CodecError) -> Self {
         Self::of_value(key, error.panicked().cloned().map_or(ValueError::Type(TypeMismatch), ValueError::Panicked))
     }
 
-    /// Stored bytes could not be decoded.
+    /// Converts an error from decoding the stored bytes of `key`.
     pub fn of_decoding(key: &str, error: CodecError) -> Self {
         let key = key.to_owned();
         match error.panicked().cloned() {

@@ -1,10 +1,10 @@
-//! The kinds of store, and what all stores of a kind have in common.
+//! The kinds of store and their properties.
 
 use strum::VariantNames as _;
 
 use crate::names::UnknownName;
 
-/// The kinds of store, by the names that configuration files, metrics and messages use.
+/// A kind of store, named as in configuration files, metrics and messages.
 #[derive(
     Clone,
     Copy,
@@ -28,23 +28,23 @@ pub enum StoreKind {
     Memberlist,
     /// Consul's key-value store.
     Consul,
-    /// etcd version 3. Needs the crate's feature `etcd`.
+    /// etcd version 3. Requires the `etcd` feature.
     Etcd,
-    /// In this process, shared by whoever is given the same one.
+    /// An in-process store, shared by all holders of the same handle.
     InMemory,
-    /// Two of the others, during a migration.
+    /// A combination of two other stores, used during a migration.
     Multi,
 }
 
 impl StoreKind {
-    /// The name.
+    /// Returns the name used in configuration files.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// Whether the store is on servers of its own: each question costs them something, and they can be out of reach
-    /// while all instances live.
+    /// Returns `true` if the store runs on separate servers. Requests then put load on those servers, and the store can
+    /// be unreachable while all instances are healthy.
     #[must_use]
     pub const fn is_remote(self) -> bool {
         match self {
@@ -52,8 +52,8 @@ impl StoreKind {
             Self::Memberlist | Self::InMemory | Self::Multi => false,
         }
     }
-    /// Whether the store takes values up to a limit that a ring could reach. [`Store::size_of`](super::Store::size_of)
-    /// says how near a value is.
+    /// Returns `true` if the store has a value size limit that a ring could reach.
+    /// [`Store::size_of`](super::Store::size_of) compares a value with the limit.
     #[must_use]
     pub const fn limits_values(self) -> bool {
         match self {
