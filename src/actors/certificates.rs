@@ -73,8 +73,9 @@ impl Certificates {
                 *failed += 1;
                 if *failed >= PATIENCE {
                     let text = format!(
-                        "the files of memberlist.tls_cert_path, tls_key_path and tls_ca_path cannot be used as they are now: \
-                         {reason}. What they held before stays in force; a restart would fail"
+                        "cannot reload memberlist.tls_cert_path, tls_key_path and tls_ca_path: {reason}. The previous \
+                         certificates stay in use, but a restart would fail. Fix the files; they are reloaded \
+                         automatically"
                     );
                     self.events.raise(code, subject, Severity::Warning, text);
                 }
@@ -85,8 +86,13 @@ impl Certificates {
     fn report_ends(&self, now: Duration) {
         let validity = self.tls.validity();
         let certificates = [
-            ("own", &self.config.tls_cert_path, validity.own, "the others let this node in no more"),
-            ("authority", &self.config.tls_ca_path, validity.authority, "members in Go then let nobody in any more"),
+            ("own", &self.config.tls_cert_path, validity.own, "other members reject this node once it has expired"),
+            (
+                "authority",
+                &self.config.tls_ca_path,
+                validity.authority,
+                "Go members reject all peers once it has expired",
+            ),
         ];
         let ends = certificates.iter().filter_map(|(what, _, span, _)| Some((*what, (*span)?.until)));
         self.handshakes.set_ends(ends.collect());
@@ -99,12 +105,13 @@ impl Certificates {
                         // Whole hours are enough to know, and say the same for a while.
                         Some(left) => {
                             let hours = Duration::from_secs((left.as_secs() / 3600 + 1) * 3600);
-                            format!("ends within {}, at {at}", format_duration(hours))
+                            format!("expires within {}, at {at}", format_duration(hours))
                         }
-                        None => format!("ended at {at}"),
+                        None => format!("expired at {at}"),
                     };
-                    let text =
-                        format!("the certificate in {path} {when}: {so}. Renew it; a new file is used by itself");
+                    let text = format!(
+                        "the certificate in {path} {when}: {so}. Renew it; the new file is loaded automatically"
+                    );
                     self.events.raise("certificate_expires", what, Severity::Warning, text);
                 }
             }

@@ -102,7 +102,10 @@ impl ConfigWatcher {
                     "runtime_config_refused",
                     "",
                     Severity::Warning,
-                    format!("the runtime config cannot be used, what it asks for is not done: {reason}"),
+                    format!(
+                        "the runtime config was rejected and its changes are not applied: {reason}. Fix the file; it \
+                         is reloaded automatically"
+                    ),
                 );
                 if view.last_error.as_ref() != Some(&reason) {
                     self.shared.events.publish(NodeEvent::RuntimeConfigRefused { reason: reason.clone() });
@@ -153,9 +156,9 @@ impl ConfigWatcher {
             return None;
         }
         let warning = format!(
-            "the runtime config names no primary, but before this start it named {last}: this node is on {primary}, as its \
-             static configuration says, apart from nodes that kept {last}; put multi_kv_config back until every node has \
-             its new static configuration"
+            "the runtime config names no primary, but it named {last} before this node restarted. This node uses \
+             {primary} from its static configuration, while other nodes may still use {last}. Restore multi_kv_config \
+             until every node has its new static configuration"
         );
         self.shared.events.raise("runtime_primary_gone", "", Severity::Warning, warning.clone());
         self.shared
@@ -170,8 +173,8 @@ impl ConfigWatcher {
             return self.shared.events.clear("runtime_section_misnamed", "");
         }
         let text = format!(
-            "{}: this is passed over, as everything that other programs have in the file. If it is meant for this node, it must \
-             be named `multi_kv_config`, and stand at the top",
+            "{}: ignored, because unknown sections of the runtime file may belong to other programs. If this section \
+             is meant for this node, name it `multi_kv_config` and put it at the top level",
             places.join(", ")
         );
         self.shared.events.raise("runtime_section_misnamed", "", Severity::Warning, text);
@@ -187,12 +190,18 @@ impl ConfigWatcher {
                 let age = age.map_or(String::new(), |age| format!(", {} old", humantime::format_duration(age)));
                 let primary = config.multi_kv_config.primary.map_or("no primary", StoreKind::as_str);
                 let text = format!(
-                    "this node started without a runtime config that it can use, and goes by its copy of the last one{age}, \
-                     which names {primary}; it does not know what was changed since: mend the file"
+                    "this node started without a usable runtime config and is using its cached copy{age}, which names \
+                     {primary}. Changes made since then are not applied. Fix the runtime file"
                 );
                 (Some(config), text)
             }
-            Err(error) => (None, format!("this node started without a runtime config that it can use, and: {error}")),
+            Err(error) => (
+                None,
+                format!(
+                    "this node started without a usable runtime config, and its cached copy cannot be used either: \
+                     {error}. Fix the runtime file"
+                ),
+            ),
         };
         self.shared.events.raise("runtime_config_cached", "", Severity::Warning, text);
         config
@@ -277,8 +286,8 @@ fn save(shared: &ConfigShared, good: Option<&RuntimeConfig>) {
             &file,
             Severity::Warning,
             format!(
-                "the runtime config that is in force could not be saved, so a start without a readable runtime file waits for \
-                 one; it is tried again: {error}"
+                "cannot save the current runtime config: {error}. If this node restarts while the runtime file is \
+                 unreadable, it will wait for the file. Check node.data_dir; saving is retried automatically"
             ),
         ),
     }

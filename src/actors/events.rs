@@ -238,7 +238,7 @@ impl EventHub {
     }
 
     fn ended(&self, code: &'static str, subject: String) {
-        tracing::info!(problem = code, subject, "this is over");
+        tracing::info!(problem = code, subject, "problem resolved");
         self.pass_on(NodeEvent::ProblemEnded { code, subject });
     }
 
@@ -247,7 +247,9 @@ impl EventHub {
         let line = self.0.limits.lock().of(&event).map_or(Some(0), |limit| limit.line(now));
         match line {
             Some(0) => tracing::info!(event = ?event),
-            Some(unlogged) => tracing::info!(event = ?event, unlogged, "and events about members that were not logged"),
+            Some(unlogged) => {
+                tracing::info!(event = ?event, unlogged, "earlier member events were not logged (rate limit)")
+            }
             None => {}
         }
         self.pass_on(event);

@@ -21,7 +21,9 @@ impl std::fmt::Display for Exit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Stopped => f.write_str("the node has left or was stopped"),
-            Self::Failed { actor, cause } => write!(f, "the node failed: {actor} could not be kept alive: {cause}"),
+            Self::Failed { actor, cause } => {
+                write!(f, "the node failed because {actor} could not keep running: {cause}")
+            }
         }
     }
 }

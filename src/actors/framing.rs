@@ -40,8 +40,9 @@ impl Framing for GrafanaFraming {
             other => FramingError::Malformed(other.to_string()),
         })?;
         // Every member of Grafana's says an IP address and a port; to anything else no answer could be sent.
-        let from =
-            frame.from.parse().map_err(|_| FramingError::Malformed(format!("`{}` is no address", frame.from)))?;
+        let from = frame.from.parse().map_err(|_| {
+            FramingError::Malformed(format!("the sender `{}` is not an IP address and port", frame.from))
+        })?;
         Ok(Unframed { from, packet: frame.packet })
     }
 }

@@ -108,15 +108,15 @@ impl Rules {
             Ok(done) => done.map_err(|error| self.failed(direction, with, error)),
             Err(_) => {
                 self.handshakes.failed(direction, "timeout");
-                Err(io::Error::new(ErrorKind::TimedOut, "there was no TLS handshake in time"))
+                Err(io::Error::new(ErrorKind::TimedOut, "the TLS handshake timed out"))
             }
         }
     }
 
     /// Somebody sent something else than TLS.
     fn without_tls(&self, from: SocketAddr, first: u8) -> io::Error {
-        let text = "it sends gossip without TLS, which is refused: set memberlist.tls_enabled there. While a running \
-                    cluster changes over, set memberlist.tls_mode";
+        let text = "the peer sends gossip without TLS, which this node rejects. Set memberlist.tls_enabled on the \
+                    peer. To switch a running cluster to TLS, use memberlist.tls_mode (see docs/security.md)";
         if Connection::by(first).is_ok() {
             self.handshakes.refused(Direction::In, "no_tls", from, text);
         } else {
@@ -135,8 +135,9 @@ impl Rules {
             }
             // Members that have no TLS do so. So does one that dies, which is nobody's mistake.
             let text = format!(
-                "it ended the connection in the TLS handshake ({error}), as a member does that has no TLS: compare \
-                 memberlist.tls_enabled, and memberlist.tls_mode while the cluster changes over"
+                "the peer closed the connection during the TLS handshake ({error}); it may not have TLS enabled. \
+                 Compare memberlist.tls_enabled on both nodes, and memberlist.tls_mode if the cluster is switching to \
+                 TLS"
             );
             return Refusal(text).without_a_word();
         };
@@ -157,40 +158,48 @@ impl Rules {
                 let what = bad.explain(&self.authorities, self.name.as_deref().unwrap_or(&address));
                 let (reason, advice) = match bad {
                     BadCertificate::Untrusted | BadCertificate::AnotherOfThatName => {
-                        ("untrusted", "; compare memberlist.tls_ca_path here with who signed it")
+                        ("untrusted", "; check that memberlist.tls_ca_path on this node contains the CA that signed it")
                     }
-                    BadCertificate::Misnamed(_) if self.name.is_some() => {
-                        ("wrong_name", "; compare memberlist.tls_server_name here with the names in it")
-                    }
+                    BadCertificate::Misnamed(_) if self.name.is_some() => (
+                        "wrong_name",
+                        "; check that memberlist.tls_server_name on this node matches a name in the certificate",
+                    ),
                     BadCertificate::Misnamed(_) => (
                         "wrong_name",
-                        "; put that address into it, or set memberlist.tls_server_name on every node to a name that \
-                         stands in all certificates",
+                        "; add that address to the certificate, or set memberlist.tls_server_name on every node to a \
+                         name that all certificates contain",
                     ),
                     BadCertificate::NotNow(_) => ("expired", ""),
                     BadCertificate::Other(_) => ("bad_certificate", ""),
                 };
-                (reason, format!("its certificate {what}{advice}"))
+                (reason, format!("the peer's certificate {what}{advice}"))
             }
             Fault::NoCertificate => (
                 "no_certificate",
-                "it shows no certificate, and every member needs one: memberlist.tls_cert_path".into(),
+                "the peer presented no certificate, but every member needs one. Set memberlist.tls_cert_path on the \
+                 peer"
+                    .into(),
             ),
             Fault::Refused(AlertDescription::HandshakeFailure) => (
                 "nothing_in_common",
-                "it refuses our handshake; compare memberlist.tls_cipher_suites and tls_min_version of both".into(),
+                "the peer rejected the TLS handshake; compare memberlist.tls_cipher_suites and tls_min_version on \
+                 both nodes"
+                    .into(),
             ),
             Fault::Refused(alert) => (
                 "refused",
                 format!(
-                    "it refuses our certificate ({alert:?}): compare its memberlist.tls_ca_path with who signed ours, its \
-                     tls_server_name with the names in ours, and its clock with ours"
+                    "the peer rejected this node's certificate ({alert:?}). On the peer, check that \
+                     memberlist.tls_ca_path contains the signing CA, that tls_server_name matches a name in the \
+                     certificate, and that the clock is correct"
                 ),
             ),
-            Fault::NoTls => ("no_tls", "what it answers is no TLS: compare memberlist.tls_enabled".into()),
+            Fault::NoTls => {
+                ("no_tls", "the peer's response is not TLS; compare memberlist.tls_enabled on both nodes".into())
+            }
             Fault::NothingInCommon(error) => (
                 "nothing_in_common",
-                format!("{error}; compare memberlist.tls_min_version and tls_cipher_suites of both"),
+                format!("{error}; compare memberlist.tls_min_version and tls_cipher_suites on both nodes"),
             ),
             Fault::Other(error) => ("other", format!("TLS: {error}")),
         }

@@ -62,7 +62,7 @@ impl Guide {
             (state.follower.memory().cloned(), Some(back).filter(|_| was_guided && epoch.is_released()))
         };
         tracing::info!(target: "annulus::migration", epoch = id.number, stage = %epoch.stage, goal = %epoch.goal,
-            issuer = %epoch.issuer, reason = %epoch.reason, "a decision about the migration");
+            issuer = %epoch.issuer, reason = %epoch.reason, "new migration decision");
         // On the disk before anybody can count on it.
         let shared = self.shared.clone();
         let saved = self.shared.env.spawn_blocking(move || shared.save(memory.as_ref()));
@@ -116,8 +116,8 @@ impl Guide {
         if !plain.as_ref().is_some_and(differs) {
             return self.shared.events.clear("runtime_file_overruled", "");
         }
-        let text = "multi_kv_config in the runtime file says something else than the guided migration, which counts while it goes \
-                    on: change nothing there, or call the move off with `annulus migrate abort`";
+        let text = "multi_kv_config in the runtime file conflicts with the guided migration and is ignored until the \
+                    migration ends. Leave the file unchanged, or cancel the migration with `annulus migrate abort`";
         self.shared.events.raise("runtime_file_overruled", "", Severity::Warning, text);
     }
 
@@ -218,7 +218,7 @@ impl StreamHandler<KeyChange> for Guide {
     }
 
     fn finished(&mut self, ctx: &mut Self::Context) {
-        tracing::error!("a watch on the decisions about the migration ended: its actor begins anew");
+        tracing::error!("the watch on migration decisions ended; restarting the guide actor");
         ctx.stop();
     }
 }

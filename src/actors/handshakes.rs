@@ -70,7 +70,7 @@ impl Handshakes {
         if !self.heard.lock().is_news(self.events.env().instant(), ip, reason) {
             return;
         }
-        let text = format!("there is no TLS with it, so neither hears the other: {text}");
+        let text = format!("cannot gossip with this peer because TLS failed: {text}");
         self.events.raise_for(LASTS, "tls_failed", &ip.to_string(), Severity::Warning, text);
     }
 

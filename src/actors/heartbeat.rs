@@ -108,7 +108,7 @@ impl Heartbeat {
                 }
                 Output::Ready => tracing::info!(ring = %self.shared.ring, "instance is ready"),
                 Output::Finished => {
-                    let error = self.last_error.as_deref().unwrap_or("the store did not answer in time");
+                    let error = self.last_error.as_deref().unwrap_or("the store did not respond in time");
                     let result = self.lifecycle.unwritten().map_or(Ok(()), |what| Err(format!("{what}: {error}")));
                     self.shared.finished.send_replace(Some(result));
                 }
@@ -152,7 +152,7 @@ impl Heartbeat {
                     reports::forgetting(&this.shared, forgets, &findings);
                 }
                 Err(error) => {
-                    tracing::warn!(ring = %this.shared.ring, %error, "could not write our instance into the ring");
+                    tracing::warn!(ring = %this.shared.ring, %error, "could not write this node's instance to the ring");
                     this.last_error = Some(error.to_string());
                 }
             }
@@ -203,7 +203,7 @@ impl Heartbeat {
         if self.held.is_some() && !lasts(self.held, timeout / 4) {
             return reports::writes_taken(&self.shared);
         }
-        let answer = self.last_error.as_deref().unwrap_or("it does not answer");
+        let answer = self.last_error.as_deref().unwrap_or("no response");
         let stopped_for = stopped.then(|| now.unix.saturating_sub(judged));
         reports::writes_refused(&self.shared, answer, stopped_for);
     }

@@ -109,7 +109,8 @@ impl Joining {
             if let Some(least) = policy.fast.filter(|least| !tried.reaches(*least)) {
                 if attempt == FAST_ATTEMPTS {
                     return self.abort(format!(
-                        "joined {} of the {least} seeds that it must join at first (memberlist.abort_if_cluster_fast_join_fails): {}",
+                        "joined only {} of the {least} seeds required at startup \
+                         (memberlist.abort_if_cluster_fast_join_fails): {}",
                         tried.joined,
                         tried.problems.join("; ")
                     ));
@@ -121,7 +122,7 @@ impl Joining {
             let others_may_come = tried.is_alone() && self.seeds.may_change() && attempt < QUICK_ATTEMPTS;
             if (tried.joined > 0 || tried.is_alone()) && !others_may_come {
                 if tried.is_alone() {
-                    tracing::info!("there is nobody but this node among the seeds: it begins a cluster of its own");
+                    tracing::info!("this node is the only seed; starting a new cluster");
                 }
                 self.enter(JoinPhase::Over);
                 self.shared.joined.send_replace(JoinState::Done);
@@ -131,9 +132,9 @@ impl Joining {
             let slow_attempts = attempt.saturating_sub(QUICK_ATTEMPTS);
             if slow_attempts > 0 && slow_attempts >= policy.max_retries && policy.max_retries > 0 {
                 if policy.abort {
-                    return self.abort(format!("joined nobody: {problems}"));
+                    return self.abort(format!("could not join any seed: {problems}"));
                 }
-                tracing::warn!(%problems, "joined nobody; the seeds are tried again in the background");
+                tracing::warn!(%problems, "could not join any seed; retrying in the background");
                 self.enter(JoinPhase::Over);
                 return;
             }
@@ -141,7 +142,7 @@ impl Joining {
                 self.enter(JoinPhase::Retrying);
             }
             if attempt == QUICK_ATTEMPTS && !policy.abort {
-                tracing::warn!(%problems, "joined nobody yet: this node begins a cluster of its own and goes on trying");
+                tracing::warn!(%problems, "could not join any seed yet; running as a one-node cluster and retrying");
                 self.shared.joined.send_replace(JoinState::Done);
             }
             if attempt < QUICK_ATTEMPTS {
@@ -177,7 +178,7 @@ impl Joining {
                 u32::try_from(outcome.joined).unwrap_or(u32::MAX)
             }
             Err(_) => {
-                problems.push("the membership actor died over the join".to_owned());
+                problems.push("the membership actor restarted during the join".to_owned());
                 0
             }
         };

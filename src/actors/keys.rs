@@ -48,12 +48,12 @@ impl WireOptions {
 #[non_exhaustive]
 pub enum KeyChangeError {
     /// The node does not gossip.
-    #[error("this node's store is not memberlist, so it has no keys")]
+    #[error("this node does not use the memberlist store, so it has no gossip keys")]
     NoGossip,
     /// The node has no key. With its first key it would fall silent for everybody who has none.
     #[error(
-        "this node does not encrypt; encryption is switched on in the configuration, in three rounds over the nodes \
-         (memberlist.encryption_keys with gossip_verify_incoming and gossip_verify_outgoing)"
+        "this node does not encrypt gossip. Enable encryption in the configuration, in three rolling restarts \
+         (memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing; see docs/security.md)"
     )]
     NotEncrypted,
     /// The keyring does not allow it.
@@ -63,7 +63,7 @@ pub enum KeyChangeError {
     #[error("the node has ended")]
     Closed,
     /// The membership actor died over the change, and was started again. The change may be made or not.
-    #[error("the membership actor died over the change; look at the keys, and ask again")]
+    #[error("the membership actor restarted during the key change; list the keys, and retry if the change is missing")]
     Interrupted,
 }
 

@@ -86,9 +86,9 @@ fn apart(key: &str, company: bool, others: usize, foreign: &[Arc<str>]) -> Optio
         more => format!(" and {more} more"),
     };
     Some(format!(
-        "this ring, under the key {key:?}, holds nobody but this node, although {others} other members are live; they gossip \
-         rings under keys that no ring here has: {}{more}. Compare kv.prefix and rings[].key with those of the other nodes. If \
-         this instance is meant to be the only one of its ring, nothing is wrong",
+        "this node is the only instance in the ring with key {key:?}, although {others} other members are live. They \
+         gossip rings under keys that this node does not use: {}{more}. Compare kv.prefix and rings[].key with the \
+         other nodes. Ignore this if the ring is meant to have only this instance",
         named.join(", ")
     ))
 }

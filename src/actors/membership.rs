@@ -242,8 +242,8 @@ impl Membership {
         let theirs =
             other.addr.to_ip().map_or_else(|| "?".to_owned(), |ip| SocketAddr::new(ip, other.port).to_string());
         let text = format!(
-            "another node gossips under our name {} from {theirs}, ours is {}: whoever comes later is not taken for a member; give \
-             each node its own node.id",
+            "another node uses this node's name {} from {theirs} (this node is at {}). Members reject the one that \
+             joined later. Give each node its own node.id",
             self.shared.local.name, self.shared.local.addr
         );
         self.shared.events.raise_for(NAME_TAKEN, "name_taken", "", Severity::Warning, text);

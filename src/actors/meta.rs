@@ -7,18 +7,18 @@ use annulus_core::swim::MAX_APPLICATION_META;
 #[non_exhaustive]
 pub enum MetaError {
     /// The node does not gossip.
-    #[error("this node's store is not memberlist, so it has no members to tell")]
+    #[error("this node does not use the memberlist store, so it cannot gossip metadata")]
     NoGossip,
     /// It is longer than what the protocol carries.
-    #[error("{len} bytes are more than the {MAX_APPLICATION_META} that there is room for")]
+    #[error("the metadata is {len} bytes long; the limit is {MAX_APPLICATION_META} bytes")]
     TooLong {
         /// Its length in bytes.
         len: usize,
     },
     /// The node is leaving, or has ended.
-    #[error("the node has left, or has ended")]
+    #[error("the node has left or has ended")]
     Closed,
     /// The membership actor died over it each time that it was asked. It may be done or not; ask again.
-    #[error("the membership actor died over it; ask again")]
+    #[error("the membership actor restarted during the metadata update; try again")]
     Interrupted,
 }

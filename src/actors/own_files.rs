@@ -40,7 +40,7 @@ impl OwnFiles {
                 Ok(file) => held.push(file),
                 Err(TryLockError::WouldBlock) => {
                     let reason = format!(
-                        "is in use by another node that runs ({} is locked): each node needs its own",
+                        "is in use by another node ({} is locked); give each node its own path",
                         lock.display()
                     );
                     return Err(ConfigProblem { key: setting, reason });
@@ -49,7 +49,10 @@ impl OwnFiles {
                     "not_locked",
                     &lock.display().to_string(),
                     Severity::Warning,
-                    format!("{setting} cannot be locked, so nobody notices if another node uses it, too: {error}"),
+                    format!(
+                        "cannot lock {setting}: {error}. If another node uses the same path, this will go undetected. \
+                         Check that the path is writable and that its file system supports locks"
+                    ),
                 ),
             }
         }

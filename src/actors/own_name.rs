@@ -40,8 +40,8 @@ pub(super) async fn look_after(name: String, told: IpAddr, events: EventHub, mut
 fn moved(name: &str, told: IpAddr, found: &[IpAddr]) -> Option<String> {
     let first = found.first().filter(|_| !found.contains(&told))?;
     Some(format!(
-        "{name} (memberlist.advertise_addr) leads to {first} now, and the members dial {told}, which it meant when this node started: \
-         restart it, so that they are told the new address"
+        "{name} (memberlist.advertise_addr) resolves to {first} now, but members still dial {told}, its address when \
+         this node started. Restart this node to advertise the new address"
     ))
 }
 

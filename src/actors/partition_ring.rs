@@ -56,7 +56,7 @@ impl PartitionRing {
                 this.look(ctx);
             }
             Err(error) => {
-                tracing::error!(ring = %this.shared.name, %error, "our partitions' tokens could not be worked out");
+                tracing::error!(ring = %this.shared.name, %error, "could not compute the tokens of this node's partitions");
                 ctx.stop();
             }
         }));
@@ -90,8 +90,8 @@ impl PartitionRing {
             if let Err(error) = written {
                 this.shared.reconciles_failed.fetch_add(1, Ordering::Relaxed);
                 let text = format!(
-                    "our partitions could not be written: {error}; until they are, others take them for missing or for as they \
-                     were; see what the store says"
+                    "cannot write this node's partitions to the store: {error}. Until the write succeeds, other nodes \
+                     see them as missing or in their previous state. Check the store and this node's write access"
                 );
                 this.shared.events.raise(NOT_WRITTEN, &this.shared.name, Severity::Warning, text);
             }
@@ -126,8 +126,8 @@ impl StreamHandler<KeyChange> for PartitionRing {
         let shared = &self.shared;
         if !change.fresh {
             let text = format!(
-                "{} is out of reach, or what it holds under {:?} cannot be read: partitions are looked up in the last ring, and \
-                 their states do not change; see whether it runs and answers this node",
+                "{} is unreachable, or its value for {:?} cannot be read. Lookups use the last known partition ring, \
+                 and partition states do not change. Check that the store is running and reachable from this node",
                 shared.store.kind(),
                 shared.key
             );
@@ -157,7 +157,7 @@ impl StreamHandler<KeyChange> for PartitionRing {
 
     /// That happens when what feeds the watch died.
     fn finished(&mut self, ctx: &mut Self::Context) {
-        tracing::error!(ring = %self.shared.name, "the watch on the partition ring ended: it begins anew");
+        tracing::error!(ring = %self.shared.name, "the watch on the partition ring ended; restarting its actor");
         ctx.stop();
     }
 }

@@ -114,7 +114,7 @@ impl Propagation {
             })
         };
         if let Err(error) = store.cas(BEACONS_KEY, Box::new(callback)).await {
-            tracing::debug!(%error, "no beacon was written");
+            tracing::debug!(%error, "could not write a propagation beacon");
         }
         self.published.load(Ordering::Relaxed) > before
     }

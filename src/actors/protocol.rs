@@ -60,7 +60,7 @@ macro_rules! drillable {
 
             fn handle(&mut self, drill: $crate::actors::protocol::Drill, ctx: &mut actix::Context<Self>) {
                 match drill.0 {
-                    $crate::actors::protocol::Fault::Panic => panic!("a drill asked for this panic"),
+                    $crate::actors::protocol::Fault::Panic => panic!("panic injected by a drill"),
                     $crate::actors::protocol::Fault::Stop => actix::ActorContext::stop(ctx),
                     $crate::actors::protocol::Fault::Hang => std::thread::sleep($crate::actors::protocol::HANG),
                 }
@@ -122,7 +122,7 @@ message!(BroadcastUpdates => Result<(), Unheard>);
 
 /// There are other members, and none of them could be sent to.
 #[derive(Debug, thiserror::Error)]
-#[error("none of {members} other members could be sent to ({reason})")]
+#[error("could not send to any of the {members} other members ({reason})")]
 pub(crate) struct Unheard {
     pub(crate) members: usize,
     pub(crate) reason: String,

@@ -95,7 +95,7 @@ impl RingWatcher {
         let question = async move {
             let reason = match tokio::time::timeout(ASK, store.get(&key)).await {
                 Ok(answer) => answer.err().map(|error| error.to_string()),
-                Err(_) => Some(format!("no answer within {} s", ASK.as_secs())),
+                Err(_) => Some(format!("no response within {} s", ASK.as_secs())),
             };
             reason.map(|reason| outage(&*store, &key, Some(&reason)))
         };
@@ -116,7 +116,7 @@ impl RingWatcher {
             if let Some(pause) = health_clock.look(now) {
                 let pause = humantime::format_duration(Duration::from_secs(pause.as_secs()));
                 tracing::warn!(ring = %self.shared.name, %pause,
-                    "this process did not run for a while, or its clock was set: heartbeats are judged leniently for now");
+                    "this process was paused or its clock was changed; allowing extra time for heartbeats");
             }
             health_clock.health_at(now)
         };
@@ -137,7 +137,7 @@ impl RingWatcher {
         ctx.wait(self.shared.env.spawn_blocking(arrange).into_actor(self).map(move |next, this, ctx| match next {
             Ok(next) => this.take_over(next, now, ctx),
             Err(error) => {
-                tracing::error!(ring = %this.shared.name, %error, "the ring could not be arranged: its watcher begins anew");
+                tracing::error!(ring = %this.shared.name, %error, "could not build the ring snapshot; restarting the ring watcher");
                 ctx.stop();
             }
         }));
@@ -258,7 +258,7 @@ impl StreamHandler<KeyChange> for RingWatcher {
 
     /// That happens when what feeds the watch died. Without it the ring would stand still, and its watcher look alive.
     fn finished(&mut self, ctx: &mut Self::Context) {
-        tracing::error!(ring = %self.shared.name, "the watch on the ring ended: its watcher begins anew");
+        tracing::error!(ring = %self.shared.name, "the watch on the ring ended; restarting the ring watcher");
         ctx.stop();
     }
 }
@@ -267,9 +267,9 @@ impl StreamHandler<KeyChange> for RingWatcher {
 fn outage(store: &dyn Store, key: &str, reason: Option<&str>) -> String {
     let reason = reason.map_or_else(String::new, |reason| format!(" ({reason})"));
     format!(
-        "{} is out of reach, or what it holds under {key:?} cannot be read{reason}: lookups go on from the last ring, and nobody \
-         turns unhealthy meanwhile, the dead included; new instances cannot join. See whether it runs and answers this node, and \
-         what it holds",
+        "{} is unreachable, or its value for {key:?} cannot be read{reason}. Lookups use the last known ring. No \
+         instance is marked unhealthy, even if it dies, and new instances cannot join. Check that the store is \
+         running and reachable from this node, and check the value",
         store.kind()
     )
 }

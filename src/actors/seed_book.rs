@@ -287,14 +287,13 @@ fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>)
     let (outcome, reason) = match (error.kind, label) {
         (ContactErrorKind::Closed | ContactErrorKind::Label, Some(label)) => (
             ContactErrorKind::Label,
-            format!("{text}; what it sends has {}, and this node has {own} (memberlist.cluster_label)", named(&label)),
+            format!("{text}; the peer uses {}, and this node has {own} (memberlist.cluster_label)", named(&label)),
         ),
         (ContactErrorKind::Closed, None) => (
             ContactErrorKind::Closed,
             format!(
-                "{text}, which is what a member does when the label is not its own: most likely its \
-                 memberlist.cluster_label is another than ours, and this node has {own}; or it wants TLS and we have none \
-                 (memberlist.tls_enabled); or what listens there is no member"
+                "{text}. Most likely the peer has a different memberlist.cluster_label (this node has {own}). It may \
+                 also require TLS (memberlist.tls_enabled), or not be a gossip member at all"
             ),
         ),
         (kind @ ContactErrorKind::Label, None) => {
@@ -304,15 +303,24 @@ fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>)
             kind,
             format!("{text}: compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing"),
         ),
-        (kind @ ContactErrorKind::Refused, _) => {
-            (kind, format!("nobody listens there ({text}): it is not running, or this is not its gossip port"))
-        }
-        (kind @ ContactErrorKind::Timeout, _) => {
-            (kind, format!("{text}: it is not running, or a firewall or network policy drops TCP to its gossip port"))
-        }
-        (kind @ ContactErrorKind::Unreadable, _) => {
-            (kind, format!("{text}: what listens there speaks another protocol, or its bytes are damaged on the way"))
-        }
+        (kind @ ContactErrorKind::Refused, _) => (
+            kind,
+            format!(
+                "nothing is listening at this address ({text}); check that the seed is running and that this is its \
+                 gossip port"
+            ),
+        ),
+        (kind @ ContactErrorKind::Timeout, _) => (
+            kind,
+            format!(
+                "{text}; check that the seed is running and that no firewall or network policy drops TCP to its \
+                 gossip port"
+            ),
+        ),
+        (kind @ ContactErrorKind::Unreadable, _) => (
+            kind,
+            format!("{text}; the service at this address uses another protocol, or the data is corrupted in transit"),
+        ),
         (kind, _) => (kind, text.clone()),
     };
     (outcome.as_str(), Some(reason))
@@ -320,11 +328,11 @@ fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>)
 
 fn unresolved(name: &SeedName, problem: &str) -> String {
     let instead = match name.addresses.len() {
-        0 => "so nobody is contacted through it".to_owned(),
-        1 => "the address that is known of it is used on".to_owned(),
-        many => format!("the {many} addresses that are known of it are used on"),
+        0 => "so it cannot be contacted".to_owned(),
+        1 => "so its last known address is used".to_owned(),
+        many => format!("so its {many} last known addresses are used"),
     };
-    format!("this seed cannot be resolved, {instead}: {problem}. Look at DNS and at memberlist.join_members")
+    format!("this seed cannot be resolved, {instead}: {problem}. Check DNS and memberlist.join_members")
 }
 
 fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {
@@ -334,27 +342,30 @@ fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {
         let reasons = reasons(failed.iter().copied(), |seed| seed.address.map(|address| address.to_string()));
         format!("{} of {addresses} addresses of this seed do not answer: {reasons}", failed.len())
     };
-    format!("{what}. Nobody can join through it, and a split that leaves only it as a bridge would not heal")
+    format!(
+        "{what}. Nodes cannot join through it, and a network partition cannot heal if it is the only seed on the \
+         other side"
+    )
 }
 
 fn alone(seeds: &[SeedStatus], had_company: bool, readiness: ReadyWithoutSeeds, severity: Severity) -> String {
     let failed = || seeds.iter().filter(|seed| seed.reason.is_some());
     let why = if failed().next().is_some() {
-        format!("of its seeds {}", reasons(failed(), |seed| Some(seed.seed.clone())))
+        format!("seeds failed ({})", reasons(failed(), |seed| Some(seed.seed.clone())))
     } else {
-        "its seeds lead to nobody but itself".to_owned()
+        "the seeds point only to this node".to_owned()
     };
-    let since = if had_company { "any more" } else { "since it started" };
+    let since = if had_company { "is known any more" } else { "has been seen since startup" };
     let until = match (severity, readiness) {
         (Severity::Warning, _) => "",
         (Severity::NotReady, ReadyWithoutSeeds::AfterRetries) => {
-            "; not ready until one answers, or memberlist.max_join_retries attempts were made"
+            ". It is not ready until a seed answers or memberlist.max_join_retries attempts have been made"
         }
-        (Severity::NotReady, _) => "; not ready until one answers (memberlist.ready_without_seeds: never)",
+        (Severity::NotReady, _) => ". It is not ready until a seed answers (memberlist.ready_without_seeds: never)",
     };
     format!(
-        "no other member is known {since}: {why}. This node is a cluster of its own, hears of no other instance by gossip, \
-         and goes on trying{until}"
+        "no other member {since}: {why}. Check memberlist.join_members and the seeds. This node runs as a one-node \
+         cluster, gets no gossip about other instances, and keeps retrying{until}"
     )
 }
 
@@ -369,7 +380,7 @@ fn reasons<'a>(seeds: impl Iterator<Item = &'a SeedStatus>, subject: impl Fn(&Se
     let more = texts.len().saturating_sub(MOST_REASONS);
     texts.truncate(MOST_REASONS);
     if more > 0 {
-        texts.push(format!("and {more} more (annulus members shows all)"));
+        texts.push(format!("and {more} more (`annulus members` lists all)"));
     }
     texts.join("; ")
 }

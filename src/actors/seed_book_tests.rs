@@ -110,7 +110,7 @@ fn a_node_that_joins_nobody_is_not_ready_until_its_attempts_are_used_up_and_says
     assert_eq!(world.problems(), [&["alone me".to_owned()][..], &seeds].concat());
     let text = world.text("alone");
     assert!(
-        text.contains(A) && text.contains(r#"the label "prdo""#) && text.contains("nobody listens there"),
+        text.contains(A) && text.contains(r#"the label "prdo""#) && text.contains("nothing is listening"),
         "{text}"
     );
     assert_eq!(world.outcomes(), ["closed", "refused"]);
@@ -169,7 +169,7 @@ fn seeds_that_lead_to_nobody_but_the_node_itself_are_told_of() {
     world.book.set_phase(JoinPhase::Over);
     world.book.contacted(world.now, "127.0.0.1:7946".parse().unwrap(), Contact::Ourselves);
     assert_eq!(world.problems(), ["alone me"]);
-    assert!(world.text("alone").contains("nobody but itself"));
+    assert!(world.text("alone").contains("point only to this node"));
     assert_eq!(world.outcomes(), ["ourselves"]);
 }
 

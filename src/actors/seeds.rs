@@ -132,7 +132,7 @@ impl Seeds {
     #[cfg(not(feature = "dns-srv"))]
     #[allow(clippy::unused_async, reason = "as where there are look-ups")]
     async fn service(&self, _: &str, _: bool) -> Found {
-        (Vec::new(), vec!["SRV look-ups need the feature dns-srv, which this program was built without".to_owned()])
+        (Vec::new(), vec!["SRV lookups need the `dns-srv` feature; rebuild this program with it".to_owned()])
     }
 }
 

@@ -31,10 +31,10 @@ impl Resolver {
                 TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
             }
             None => TokioResolver::builder_tokio()
-                .map_err(|error| format!("the DNS configuration of the system cannot be read: {error}"))?,
+                .map_err(|error| format!("cannot read the system's DNS configuration: {error}"))?,
         };
         builder.options_mut().cache_size = 0;
-        builder.build().map(Self).map_err(|error| format!("no DNS client: {error}"))
+        builder.build().map(Self).map_err(|error| format!("cannot create a DNS client: {error}"))
     }
 
     /// The hosts and ports that offer a service. Priority and weight mean nothing to a cluster: any member will do.

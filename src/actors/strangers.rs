@@ -47,18 +47,18 @@ impl Strangers {
                 let options = self.wire.options();
                 let (theirs, own) = (named(&got), named(&options.label));
                 let text = format!(
-                    "it sends gossip under {theirs}, which is refused: this node has {own}. A node whose \
-                     memberlist.cluster_label is mistyped stands apart from its cluster like this, with a ring of its \
-                     own. If it belongs to this cluster, mend its label (annulus label shows the labels of a change); if \
-                     it belongs to another one, take our addresses out of its memberlist.join_members"
+                    "gossip from this address is rejected because it has {theirs} and this node has {own}. If the \
+                     sender belongs to this cluster, it is isolated with a ring of its own: correct its \
+                     memberlist.cluster_label (`annulus label status` shows the labels in use). If it belongs to \
+                     another cluster, remove this cluster's addresses from its memberlist.join_members"
                 );
                 self.events.raise_for(LASTS, "foreign_label", &subject, Severity::Warning, text);
             }
             None => {
                 let text = format!(
-                    "its gossip is refused: {error}. A node whose keys differ from ours stands apart from its cluster; \
-                     compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing (annulus keys \
-                     list shows ours)"
+                    "gossip from this address is rejected: {error}. A node with different keys is isolated from its \
+                     cluster. Compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing \
+                     on both nodes (`annulus keys list` shows this node's keys)"
                 );
                 self.events.raise_for(LASTS, "foreign_keys", &subject, Severity::Warning, text);
             }

@@ -78,7 +78,7 @@ impl Tree {
                 (Err(panic), _) => Some(format!("its guard panicked: {panic}")),
             };
             watched.set_state(ActorState::Failed);
-            tree.fail(&watched.name, cause.unwrap_or_else(|| "its guard ended".to_owned()));
+            tree.fail(&watched.name, cause.unwrap_or_else(|| "its guard exited unexpectedly".to_owned()));
         });
         self.children.lock().push(Guarded { status, control, done });
     }
@@ -90,7 +90,7 @@ impl Tree {
         task::spawn_local(async move {
             let ended = ended(task).await;
             if !tree.stopping.load(Ordering::Relaxed) {
-                tree.fail(name, ended.err().unwrap_or_else(|| "a task of it ended".to_owned()));
+                tree.fail(name, ended.err().unwrap_or_else(|| "one of its tasks exited unexpectedly".to_owned()));
             }
         });
     }
@@ -98,7 +98,7 @@ impl Tree {
     /// Ends the node as failed, if it has not ended yet.
     fn fail(&self, name: &str, cause: String) {
         self.end(Exit::Failed { actor: name.to_owned(), cause: cause.clone() });
-        unharmed(|| tracing::error!(actor = name, cause, "what keeps an actor alive ended: the node ends"));
+        unharmed(|| tracing::error!(actor = name, cause, "supervision of an actor failed; stopping the node"));
     }
 
     /// The node's thread or task is gone, and with it all actors, whatever their states say.
@@ -159,8 +159,10 @@ impl Tree {
 
     fn report_restart(&self, status: &ChildStatus, death: Death) {
         if let Death::Panic(message) = &death {
-            let text =
-                format!("the actor panicked and was started again: {message}; please report it with this message");
+            let text = format!(
+                "the actor panicked and was restarted: {message}. Please report this as a bug and include this \
+                 message"
+            );
             self.events.raise_for(PANIC_SHOWN_FOR, "actor_panicked", &status.name, Severity::Warning, text);
         }
         self.events.publish(NodeEvent::ActorRestarted { actor: status.name.clone(), death });
@@ -207,7 +209,7 @@ impl LastWord {
 impl Drop for LastWord {
     fn drop(&mut self) {
         let panicked = std::thread::panicking();
-        self.0.lost(if panicked { "the node's thread panicked" } else { "what runs the node was dropped" });
+        self.0.lost(if panicked { "the node's thread panicked" } else { "the task that runs the node was dropped" });
     }
 }
 
@@ -254,7 +256,7 @@ impl Supervisor {
     fn decide(&self, status: &ChildStatus, death: &Death, decision: tokio::sync::oneshot::Sender<Decision>) {
         if self.tree.bears_escalation() {
             unharmed(|| {
-                tracing::error!(actor = %status.name, ?death, "actor died too often: restarting it and those after it");
+                tracing::error!(actor = %status.name, ?death, "actor crashed too often; restarting it and all actors started after it");
             });
             self.tree.restart_those_after(&status.name);
             let _ = decision.send(Decision::Restart);
@@ -262,7 +264,7 @@ impl Supervisor {
             let _ = decision.send(Decision::GiveUp);
             self.tree.end(Exit::Failed { actor: status.name.clone(), cause: format!("{death:?}") });
             unharmed(|| {
-                tracing::error!(actor = %status.name, ?death, "actor cannot be kept alive: the node gives up");
+                tracing::error!(actor = %status.name, ?death, "actor keeps crashing; stopping the node");
             });
         }
     }

@@ -21,7 +21,7 @@ pub(crate) fn load(path: &Path) -> Result<Vec<u32>, String> {
     match read(path) {
         Ok(tokens) => Ok(tokens),
         Err(error) if error.kind() == io::ErrorKind::NotFound && durable::was_set_aside(path) => Err(format!(
-            "the last tokens could not be saved, and the file that is older was put aside as {}",
+            "the latest tokens could not be saved, so the outdated file was moved to {}",
             durable::aside(path).display()
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -47,7 +47,7 @@ pub(crate) fn save(path: &Path, tokens: &[u32]) -> io::Result<()> {
     let Err(error) = durable::replace(path, &bytes) else { return Ok(()) };
     let outdated = read(path).is_ok_and(|old| old.iter().any(|token| !tokens.contains(token)));
     if outdated && durable::set_aside(path).is_err() {
-        let text = format!("{error}; the file that is there is out of date and could not be put aside");
+        let text = format!("{error}; the existing file is outdated and could not be moved aside");
         return Err(io::Error::new(error.kind(), text));
     }
     Err(error)
@@ -80,7 +80,7 @@ mod tests {
         assert!(save(&path, &[1, 5, 9]).is_err());
         assert_eq!(load(&path), Ok(vec![1, 5]), "these are ours");
         assert!(save(&path, &[1, 9]).is_err());
-        assert!(load(&path).unwrap_err().contains("put aside"));
+        assert!(load(&path).unwrap_err().contains("outdated file was moved to"));
         std::fs::remove_dir(directory.path().join("tokens.tmp")).unwrap();
         save(&path, &[1, 9]).unwrap();
         assert_eq!(load(&path), Ok(vec![1, 9]));

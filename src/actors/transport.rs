@@ -73,7 +73,7 @@ impl TransportActor {
         ctx.spawn(task.into_actor(self).map(|ended, _, ctx| match ended.map_err(JoinError::try_into_panic) {
             Err(Ok(panic)) => resume_unwind(panic),
             Ok(error) if error.kind() != io::ErrorKind::NotConnected => {
-                tracing::error!(%error, "the transport failed: its actor begins anew");
+                tracing::error!(%error, "the transport failed; restarting its actor");
                 ctx.stop();
             }
             Ok(_) | Err(Err(_)) => {}
@@ -123,7 +123,7 @@ impl Handler<OpenStream> for TransportActor {
             match tokio::time::timeout_at(deadline, io).await {
                 Ok(result) => result.map_err(|error: streams::StreamError| error.contact()),
                 Err(_) => {
-                    let text = format!("no answer within {:?}", exchange.timeout);
+                    let text = format!("no response within {:?}", exchange.timeout);
                     Err(ContactError::new(ContactErrorKind::Timeout, text))
                 }
             }

@@ -16,8 +16,8 @@ pub(super) fn report_faults(codecs: &Codecs, events: &EventHub) {
     let events = events.clone();
     codecs.faults().listen(move |key, fault| {
         let text = format!(
-            "{fault}; what was being read or written of this key is left out, the node and its other keys go on. Mend that \
-             code, or delete the key"
+            "{fault}. The read or write of this key was skipped; the node and its other keys are unaffected. Fix the \
+             application's codec or value type, or delete the key"
         );
         events.raise_for(SHOWN_FOR, "user_code_panicked", key, Severity::Warning, text);
     });

@@ -53,15 +53,18 @@ impl LeftOutKeys {
         let mut named = BTreeSet::new();
         for LeftOut { key, size } in left_out.iter().take(NAMED) {
             let text = format!(
-                "it has {size} bytes, and all {keys} keys together more than the {room} that a peer takes in a push/pull: only \
-                 its changes reach others, by broadcast, so a node that joins or missed one is without it; make it smaller, or \
-                 delete what nobody needs"
+                "this key ({size} bytes) is left out of push/pull, because all {keys} keys together exceed the {room} \
+                 bytes that a peer accepts. Its changes spread only by broadcast, so a node that joins later or \
+                 misses a broadcast does not get them. Make the value smaller, or delete unused keys"
             );
             events.raise(LEFT_OUT, key, Severity::Warning, text);
             named.insert(key.clone());
         }
         if let Some(more) = left_out.len().checked_sub(NAMED).filter(|more| *more > 0) {
-            let text = format!("{more} more keys have no room in a push/pull; the largest are named");
+            let text = format!(
+                "{more} more keys do not fit in a push/pull; only the largest are listed. Make values smaller, or \
+                 delete unused keys"
+            );
             events.raise(LEFT_OUT, "", Severity::Warning, text);
             named.insert("".into());
         }

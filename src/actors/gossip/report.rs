@@ -18,8 +18,9 @@ const NO_ROOM_LASTS: Duration = Duration::from_secs(90);
 pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
     let (key, id) = (key.escape_debug(), id.escape_debug());
     let text = format!(
-        "entry {id} of {key}, which other nodes send, is dated more than half an hour ahead of this node's clock and refused \
-         here: the clock of its writer is wrong. Grafana nodes take it, and count it as healthy. Set that clock"
+        "entry {id} of {key}, received by gossip, is rejected because its timestamp is more than half an hour ahead \
+         of this node's clock. Grafana nodes accept it and count it as healthy. Correct the clock of the node that \
+         wrote it"
     );
     events.raise_for(REFUSED_LASTS, "future_heartbeat", &format!("{key}/{id}"), Severity::Warning, text);
 }
@@ -27,8 +28,8 @@ pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
 /// Reports that something of others' has no room here, for as long as they send it.
 pub(super) fn no_room(events: &EventHub, key: &str, reason: &str) {
     let text = format!(
-        "what other nodes have under {} is left out here: {reason}. Delete what nobody needs, or raise memberlist.max_keys and \
-         memberlist.max_bytes on all nodes",
+        "the gossip store is full and dropped data that peers sent for key {}: {reason}. Delete unused keys, or raise \
+         memberlist.max_keys and memberlist.max_bytes on all nodes",
         key.escape_debug()
     );
     events.raise_for(NO_ROOM_LASTS, "gossip_store_full", "", Severity::Warning, text);
@@ -38,8 +39,8 @@ pub(super) fn no_room(events: &EventHub, key: &str, reason: &str) {
 pub(super) fn dated_ahead(events: &EventHub, key: &str, ahead: Duration) {
     let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
     let text = format!(
-        "key {}, and maybe others, was created or deleted at a time that is {ahead} ahead of this node's clock: the clock of \
-         another node was wrong then, or this one's is. Nothing is lost by it; compare the nodes' clocks",
+        "key {} (and possibly others) has a creation or deletion time {ahead} ahead of this node's clock. Either the \
+         writer's clock was wrong or this node's clock is. No data is lost. Compare the nodes' clocks",
         key.escape_debug()
     );
     events.raise_for(DATED_AHEAD_LASTS, "key_dated_ahead", "", Severity::Warning, text);

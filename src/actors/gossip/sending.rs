@@ -38,15 +38,18 @@ pub(super) async fn send(shared: &GossipShared, broadcasts: Vec<UserBroadcast>) 
             }
             Err(unanswered) => {
                 reason = match unanswered {
-                    Unanswered::Died => "the membership actor died over it".to_owned(),
-                    Unanswered::Closed => "the membership actor is gone".to_owned(),
+                    Unanswered::Died => "the membership actor restarted while sending it".to_owned(),
+                    Unanswered::Closed => "the membership actor has stopped".to_owned(),
                 };
                 break;
             }
         }
     }
-    let text = format!("a write is known to this node alone: {reason}; look at its network, or write again later");
+    let text = format!(
+        "a write is stored on this node but was not sent to any peer: {reason}. Check this node's network, or retry \
+         the write later"
+    );
     shared.unsent.store(true, Ordering::Relaxed);
     shared.events.raise_for(UNSENT_SHOWN_FOR, "gossip_not_sent", "", Severity::Warning, text);
-    Err(format!("written on this node, and handed to nobody else: {reason}"))
+    Err(format!("written on this node, but not sent to any peer: {reason}"))
 }

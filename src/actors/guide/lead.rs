@@ -33,14 +33,14 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
     let stage = epoch.stage;
     if (back && goal > stage) || (!back && goal < stage) {
         return Err(format!(
-            "the fleet is at {stage} already, and {goal} is {}",
-            if back { "ahead" } else { "behind it" }
+            "the fleet is already at {stage}, and {goal} is {}",
+            if back { "a later stage" } else { "an earlier stage" }
         ));
     }
     // Only `first` leaves it empty.
     if epoch.issuer.is_empty() {
         if goal != stage && stage.toward(goal).is_none() {
-            return Err(format!("there is no way from {stage} to {goal}"));
+            return Err(format!("the migration cannot go from {stage} to {goal}"));
         }
         all_are_at(&shared, &epoch, &overrides).await?;
     }
@@ -77,9 +77,10 @@ async fn all_are_at(shared: &GuideShared, epoch: &Epoch, overrides: &BTreeMap<St
         }
         tokio::time::sleep(PAUSE).await;
     }
-    let named = if away.is_empty() { "nobody is seen".to_owned() } else { few(&away) };
+    let named = if away.is_empty() { "no nodes are visible".to_owned() } else { few(&away) };
     Err(format!(
-        "a move begins where all nodes are, and these are not at {}, or were not heard of: {named}",
+        "cannot start the migration until all nodes are at {}. These nodes are at another stage or have not reported: \
+         {named}",
         epoch.stage
     ))
 }
@@ -100,8 +101,8 @@ fn follow_up(shared: &GuideShared, goal: Stage) -> Result<(EpochId, Epoch), Stri
         }
         _ if is_ours => Ok((id.clone(), aim((id, latest), goal)?)),
         stage => Err(format!(
-            "the move from {from} to {to} is not over: it is at {stage}, and this node has other stores. Finish it, or call it \
-             off, on nodes that have both"
+            "the migration from {from} to {to} is still at {stage}, and this node is configured with different \
+             stores. Finish or abort that migration from a node that has both stores"
         )),
     }
 }
@@ -134,7 +135,7 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
         let mut state = shared.state.lock();
         let (id, latest) = state.chain.latest().map(|(id, epoch)| (id.clone(), epoch.clone()))?;
         if latest.issuer != shared.own {
-            tracing::warn!(target: "annulus::migration", leader = %latest.issuer, "another node leads the migration now");
+            tracing::warn!(target: "annulus::migration", leader = %latest.issuer, "another node has taken over as migration leader");
             (state.leads, state.waits) = (false, Vec::new());
             return None;
         }
@@ -143,7 +144,7 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
     tell::all(&shared, &id, &latest).await;
     let fleet = shared.fleet().await;
     if !fleet.nodes.contains_key(&shared.own) {
-        shared.state.lock().waits = vec!["this node does not see itself among the members".to_owned()];
+        shared.state.lock().waits = vec!["this node to appear in its own member list".to_owned()];
         return None;
     }
     let now = shared.env.instant();
@@ -160,15 +161,15 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
         }
         Next::Watch => {
             let soak = format_duration(Duration::from_millis(latest.soak_ms));
-            shared.state.lock().waits = vec![format!("those who went first to stay well for {soak}")];
+            shared.state.lock().waits = vec![format!("the canary nodes to stay healthy for {soak}")];
             None
         }
         Next::Issue(epoch) => match issue(&shared, &id, checked(&shared, &latest, *epoch).await?).await {
             Ok(chain) => Some(chain),
             Err(error) => {
-                tracing::warn!(target: "annulus::migration", %error, "a decision was not taken");
+                tracing::warn!(target: "annulus::migration", %error, "could not record the next migration decision; retrying");
                 // It is tried again; until then whoever watches has to know why nothing happens.
-                shared.state.lock().waits = vec![format!("the next decision was not taken: {error}")];
+                shared.state.lock().waits = vec![format!("the next decision to be recorded (last attempt: {error})")];
                 // Who decided meanwhile is seen at the next turn.
                 shared.learn_latest().await;
                 None
@@ -182,7 +183,7 @@ async fn checked(shared: &GuideShared, latest: &Epoch, next: Epoch) -> Option<Ep
     if !begins_seal(latest, &next) {
         return Some(next);
     }
-    shared.state.lock().waits = vec!["a last comparison of both stores".to_owned()];
+    shared.state.lock().waits = vec!["a final comparison of both stores".to_owned()];
     let compared = ask_once(shared.compare.clone(), CompareStores).await.ok()?;
     Some(seal_or_stay(next, compared.as_deref().map_err(String::as_str)))
 }
@@ -204,7 +205,7 @@ async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<
         let mut stored = current.and_then(|value| value.downcast_ref::<Chain>()).cloned().unwrap_or_default();
         if stored.latest().is_some_and(|(id, _)| *id > follows) {
             return CasAction::Abort(
-                "somebody else has decided something meanwhile; look at `annulus migrate log`".to_owned(),
+                "another node recorded a decision in the meantime; check `annulus migrate log`".to_owned(),
             );
         }
         let _ = stored.join(&ours, now);
@@ -215,10 +216,10 @@ async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<
     match tokio::time::timeout(LOOK, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
         Ok(_) => {}
         Err(error @ (StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))) => {
-            tracing::warn!(target: "annulus::migration", %error, "a decision goes into gossip alone");
+            tracing::warn!(target: "annulus::migration", %error, "Consul or etcd is unavailable; writing the migration decision to gossip only");
         }
         Err(StoreError::Aborted(reason)) => return Err(reason),
-        Err(error) => return Err(format!("{} does not take the decision: {error}", server.kind())),
+        Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.kind())),
     }
     // It counts from here on, whoever hears of it when.
     {
@@ -227,7 +228,7 @@ async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<
         state.waits = Vec::new();
     }
     if let Err(error) = shared.sides[1].join(&shared.key, Value::new(chain.clone())).await {
-        tracing::warn!(target: "annulus::migration", %error, "a decision is known to this node, and was not told to others yet");
+        tracing::warn!(target: "annulus::migration", %error, "the migration decision is recorded on this node but has not been gossiped yet");
     }
     Ok(chain)
 }

@@ -113,7 +113,10 @@ impl GuideShared {
         match read {
             Ok(memory) => Follower::resume(Some(memory)),
             Err(error) => {
-                let text = format!("it cannot be read, so this node goes by what the stores say: {error}");
+                let text = format!(
+                    "cannot read the saved migration decision: {error}. This node follows the decisions in the stores \
+                     instead. Check that the file is readable and intact"
+                );
                 events.raise("migration_forgotten", &file.display().to_string(), Severity::Warning, text);
                 Follower::default()
             }
@@ -130,7 +133,10 @@ impl GuideShared {
             Err(error) => {
                 // It would say what was true once.
                 let _ = durable::set_aside(&file);
-                let text = format!("the decision that this node follows could not be saved: {error}");
+                let text = format!(
+                    "cannot save the current migration decision: {error}. Check the permissions and free space of \
+                     node.data_dir"
+                );
                 self.events.raise("not_saved", &subject, Severity::Warning, text);
             }
         }

@@ -32,8 +32,8 @@ pub(in crate::actors) fn loaded(
         Ok(tokens) => tokens,
         Err(error) => {
             let text = format!(
-                "the tokens file was not used: {error}; unless the ring still has this instance, it draws new tokens, and other \
-                 instances own its keys"
+                "the tokens file was not used: {error}. Unless the ring still lists this instance, it generates new \
+                 tokens and its keys move to other instances. Check the file"
             );
             events.raise_for(ONCE, "tokens_file_not_used", &subject, Severity::Warning, text);
             Vec::new()
@@ -43,7 +43,8 @@ pub(in crate::actors) fn loaded(
     if found > wanted {
         tracing::warn!(
             ring = %ring.name, path = %subject, found, wanted,
-            "the tokens file has more tokens than num_tokens asks for: some are given up, and their keys get other owners"
+            "the tokens file has more tokens than num_tokens; the extra tokens are dropped and their keys move to \
+             other instances"
         );
     }
     tokens
@@ -53,8 +54,8 @@ pub(in crate::actors) fn loaded(
 pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
     let file = shared.tokens_file.as_ref().map_or(String::new(), |path| format!(" (tokens file {})", path.display()));
     let text = format!(
-        "{} tokens of our instance {}{file} are those of living instances, too ({}), which own them: others were drawn in their \
-         place; do not start instances from copies of one tokens file",
+        "{} tokens of instance {}{file} conflict with live instances ({}) and were regenerated. Give each instance \
+         its own tokens file; do not start instances from copies of one file",
         given_up.tokens,
         shared.config.id,
         given_up.to.join(", ")
@@ -66,18 +67,19 @@ pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
 pub(super) fn hand_over_late(shared: &HeartbeatShared) {
     let limit = humantime::format_duration(shared.config.hand_over.unwrap_or_default());
     let text = format!(
-        "the application did not hand over the data of our instance within hand_over_timeout, {limit}, and the instance went on \
-         without: what was written before may be missing where it is looked for"
+        "the application did not finish its data hand-over within hand_over_timeout ({limit}), and the instance \
+         continued without it. Data written earlier may be missing on its new owners. Speed up the hand-over, or \
+         raise hand_over_timeout"
     );
     shared.events.raise_for(ONCE, "hand_over_late", &shared.ring, Severity::Warning, text);
 }
 
 /// The application's code panicked over it.
 pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error: &dyn std::error::Error) {
-    let what = if leaving { "give away the data of" } else { "fetch or send data of" };
+    let what = if leaving { "sending the data of a leaving instance" } else { "fetching or sending data" };
     let text = format!(
-        "the application's code that should {what} our instance panicked, and the instance goes on without: {error}; what was \
-         written before may be missing where it is looked for"
+        "the application's hand-over callback panicked while {what}: {error}. The instance continued without it, so \
+         data written earlier may be missing on its new owners. Fix the callback"
     );
     shared.events.raise_for(ONCE, "hand_over_panicked", &shared.ring, Severity::Warning, text);
 }
@@ -85,11 +87,14 @@ pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error:
 /// Somebody else writes our entry.
 pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
     let config = &shared.config;
-    let theirs =
-        if addr == config.addr { format!("{addr}, as from ours") } else { format!("{addr}, ours is {}", config.addr) };
+    let theirs = if addr == config.addr {
+        format!("{addr} (the same as this node's)")
+    } else {
+        format!("{addr} (this node's is {})", config.addr)
+    };
     let text = format!(
-        "another process writes the entry of our instance {} from the address {theirs}: two nodes have one node.id, and lookups \
-         go now to the one and now to the other; give each node its own id",
+        "another process with the address {theirs} is writing the ring entry of instance {}. Two nodes have the same \
+         node.id, so lookups alternate between them. Give each node its own node.id",
         config.id
     );
     let (code, over, severity) = match earlier {
@@ -105,7 +110,7 @@ pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
 /// Who was forgotten, and who was not and why.
 pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
     if !findings.forgotten.is_empty() {
-        tracing::info!(ring = %shared.ring, forgotten = %findings.forgotten.join(", "), "forgot instances that are long dead");
+        tracing::info!(ring = %shared.ring, forgotten = %findings.forgotten.join(", "), "removed long-dead instances from the ring (auto-forget)");
     }
     let Some(held) = &findings.held_back else {
         if forgets {
@@ -115,11 +120,11 @@ pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Fin
     };
     let why = match held.waits {
         true => {
-            "our own heartbeats did not go through a moment ago, so those of others may not have, either".to_owned()
+            "this node's own heartbeats failed recently, so those of other instances may have failed too".to_owned()
         }
         false => format!(
-            "only {} of {} instances, this one included, have a recent heartbeat, so it may be our own view that is wrong, and \
-             neither gossip nor {} of watching has shown that they are gone yet",
+            "only {} of {} instances, including this one, have a recent heartbeat, so this node's view may be wrong. \
+             It waits until gossip confirms that they are gone or it has watched them for {}",
             held.fresh,
             held.all,
             humantime::format_duration(
@@ -129,8 +134,8 @@ pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Fin
         ),
     };
     let text = format!(
-        "{} instances have been dead for long enough to be forgotten, and are not ({}): {why}. They keep their places among the \
-         owners; if you know that they are gone: annulus ring forget {} ID",
+        "auto-forget is not removing {} dead instances ({}) because {why}. They remain owners of their keys. If you \
+         know that they are gone, run `annulus ring forget {} ID`",
         held.count,
         held.dead.join(", "),
         shared.ring
@@ -148,8 +153,9 @@ pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Res
             &subject,
             Severity::Warning,
             format!(
-                "the tokens of our instance could not be saved; if the ring loses it, the next start draws others, and other \
-                 instances own its keys; it is tried again: {error}"
+                "cannot save this instance's tokens: {error}. If the ring loses the instance, the next start \
+                 generates new tokens and its keys move to other instances. Check the directory's permissions and \
+                 free space; saving is retried automatically"
             ),
         ),
     }
@@ -169,9 +175,9 @@ pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
         return shared.events.clear(FILE_AWAITED, &shared.ring);
     }
     let text = format!(
-        "this node waits for its runtime file, which says whether the ring is in {} or in {}: until then it writes \
-         nothing, and its instance is not in the ring. Nothing is wrong with the stores. Put the file of the other nodes \
-         where runtime_config.file names it, and it goes on by itself",
+        "this node is waiting for its runtime file, which selects {} or {} as the primary store. Until then it writes \
+         nothing and its instance is not in the ring. The stores are not at fault. Copy the other nodes' runtime file \
+         to the path in runtime_config.file; the node then continues automatically",
         status.primary, status.secondary
     );
     shared.events.raise(FILE_AWAITED, &shared.ring, Severity::NotReady, text);
@@ -183,17 +189,18 @@ pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for
     shared.events.clear(FILE_AWAITED, &shared.ring);
     let (severity, text) = if let Some(stopped_for) = stopped_for {
         let text = format!(
-            "the store answers reads and does not take this node's heartbeat: {answer}. Nobody else's has arrived for \
-             {} s either, so heartbeats are judged as of then and lookups go on; who dies now is not noticed, and \
-             new instances cannot join. Let the store take writes again: its policy or account, its space, its quorum; \
-             or, with the mirror on, flip to the other store",
+            "the store serves reads but does not accept this node's heartbeat: {answer}. No other heartbeat has \
+             arrived for {} s either, so instance health is frozen at that time. Lookups continue, but failures go \
+             undetected and new instances cannot join. Restore write access (check the store's ACL policy or account, \
+             free space and quorum) or, if mirroring is on, flip to the other store",
             stopped_for.as_secs()
         );
         (Severity::Warning, text)
     } else {
         let text = format!(
-            "the store does not take this node's heartbeat: {answer}. Others' heartbeats arrive, so they take this \
-             node's instance for dead after the heartbeat timeout. Look at the token or account of this node"
+            "the store does not accept this node's heartbeat: {answer}. Other nodes' heartbeats still arrive, so they \
+             will consider this instance dead after the heartbeat timeout. Check this node's ACL token or account for \
+             the store"
         );
         let looks_dead = shared.view.snapshot.load().heartbeat(&shared.config.id).is_some_and(|own| !own.fresh);
         (if looks_dead { Severity::NotReady } else { Severity::Warning }, text)

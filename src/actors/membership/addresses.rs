@@ -38,8 +38,9 @@ impl AddressReports {
             None => format!("no address, port {}", alive.port),
         };
         let text = format!(
-            "it announces itself at {address}, which nobody can dial, so it is not taken in ({reason}): it sees the \
-             others, and none of them sees it. Set memberlist.advertise_addr on it to the address at which others reach it"
+            "this member advertises {address}, which cannot be dialed, so it is rejected ({reason}). It sees the \
+             other members, but they do not see it. Set memberlist.advertise_addr on that member to an address that \
+             the others can reach"
         );
         events.raise_for(LASTS, "undialable_member", &name, Severity::Warning, text);
         self.undialable.insert(name, now);
@@ -64,9 +65,9 @@ impl AddressReports {
             let mut all = others().map(|(_, address)| address).chain(seeds.iter().copied());
             if let Some(elsewhere) = all.find(|address| !is_loopback(address)) {
                 let text = format!(
-                    "this node tells others to dial it at {own_addr}, an address of the loopback interface, although {elsewhere} \
-                     is not on this host: there it leads to that host itself, so others take this node for dead. Set \
-                     memberlist.advertise_addr, or bind an address that others reach"
+                    "this node advertises the loopback address {own_addr}, but its peer {elsewhere} is on another \
+                     host. Other hosts cannot reach that address and will consider this node dead. Set \
+                     memberlist.advertise_addr, or bind to an address that they can reach"
                 );
                 events.raise(LOOPBACK, own, Severity::Warning, text);
                 found.insert(own.to_owned());
@@ -74,8 +75,8 @@ impl AddressReports {
         } else {
             for (name, address) in others().filter(|(_, address)| is_loopback(address)).take(MOST) {
                 let text = format!(
-                    "it tells others to dial it at {address}, an address of the loopback interface: from other hosts that leads \
-                     to themselves, so they take it for dead. Set memberlist.advertise_addr on it"
+                    "this member advertises the loopback address {address}. Other hosts cannot reach that address and \
+                     will consider it dead. Set memberlist.advertise_addr on that member"
                 );
                 events.raise(LOOPBACK, name, Severity::Warning, text);
                 found.insert(name.to_owned());

@@ -72,13 +72,13 @@ impl DetourReports {
 fn fault(way: ProbeWay, name: &NodeName) -> String {
     match way {
         ProbeWay::Helpers => format!(
-            "{name} answers probes through other members only: packets between it and this node are lost. Look at what \
-             stands between the two (routes, firewalls, network policies)"
+            "{name} answers probes only through other members: direct packets between it and this node are lost. \
+             Check the routes, firewalls and network policies between the two"
         ),
         ProbeWay::Stream | ProbeWay::Packets => format!(
-            "{name} answers probes over TCP only, no UDP packet comes back: it counts as alive, but hears of changes by \
-             push/pull alone, so its ring is late and heartbeats may look old. Open its gossip port for UDP too, both \
-             ways (firewall, network policy, the protocol of the container's port), or use memberlist.transport tcp"
+            "{name} answers probes over TCP only; no UDP packets come back. It counts as alive but gets updates only \
+             by push/pull, so its ring lags and heartbeats may look stale. Open its gossip port for UDP in both \
+             directions (firewall, network policy, container port protocol), or set memberlist.transport to tcp"
         ),
     }
 }
@@ -86,13 +86,13 @@ fn fault(way: ProbeWay, name: &NodeName) -> String {
 fn own_fault(way: ProbeWay, many: usize, others: usize) -> String {
     match way {
         ProbeWay::Helpers => format!(
-            "{many} of {others} members answer probes through others only: packets between them and this node are lost. \
-             Look at this node's network"
+            "{many} of {others} members answer probes only through other members: direct packets between them and \
+             this node are lost. Check this node's network"
         ),
         ProbeWay::Stream | ProbeWay::Packets => format!(
-            "{many} of {others} members answer probes over TCP only: most likely no UDP packet comes to this node. It \
-             counts as alive, but hears of changes by push/pull alone, so its ring is late. Open its gossip port for UDP \
-             too (firewall, network policy, the protocol of the container's port), or use memberlist.transport tcp"
+            "{many} of {others} members answer probes over TCP only, so UDP packets probably do not reach this node. \
+             It counts as alive but gets updates only by push/pull, so its ring lags. Open this node's gossip port \
+             for UDP (firewall, network policy, container port protocol), or set memberlist.transport to tcp"
         ),
     }
 }

@@ -82,7 +82,10 @@ impl Handler<BroadcastUpdates> for Membership {
         }
         match self.publisher.others() {
             0 => Ok(()),
-            members => Err(Unheard { members, reason: self.refusal.take().unwrap_or_else(|| "no room".to_owned()) }),
+            members => Err(Unheard {
+                members,
+                reason: self.refusal.take().unwrap_or_else(|| "no capacity to send".to_owned()),
+            }),
         }
     }
 }
@@ -134,7 +137,7 @@ fn apply(change: &ChangeKeys, keyring: &mut Keyring) -> Result<(&'static str, St
         }
         ChangeKeys::Use(id) => {
             keyring.use_key(&keyring.find(id)?.clone())?;
-            ("used to encrypt from now on", id.clone())
+            ("set as the encryption key", id.clone())
         }
         ChangeKeys::Remove(id) => {
             keyring.remove(&keyring.find(id)?.clone())?;
@@ -148,7 +151,7 @@ impl Handler<CheckLabel> for Membership {
 
     fn handle(&mut self, CheckLabel(label): CheckLabel, ctx: &mut Context<Self>) -> Self::Result {
         if self.checks.len() >= MAX_CHECKS {
-            return Later::ready(Err(format!("{MAX_CHECKS} checks of labels are running; ask again")));
+            return Later::ready(Err(format!("{MAX_CHECKS} label checks are already running; try again later")));
         }
         let (id, answer) = self.checks.enter();
         self.input(Input::CheckLabel { id, label }, ctx);

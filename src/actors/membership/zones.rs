@@ -40,9 +40,9 @@ impl ZoneReports {
         let announced = members.list.iter().find(|member| member.name.as_str() == name).and_then(|own| own.place());
         if role == NodeRole::Bridge && announced.is_some_and(|now| now.role == NodeRole::Member) {
             let text = format!(
-                "this node is a bridge of the zone {zone}, and its packets reach no member of another zone: until they do it says \
-                 that it is a plain member, so that others speak for the zone. Look at what stands between this host and other \
-                 zones (routes, firewalls, network policies)"
+                "this node is a bridge of zone {zone}, but its packets reach no member of another zone. Until they \
+                 do, it advertises itself as a plain member so that other nodes carry the zone's traffic. Check the \
+                 routes, firewalls and network policies between this host and the other zones"
             );
             events.raise(CUT_OFF, name, Severity::Warning, text);
         } else {
@@ -60,10 +60,10 @@ impl ZoneReports {
             if is_over(*since, LASTING) && self.told.get(zone).is_none_or(|last| is_over(*last, AGAIN)) {
                 self.told.insert(zone.clone(), now);
                 let text = format!(
-                    "the zone {zone} has no live bridge: each of its {members} live members talks to other zones, so news get \
-                     through, and traffic between zones grows; members of Grafana's talk to all zones meanwhile. Start a node \
-                     there with memberlist.zone_aware_routing.role: bridge, better two; a name that no other node has may be \
-                     mistyped"
+                    "zone {zone} has no live bridge, so each of its {members} live members gossips directly with \
+                     other zones. Updates still spread, but cross-zone traffic grows, and Grafana members gossip with \
+                     all zones. Start a node (preferably two) in that zone with memberlist.zone_aware_routing.role: \
+                     bridge. If only one node is in the zone, check the zone name for a typo"
                 );
                 // Not without end: this may die before it sees that it is over.
                 events.raise_for(AGAIN * 3, NO_BRIDGE, zone, Severity::Warning, text);

@@ -56,11 +56,13 @@ impl Dates {
         let all = snapshot.dated_ahead().len();
         for (one, timestamp) in snapshot.dated_ahead().take(NAMED) {
             let ahead = apart(timestamp.saturating_sub(now.unix_secs()));
-            let more = if all > NAMED { format!(" So are {} others.", all - 1) } else { String::new() };
+            let more =
+                if all > NAMED { format!(" The same applies to {} other instances.", all - 1) } else { String::new() };
             let text = format!(
-                "instance {} of ring {} is dated {ahead} ahead of this node's clock: its clock is or was wrong. That is no sign \
-                 of life, so it counts as unhealthy here; Grafana nodes count it as healthy until it is forgotten. If it \
-                 lives, set its clock, and it dates itself back; if not, `annulus ring forget {} {}`.{more}",
+                "the heartbeat of instance {} in ring {} is {ahead} ahead of this node's clock, so the instance's \
+                 clock is or was wrong. It counts as unhealthy here; Grafana nodes count it as healthy until it is \
+                 forgotten. If the instance is running, correct its clock and it resets the timestamp itself. \
+                 Otherwise run `annulus ring forget {} {}`.{more}",
                 one.id.escape_debug(),
                 self.ring,
                 self.ring,
@@ -89,19 +91,25 @@ impl Dates {
             Some(ClockEstimate { offset_secs, others, example }) => {
                 let (apart, is) = (apart(*offset_secs), if *offset_secs < 0 { "ahead of" } else { "behind" });
                 let whom = match others {
-                    1 => format!("that of instance {}, the only one to compare with", example.escape_debug()),
-                    others => format!("most of those of {others} other instances, such as {}", example.escape_debug()),
+                    1 => format!(
+                        "the clock of instance {}, the only one available for comparison",
+                        example.escape_debug()
+                    ),
+                    others => {
+                        format!("the clocks of most of {others} other instances, such as {}", example.escape_debug())
+                    }
                 };
-                let more = if *others == 1 { " It may be that one that is wrong." } else { "" };
+                let more = if *others == 1 { " The other instance's clock may be the wrong one." } else { "" };
                 format!(
-                    "this node's clock is {apart} {is} {whom}, by their heartbeats in ring {}. The others may refuse what it \
-                     writes, and take it for dead: set its clock.{more}",
+                    "this node's clock is {apart} {is} {whom}, based on heartbeats in ring {}. Other nodes may reject \
+                     this node's writes and consider it dead. Correct this node's clock.{more}",
                     self.ring
                 )
             }
             None if snapshot.own_clock_behind() => format!(
-                "most instances of ring {} are dated ahead of this node's clock by more than half an hour: it is behind, or \
-                 theirs were wrong when they wrote. None of them is judged by it; compare the clocks",
+                "most heartbeats in ring {} are more than half an hour ahead of this node's clock. Either this clock \
+                 is behind, or the writers' clocks were wrong. These instances are not marked unhealthy because of \
+                 it. Compare the nodes' clocks",
                 self.ring
             ),
             None => return self.events.clear("clock_off", &self.ring),

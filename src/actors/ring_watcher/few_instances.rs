@@ -39,9 +39,9 @@ fn too_few(key: &str, snapshot: &Snapshot) -> Option<String> {
     let needed = replicas / 2 + 1;
     (healthy < needed).then(|| {
         format!(
-            "{healthy} of {} instances are healthy, and a look-up needs {needed} (replication_factor {replicas}), so every one \
-             fails. Start more instances, or lower replication_factor; if they run, compare this ring's key {key:?} with theirs \
-             (kv.prefix and rings[].key)",
+            "{healthy} of {} instances are healthy, and a lookup needs {needed} (replication_factor {replicas}), so \
+             every lookup fails. Start more instances, or lower replication_factor. If the instances are running, \
+             check that they use the ring key {key:?} (kv.prefix and rings[].key)",
             snapshot.instances().len()
         )
     })
@@ -74,7 +74,7 @@ mod tests {
         let patience = Duration::from_secs(60);
         for (count, fresh) in [(0, 0), (1, 1), (3, 1)] {
             let text = too_few("colectors/ring", &snapshot(count, fresh, patience)).unwrap();
-            let expected = format!("{fresh} of {count} instances are healthy, and a look-up needs 2");
+            let expected = format!("{fresh} of {count} instances are healthy, and a lookup needs 2");
             assert!(text.starts_with(&expected) && text.contains(r#""colectors/ring""#), "{text}");
         }
         for (count, fresh) in [(2, 2), (3, 2), (3, 3)] {

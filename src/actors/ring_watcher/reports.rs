@@ -46,8 +46,8 @@ impl RingReports {
             more => format!(" and {more} more"),
         };
         let text = format!(
-            "living instances own nothing: {}{more}. All of their tokens are those of other instances, or they have none: no key \
-             has them as owners. Were they started from copies of one tokens file? Give each its own, and restart it",
+            "these live instances own no keys: {}{more}. They have no tokens, or other instances hold all of their \
+             tokens. If they were started from copies of one tokens file, give each its own file and restart it",
             names.join(", ")
         );
         events.raise("owns_nothing", ring, Severity::Warning, text);
@@ -69,10 +69,14 @@ impl RingReports {
         if now.saturating_duration_since(*self.few_zones.get_or_insert(now)) < options.heartbeat_timeout {
             return;
         }
-        let means = if zones < quorum { "every lookup fails" } else { "one instance that fails makes its keys fail" };
+        let means = if zones < quorum {
+            "every lookup fails"
+        } else {
+            "a single instance failure makes lookups of its keys fail"
+        };
         let text = format!(
-            "the replicas of a key are in different zones, and there are {zones} zones for {replicas} replicas, of which {quorum} \
-             must be healthy: {means}; add instances in further zones, or lower replication_factor"
+            "the ring has only {zones} zones for {replicas} replicas. Each replica needs its own zone and {quorum} \
+             must be healthy, so {means}. Add instances in more zones, or lower replication_factor"
         );
         events.raise("too_few_zones", ring, Severity::Warning, text);
     }

@@ -49,8 +49,9 @@ impl System {
                 }
                 Ok(Err(_)) | Err(_) => {
                     let error = heartbeat.own.load().last_error.clone();
-                    let error = error.unwrap_or_else(|| "the store does not answer".to_owned());
-                    unfinished.push(format!("ring {name}: our instance was not signed off in time: {error}"));
+                    let error = error.unwrap_or_else(|| "the store is not responding".to_owned());
+                    unfinished
+                        .push(format!("ring {name}: this node's instance did not finish leaving in time: {error}"));
                 }
             }
         }
@@ -70,7 +71,7 @@ impl System {
             let ended = tokio::time::timeout_at(until, finished.wait_for(Option::is_some)).await;
             let error = match ended {
                 Ok(Ok(ended)) => ended.clone().and_then(Result::err),
-                Ok(Err(_)) | Err(_) => Some("the store does not answer".to_owned()),
+                Ok(Err(_)) | Err(_) => Some("the store is not responding".to_owned()),
             };
             unfinished.extend(error.map(|error| {
                 format!("partition ring {}: this node is still an owner of its partitions: {error}", ring.shared.name)
@@ -88,8 +89,10 @@ impl System {
         let ended = tokio::time::timeout(limit + Duration::from_secs(1), drained.wait_for(|done| *done)).await;
         match (mirror.status.load().outbox_len, ended) {
             (0, Ok(_)) => None,
-            (0, Err(_)) => Some("mirror: it did not tell whether all is in the other store".to_owned()),
-            (left, _) => Some(format!("mirror: {left} keys were not brought to the other store")),
+            (0, Err(_)) => {
+                Some("mirror: timed out before confirming that all writes reached the other store".to_owned())
+            }
+            (left, _) => Some(format!("mirror: {left} keys were not copied to the other store")),
         }
     }
 
@@ -108,7 +111,7 @@ impl System {
         };
         // The core has the same limit, and then says more.
         if !matches!(tokio::time::timeout(limit + Duration::from_secs(1), left).await, Ok(true)) {
-            unfinished.push("gossip: the goodbye was not passed on".to_owned());
+            unfinished.push("gossip: the leave message was not delivered".to_owned());
         }
         // Passed on to the sockets; over TCP that is not yet to the others.
         if let Some(transport) = &self.transport
@@ -130,8 +133,8 @@ impl System {
         let counts = counters.packets_out > 0 || counters.packet_errors > 0;
         (others > 0 && counts && counters.packets_out == sent).then(|| {
             format!(
-                "gossip: no packet with our goodbye could be sent, although {others} others are live: they keep this node until \
-                 they miss it; see what refuses packets on this host"
+                "gossip: the leave message could not be sent to any of the {others} other live members. They will \
+                 list this node until they detect it as failed. Check whether this host blocks outgoing packets"
             )
         })
     }

@@ -64,8 +64,8 @@ pub(super) fn bind(
         return match tls {
             None => Ok(transport.clone()),
             Some(_) => {
-                let reason =
-                    "is set, and the program brings a transport of its own (NodeBuilder::transport), which has none";
+                let reason = "is set, but the program supplies its own transport (NodeBuilder::transport), to which \
+                              this setting cannot add TLS; turn it off, or use the built-in transport";
                 Err(StartError::config("memberlist.tls_enabled", reason))
             }
         };
@@ -87,7 +87,8 @@ pub(super) fn bind(
                 tracing::info!(
                     granted = transport.receive_buffer(),
                     wanted = limits.receive_buffer,
-                    "the system grants a smaller receive buffer (net.core.rmem_max): bursts of packets may be dropped"
+                    "the UDP receive buffer is smaller than requested, so bursts of packets may be dropped; raise \
+                     net.core.rmem_max"
                 );
             }
             Ok(Arc::new(transport))

@@ -42,7 +42,7 @@ impl MembersOverTls {
             Some(path) => (Authorities::File(path.clone().into()), format!("the authorities in {path}")),
             None => (
                 Authorities::System { setting: "memberlist.tls_ca_path" },
-                "the authorities of the system (name another by memberlist.tls_ca_path)".to_owned(),
+                "the system's authorities (set memberlist.tls_ca_path to use another CA)".to_owned(),
             ),
         };
         // The port plays no part.

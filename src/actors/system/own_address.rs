@@ -30,20 +30,20 @@ pub(crate) async fn look_up(config: &mut Config) -> Result<Option<String>, Start
             Ok(found) => {
                 if let Some(ip) = found.iter().find(|ip| ip.is_ipv6() == v6).or(found.first()) {
                     if let Some(reason) = dial::undialable(*ip) {
-                        let reason = format!("{named:?} means {ip}, which {reason}");
+                        let reason = format!("{named:?} resolves to {ip}, which {reason}");
                         return Err(StartError::config("memberlist.advertise_addr", reason));
                     }
-                    tracing::info!(name = named, address = %ip, "others are told to dial the address behind this name");
+                    tracing::info!(name = named, address = %ip, "resolved memberlist.advertise_addr; advertising this address");
                     config.memberlist.advertise_addr = ip.to_string();
                     return Ok(Some(named));
                 }
-                "it has no address".to_owned()
+                "the name has no address".to_owned()
             }
             Err(error) => error.to_string(),
         };
         let pause = backoff.next_pause();
         if tokio::time::Instant::now() + pause > end {
-            let reason = format!("{named:?} was not found within {} s: {reason}", NAMED_WITHIN.as_secs());
+            let reason = format!("{named:?} could not be resolved within {} s: {reason}", NAMED_WITHIN.as_secs());
             return Err(StartError::config("memberlist.advertise_addr", reason));
         }
         tokio::time::sleep(pause).await;
@@ -57,7 +57,10 @@ pub(in crate::actors) fn advertised(config: &Config, bound: SocketAddr) -> Resul
     let port = if memberlist.advertise_port == 0 { bound.port() } else { memberlist.advertise_port };
     if !memberlist.advertise_addr.is_empty() {
         let ip: IpAddr = memberlist.advertise_addr.parse().map_err(|_| {
-            let reason = format!("{:?} is a host name, which only Node::start looks up", memberlist.advertise_addr);
+            let reason = format!(
+                "{:?} is a host name, which only Node::start resolves; use an IP address",
+                memberlist.advertise_addr
+            );
             StartError::config("memberlist.advertise_addr", reason)
         })?;
         return Ok(SocketAddr::new(ip, port));
@@ -82,8 +85,9 @@ pub(super) fn of_instance(config: &Config, gossip: Option<SocketAddr>) -> Result
         _ if !names.is_empty() => interfaces::address(names, v6)
             .map_err(|reason| StartError::config("node.instance_interface_names", reason))?,
         Some(gossip) if gossip.is_ipv6() || !v6 => gossip.ip(),
-        _ => own_ip(v6)
-            .map_err(|why| StartError::config("node.address", format!("has no host, and {why}; write it out")))?,
+        _ => own_ip(v6).map_err(|why| {
+            StartError::config("node.address", format!("has no host, and {why}; set it to host:port"))
+        })?,
     };
     Ok(Some(SocketAddr::new(ip, port).to_string()))
 }
@@ -109,13 +113,13 @@ fn only_address(all: &BTreeSet<IpAddr>) -> Result<IpAddr, String> {
     let candidates: Vec<IpAddr> = if private.is_empty() { public() } else { private };
     let why = match candidates.as_slice() {
         [only] => return Ok(*only),
-        [] => "no address of it was found that others could reach".to_owned(),
+        [] => "it has no address that other hosts could reach".to_owned(),
         several => {
             let several: Vec<String> = several.iter().map(IpAddr::to_string).collect();
-            format!("it has {}: others must be told one of them", several.join(", "))
+            format!("it has several candidates ({})", several.join(", "))
         }
     };
-    Err(format!("this machine has no default route to tell which of its addresses others can reach, and {why}"))
+    Err(format!("this machine's address cannot be detected: it has no default route, and {why}"))
 }
 
 /// Whether others may reach this address, as far as that can be seen from it.
@@ -249,6 +253,6 @@ Local:
         let several = only(&["127.0.0.1", "10.0.0.1", "100.64.0.1"]).unwrap_err();
         assert!(several.contains("10.0.0.1, 100.64.0.1"), "{several}");
         let none = only(&["127.0.0.1", "169.254.3.4"]).unwrap_err();
-        assert!(none.contains("no address of it was found"), "{none}");
+        assert!(none.contains("no address that other hosts could reach"), "{none}");
     }
 }

@@ -68,8 +68,8 @@ impl System {
         let swim = SwimConfig { delegate_versions: extras.delegate_versions, ..swim_config(&config)? };
         if let Some((_, own)) = sockets.as_ref().filter(|(_, own)| !swim.allowed_networks.allows(own.ip())) {
             let reason = format!(
-                "does not contain {}, the address that this node advertises: the others would refuse it; add its network, or \
-                 set memberlist.advertise_addr",
+                "does not contain {}, this node's advertised address, so other members would reject this node; add \
+                 its network, or set memberlist.advertise_addr",
                 own.ip()
             );
             return Err(StartError::config("memberlist.cidrs_allowed", reason));
@@ -83,7 +83,7 @@ impl System {
 
         let own = sockets.as_ref().map(|(_, own)| *own);
         if let Some(address) = own_address::of_instance(&config, own)? {
-            tracing::info!(%address, "this is where others are told to find this instance");
+            tracing::info!(%address, "advertising this address for the instance");
             config.node.address = address;
         }
         let config = Arc::new(config);
@@ -215,8 +215,9 @@ fn still_guided(config: &Config, events: &EventHub) -> Result<(), StartError> {
         Some(memory) => Err(StartError::config(
             "migration.enabled",
             format!(
-                "is off, and this node took part in a guided migration that is at {}: it would read {}, maybe apart from the \
-                 others. Leave it on until the move is called off or over; then name {} as the primary, or as the only store",
+                "is off, but this node is part of a guided migration that is at {}. It would read {} while other \
+                 nodes may read the other store. Keep migration.enabled on until the migration is aborted or \
+                 complete; after completion, configure {} as the primary or the only store",
                 memory.epoch.stage, config.kv.multi.primary, memory.epoch.to
             ),
         )),

@@ -29,7 +29,7 @@ pub(super) fn other_store(
         StoreKind::Consul => consul_store(config, env, codecs, keep_tombstones, requests),
         StoreKind::Etcd => etcd_store(config, env, codecs, keep_tombstones),
         StoreKind::Memberlist | StoreKind::Multi => {
-            Err(StartError::config("kv.store", format!("{kind} is no store on its own here")))
+            Err(StartError::config("kv.store", format!("{kind} cannot be used as a standalone store here")))
         }
     }
 }
@@ -109,7 +109,7 @@ fn consul_store(
 
 #[cfg(not(feature = "consul"))]
 fn consul_store(_: &Config, _: &Env, _: &Arc<Codecs>, _: bool, _: &Requests) -> Result<SharedStore, StartError> {
-    Err(StartError::config("kv.store", "consul needs the crate's feature `consul`"))
+    Err(StartError::config("kv.store", "consul needs the `consul` feature; rebuild this program with it"))
 }
 
 #[cfg(feature = "etcd")]
@@ -144,5 +144,5 @@ fn etcd_store(config: &Config, env: &Env, codecs: &Arc<Codecs>, multi: bool) -> 
 
 #[cfg(not(feature = "etcd"))]
 fn etcd_store(_: &Config, _: &Env, _: &Arc<Codecs>, _: bool) -> Result<SharedStore, StartError> {
-    Err(StartError::config("kv.store", "etcd needs the crate's feature `etcd`"))
+    Err(StartError::config("kv.store", "etcd needs the `etcd` feature; rebuild this program with it"))
 }
