@@ -1,12 +1,12 @@
-//! Where everything outside the cores gets its time, its chance and its threads from.
+//! The source of time, randomness and threads for a node.
 //!
-//! A core is given a [`Now`] and a generator by its caller. The caller takes them from an [`Env`], which the builder of
-//! a node hands down to all of its parts. So whole nodes can run side by side on one thread, under a clock that a test
-//! moves, and with chance that repeats: see [`Env::simulated`].
+//! The protocol state machines receive a [`Now`] and a random number generator from their caller. The caller gets both
+//! from the node's [`Env`]. Tests can therefore run several complete nodes on one thread, with a controlled clock and
+//! reproducible randomness. See [`Env::simulated`].
 //!
-//! Deadlines need no `Env`: tokio's timers and [`tokio::time::Instant`] follow the same monotonic clock.
+//! Deadlines do not need an `Env`, because tokio's timers and [`tokio::time::Instant`] use the same monotonic clock.
 
-#![allow(clippy::disallowed_methods, reason = "the one place that reads clocks, draws seeds and starts threads")]
+#![allow(clippy::disallowed_methods, reason = "the only module that reads clocks, generates seeds and starts threads")]
 
 #[cfg(any(feature = "consul", feature = "etcd", feature = "_tls"))]
 mod reread;
@@ -26,30 +26,32 @@ use crate::task;
 #[cfg(any(feature = "consul", feature = "etcd", feature = "_tls"))]
 pub(crate) use self::reread::Reread;
 
-/// Time, chance and threads of one node: by default those of the system. Cheap to clone; clones are the same.
+/// A node's source of time, randomness and threads. The default uses the operating system.
+///
+/// Clones are cheap and share their state.
 #[derive(Clone, Default)]
 pub struct Env(Option<Arc<Simulated>>);
 
-/// What takes the place of the system.
+/// The simulated wall clock and random source.
 struct Simulated {
-    /// What the wall clock shows at a moment of the monotonic one.
+    /// Maps a monotonic instant to wall-clock time.
     wall: Box<dyn Fn(Instant) -> Duration + Send + Sync>,
-    /// Where the seeds of all generators come from.
+    /// Seeds every generator.
     seeds: Mutex<StdRng>,
 }
 
 impl Env {
-    /// A world of its own for [`start_local`](crate::NodeBuilder::start_local), on a runtime whose time is
-    /// [paused](https://docs.rs/tokio/latest/tokio/time/fn.pause.html) and moved by a test.
+    /// Creates a simulated environment for [`start_local`](crate::NodeBuilder::start_local), on a runtime whose time is
+    /// [paused](https://docs.rs/tokio/latest/tokio/time/fn.pause.html) and advanced by a test.
     ///
-    /// `wall` says what the wall clock shows, as time since the Unix epoch, at each moment of the runtime's clock: so a
-    /// test can set it wrong, or forward. All generators are seeded from `seed`, and nothing leaves the thread.
+    /// `wall` maps each instant of the runtime's clock to the time since the Unix epoch, so a test can simulate clock
+    /// skew and jumps. All generators are seeded from `seed`, and all work stays on the calling thread.
     #[must_use]
     pub fn simulated(seed: u64, wall: impl Fn(Instant) -> Duration + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(Simulated { wall: Box::new(wall), seeds: Mutex::new(StdRng::seed_from_u64(seed)) })))
     }
 
-    /// This moment on both clocks.
+    /// Returns the current monotonic and wall-clock time.
     #[must_use]
     pub fn now(&self) -> Now {
         let mono = self.instant();
@@ -59,13 +61,13 @@ impl Env {
         }
     }
 
-    /// This moment on the monotonic clock, which is that of the runtime's timers.
+    /// Returns the current time on the monotonic clock that the runtime's timers use.
     #[must_use]
     pub fn instant(&self) -> Instant {
         tokio::time::Instant::now().into_std()
     }
 
-    /// A generator of its own for whoever asks, fit for cryptography: no two give the same numbers.
+    /// Returns a new, independently seeded, cryptographically secure random number generator.
     #[must_use]
     pub fn rng(&self) -> StdRng {
         match &self.0 {
@@ -74,8 +76,8 @@ impl Env {
         }
     }
 
-    /// Runs work that may block, such as reading a file, where it holds up nobody. In a simulation nobody is held up by
-    /// it, and it runs on the same thread.
+    /// Runs blocking work, such as reading a file, on the blocking thread pool. In a simulation, the work runs on the
+    /// current thread.
     pub fn spawn_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
         match &self.0 {
             None => tokio::task::spawn_blocking(work),
@@ -85,8 +87,8 @@ impl Env {
 }
 
 impl Env {
-    /// Runs a future of the application's where it holds up nobody, whatever it does. In a simulation it runs on the
-    /// same thread.
+    /// Runs an application future on the blocking thread pool, so that it cannot stall the node. In a simulation, the
+    /// future runs on the current thread.
     pub(crate) fn spawn_apart(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         match &self.0 {
             None => {

@@ -1,32 +1,32 @@
-//! How long things take, for histograms of Prometheus.
+//! A duration histogram for Prometheus metrics.
 //!
-//! All other metrics are made from snapshots. A histogram cannot be: it has to see each thing as it happens. So whoever
-//! does something notes here how long it took, which is two additions without a lock.
+//! All other metrics are computed from snapshots, but a histogram must record each observation as it happens. An
+//! observation costs two atomic additions and takes no lock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The upper ends of the buckets that Prometheus' clients take by default, in seconds; one more has the rest.
+/// The default bucket upper bounds of the Prometheus clients, in seconds. An implicit last bucket holds the rest.
 pub(crate) const REQUESTS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// Counts durations by their length.
+/// Counts durations in buckets.
 #[derive(Debug)]
 pub(crate) struct Histogram {
-    /// The upper ends of all buckets but the last, which has none.
+    /// The upper bounds of all buckets except the last, which is unbounded.
     ends: &'static [f64],
     buckets: Box<[AtomicU64]>,
-    /// The sum of all, in nanoseconds. That is enough for centuries.
+    /// The sum of all observations in nanoseconds. 64 bits hold centuries.
     sum: AtomicU64,
 }
 
-/// What a histogram has counted.
+/// A snapshot of a [`Histogram`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Spread {
-    /// The upper end of each bucket in seconds, and how many are in it and in no smaller one. The last end is infinite.
+    /// Each bucket's upper bound in seconds and its non-cumulative count. The last bound is infinite.
     pub(crate) buckets: Vec<(f64, u64)>,
-    /// The sum of all, in seconds.
+    /// The sum of all observations, in seconds.
     pub(crate) sum: f64,
-    /// How many there are.
+    /// The number of observations.
     pub(crate) count: u64,
 }
 
@@ -48,7 +48,7 @@ impl Histogram {
         let ends = self.ends.iter().copied().chain([f64::INFINITY]);
         let buckets: Vec<_> =
             ends.zip(&self.buckets).map(|(end, count)| (end, count.load(Ordering::Relaxed))).collect();
-        // Not a counter of its own: so the page never says that there are more than its buckets have.
+        // Derived from the buckets, so that the count always matches them despite concurrent observations.
         let count = buckets.iter().map(|(_, count)| count).sum();
         Spread { buckets, sum: Duration::from_nanos(self.sum.load(Ordering::Relaxed)).as_secs_f64(), count }
     }

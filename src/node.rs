@@ -1,8 +1,8 @@
-//! The node: what an embedding server starts and holds.
+//! The node that an application starts and holds, with its handles and status types.
 //!
-//! A node runs its actors on a thread of its own, so a request handler that blocks never makes this instance look dead
-//! to the others. The [`Node`] handle is `Send + Sync + Clone`, works from any executor or plain thread, and reads
-//! snapshots: no lookup ever waits.
+//! A node runs its actors on a dedicated thread, so a blocking request handler in the application cannot make the
+//! instance look dead. The [`Node`] handle is `Send + Sync + Clone` and works from any executor or plain thread.
+//! Lookups read a snapshot and never wait.
 //!
 //! ```
 //! use annulus::{Config, Node, Operation};
@@ -98,55 +98,55 @@ pub use crate::actors::shadow::{Mismatch, ShadowStatus};
 pub use crate::actors::system::LeaveReport;
 pub use crate::actors::system::error::StartError;
 
-/// How often the runtime files are asked for of a watcher that dies over the question.
+/// Maximum attempts to reload the runtime config if the watcher restarts during the request.
 const ATTEMPTS_TO_READ: u32 = 3;
 
-/// A running node. Cheap to clone; all clones are the same node.
+/// A handle to a running node. Clones are cheap and refer to the same node.
 ///
-/// Dropping the last clone ends the node as if its process had died. To say goodbye, call [`Node::leave`].
+/// Dropping the last clone stops the node as if its process had crashed. Call [`Node::leave`] for a graceful shutdown.
 #[derive(Clone)]
 pub struct Node {
     system: Arc<System>,
-    /// Ends the node when the last handle goes away.
+    /// The node stops when the last clone of this sender is dropped.
     commands: tokio::sync::mpsc::UnboundedSender<Command>,
     store: SharedStore,
 }
 
 impl Node {
-    /// Begins to build a node. Who it is stands in the configuration: `node.id` is the instance's id in its rings and
-    /// its name among the members.
+    /// Returns a builder for a node. `node.id` in the configuration is the node's instance id in its rings and, by
+    /// default, its gossip member name.
     pub fn builder(config: Config) -> NodeBuilder {
         NodeBuilder::new(config)
     }
 
-    /// This node's id.
+    /// Returns the node's id (`node.id`).
     #[must_use]
     pub fn id(&self) -> &str {
         &self.system.config.node.id
     }
 
-    /// Its name among the members: its id, unless `memberlist.node_name` or `randomize_node_name` make another.
+    /// Returns the node's gossip member name. This is its id, unless `memberlist.node_name` or
+    /// `memberlist.randomize_node_name` is set.
     #[must_use]
     pub fn gossip_name(&self) -> &str {
         self.system.gossip_name()
     }
 
-    /// The configuration that this node was started with.
+    /// Returns the configuration that the node was started with.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.system.config
     }
 
-    /// The address of the gossip socket, or `None` when this node does not gossip.
+    /// Returns the local address of the gossip socket, or `None` if the node does not use gossip.
     #[must_use]
     pub fn gossip_addr(&self) -> Option<SocketAddr> {
         self.system.transport.as_ref().map(|shared| shared.transport.local_addr())
     }
 
-    /// A ring by its name in the configuration, `rings[].name`; `None` when no ring has that name.
+    /// Returns the ring with this name (`rings[].name`), or `None` if no such ring is configured.
     ///
-    /// The handle does not keep the node: when the last [`Node`] is dropped, the node ends, and the handle goes on to
-    /// say what it saw last.
+    /// The handle does not keep the node running. After the last [`Node`] is dropped, lookups use the last snapshot.
     #[must_use]
     pub fn ring(&self, name: &str) -> Option<RingHandle> {
         self.system.rings.iter().find(|entry| entry.config.name == name).map(|entry| self.handle_of(entry))
@@ -156,19 +156,19 @@ impl Node {
         RingHandle::of(entry, self.store.clone(), &self.system)
     }
 
-    /// All configured rings, in the configuration's order.
+    /// Returns all rings, in configuration order.
     #[must_use]
     pub fn rings(&self) -> Vec<RingHandle> {
         self.system.rings.iter().map(|entry| self.handle_of(entry)).collect()
     }
 
-    /// A ring of partitions by its name in the configuration, `partition_rings[].name`; `None` when none has that name.
+    /// Returns the partition ring with this name (`partition_rings[].name`), or `None` if no such ring is configured.
     #[must_use]
     pub fn partition_ring(&self, name: &str) -> Option<PartitionRingHandle> {
         self.partition_rings().into_iter().find(|ring| ring.name() == name)
     }
 
-    /// All configured rings of partitions, in the configuration's order.
+    /// Returns all partition rings, in configuration order.
     #[must_use]
     pub fn partition_rings(&self) -> Vec<PartitionRingHandle> {
         let handle = |entry: &PartitionRingEntry| PartitionRingHandle {
@@ -181,17 +181,20 @@ impl Node {
         self.system.partition_rings.iter().map(handle).collect()
     }
 
-    /// Typed access to the keys below `prefix`, in whichever store is primary.
+    /// Returns typed access to the keys under `prefix` in the primary store.
     ///
-    /// Values of serde types travel as CBOR. Register a value type before the node starts with
-    /// [`NodeBuilder::values`] when other nodes may already hold values: what arrives before its codec is known is
-    /// ignored, and comes again with the next push/pull.
+    /// Values are encoded as CBOR. If other nodes may already hold values, register the type before the node starts,
+    /// with [`NodeBuilder::values`]. Values that arrive before their type is registered are ignored until the next
+    /// push/pull (the periodic full state exchange) delivers them again.
+    ///
+    /// In gossip, [`Kv::cas`] is not a lock. It compares against this node's copy only, so concurrent calls on
+    /// different nodes can all succeed. Their changes are then merged.
     #[must_use]
     pub fn kv<T>(&self, prefix: &str) -> Kv<T>
     where
         T: Mergeable + Serialize + DeserializeOwned,
     {
-        // One for a wider prefix will do, unless its values are of another type.
+        // Reuse the codec of a shorter prefix, unless it is for another value type.
         let known = self.system.codecs.for_key(prefix);
         if known.is_none_or(|codec| codec.empty().is_some_and(|empty| !empty.is::<T>())) {
             self.system.codecs.register(prefix, cbor_codec::<T>(prefix));
@@ -199,28 +202,28 @@ impl Node {
         Kv::new(self.store.clone(), prefix).with_codecs(self.system.codecs.clone())
     }
 
-    /// The store itself, untyped: for keys whose codec was registered.
+    /// Returns untyped access to the store. Use it for keys that have a registered codec.
     #[must_use]
     pub fn store(&self) -> SharedStore {
         self.store.clone()
     }
 
-    /// The codecs that this node knows.
+    /// Returns the node's registered codecs.
     #[must_use]
     pub fn codecs(&self) -> Arc<Codecs> {
         self.system.codecs.clone()
     }
 
-    /// The members of the gossip cluster as this node sees them: a snapshot, read without waiting.
+    /// Returns a snapshot of the gossip cluster's members as this node sees them. Never waits.
     #[must_use]
     pub fn members(&self) -> Arc<Members> {
         self.system.members.load_full()
     }
 
-    /// Contacts these members now, in addition to the configured ones. Returns how many answered.
+    /// Joins the cluster through these addresses, in addition to the configured seeds. Returns how many responded.
     ///
     /// # Errors
-    /// [`JoinError`] when none answered, or when this node does not gossip.
+    /// Returns [`JoinError`] if no other member responded or the node does not use gossip.
     pub async fn join(&self, seeds: Vec<SocketAddr>) -> Result<usize, JoinError> {
         let Some(membership) = &self.system.membership else { return Err(JoinError::NoGossip) };
         match ask_once(membership.clone(), JoinSeeds(seeds)).await {
@@ -231,21 +234,22 @@ impl Node {
         }
     }
 
-    /// How each seed in `memberlist.join_members` stands: whether it is a member, answers, and why not. Empty without
-    /// seeds, and when this node does not gossip.
+    /// Returns the status of each seed in `memberlist.join_members`: whether it is a member, whether it responds, and
+    /// the error if it does not. The list is empty if there are no seeds or the node does not use gossip.
     #[must_use]
     pub fn seeds(&self) -> Vec<SeedStatus> {
         self.system.membership_shared.as_ref().map(|shared| shared.seed_status()).unwrap_or_default()
     }
 
-    /// The runtime configuration as last read, or `None` when no runtime file is configured.
+    /// Returns the last loaded runtime configuration, or `None` if no runtime file is configured.
     #[must_use]
     pub fn runtime_config(&self) -> Option<Arc<RuntimeView>> {
         self.system.runtime_config.as_ref().map(|shared| shared.view.load_full())
     }
 
-    /// Reads again what may change while the node runs: the runtime files, and the token file of each
-    /// `http::Api`. They are read again by themselves, too, a little later. `annulus agent` does this at SIGHUP.
+    /// Triggers a reload of the runtime files and of the token file of each `http::Api`, without waiting for it.
+    ///
+    /// These files are also reloaded periodically. `annulus agent` calls this on SIGHUP.
     pub fn reload(&self) {
         if let Some(watcher) = &self.system.read_runtime_config {
             watcher.do_send(ReadNow);
@@ -253,76 +257,82 @@ impl Node {
         self.system.reloads.send_modify(|count| *count += 1);
     }
 
-    /// Reads the runtime files now instead of at the end of the period, and returns what is in force then, and what is
-    /// wrong with the files; `None` when no runtime file is configured. What they ask for begins then: a flip may wait
-    /// for its gates ([`Node::wait_for_migration`]).
+    /// Reloads the runtime files now and returns the active runtime configuration, including any errors in the files.
+    /// Returns `None` if no runtime file is configured.
+    ///
+    /// The requested changes may still be in progress on return. For example, a flip may be waiting for its gates. Use
+    /// [`Node::wait_for_migration`] to wait for it.
     pub async fn reload_runtime_config(&self) -> Option<Arc<RuntimeView>> {
         let watcher = self.system.read_runtime_config.clone()?;
-        // A watcher that dies over it reads when it is there again. Of a node that has ended nothing changes any more.
+        // The error can be ignored: a restarted watcher reloads the files, and a stopped node no longer changes.
         let _ = ask(watcher, ATTEMPTS_TO_READ, || ReadNow).await;
         self.runtime_config()
     }
 
-    /// Whether every joined ring is ready to serve, and nothing is wrong that forbids it; otherwise the reasons why
-    /// not. For the first 15 s an instance is not (`min_ready_duration`). That there are enough others for a quorum is
-    /// no part of it, or the first ones of a fleet would never be ready. A node that leaves is not ready from the call
-    /// of [`Node::leave`] or [`Node::stop`] on, nor is one that has ended.
+    /// Checks whether the node is ready to receive work.
+    ///
+    /// A node is ready when its instance is ready in every joined ring, it is not still looking for its first seed, and
+    /// no problem blocks readiness. An instance must have been ACTIVE for `min_ready_duration` (15 s by default). A
+    /// node is never ready after a call to [`Node::leave`] or [`Node::stop`], or after it has failed.
+    ///
+    /// Readiness does not require enough other instances for a quorum. Otherwise the first instances of a deployment
+    /// would never become ready.
     ///
     /// # Errors
-    /// Every reason.
+    /// Returns all reasons why the node is not ready.
     pub fn ready(&self) -> Result<(), Vec<NotReady>> {
         let reasons = readiness::missing(&self.system);
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 
-    /// Where problems are reported, for the parts of this crate that stand in front of a node.
+    /// Returns the event hub, so that the HTTP layer can report problems.
     #[cfg(feature = "http")]
     pub(crate) fn hub(&self) -> EventHub {
         self.system.events.clone()
     }
 
-    /// Where the parts of this crate that stand in front of a node get their time.
+    /// Returns the node's environment, so that the HTTP layer uses the same clock.
     #[cfg(feature = "http")]
     pub(crate) fn env(&self) -> &Env {
         &self.system.env
     }
 
-    /// The gossip store, where it keeps the latest messages.
+    /// Returns the gossip store's contents if message history is enabled.
     #[cfg(feature = "http")]
     pub(crate) fn message_history(&self) -> Option<&annulus_core::kv::gossip::Contents> {
         let is_kept = self.config().memberlist.message_history_buffer_bytes.0 > 0;
         self.system.contents.as_ref().filter(|_| is_kept)
     }
 
-    /// Notified each time that [`Node::reload`] is called.
+    /// Returns a receiver that is notified on each call to [`Node::reload`].
     #[cfg(feature = "http")]
     pub(crate) fn reloads(&self) -> tokio::sync::watch::Receiver<u64> {
         self.system.reloads.subscribe()
     }
 
-    /// Runs a task for as long as the node runs.
+    /// Spawns a task on the node's runtime.
     #[cfg(feature = "http")]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         task::spawn_on(&self.system.handle, task);
     }
 
-    /// The supervision tree: each actor's state and restarts.
+    /// Returns the state and restart counts of each supervised actor.
     #[must_use]
     pub fn actors(&self) -> Vec<ActorStatus> {
         let now = self.system.env.instant();
         self.system.tree.statuses().iter().map(|status| ActorStatus::of(status, now)).collect()
     }
 
-    /// How long this node has been running.
+    /// Returns how long the node has been running.
     #[must_use]
     pub fn uptime(&self) -> Duration {
         self.system.env.instant().saturating_duration_since(self.system.started)
     }
 
-    /// Makes an actor fail, to see that nothing is lost: for drills and chaos tests.
+    /// Injects a fault into an actor, for recovery drills and chaos tests.
     ///
     /// # Errors
-    /// [`UnknownActor`], with the names that there are.
+    /// Returns [`UnknownActor`], which lists the valid names, if no actor has this name.
     pub fn drill(&self, actor: &str, fault: Fault) -> Result<(), UnknownActor> {
         let drills = self.system.drills.lock();
         match drills.iter().find(|(name, _)| name == actor) {
@@ -337,11 +347,13 @@ impl Node {
         }
     }
 
-    /// Waits until the first attempts to join are over, and says how each seed stands: whether it is a member, answers,
-    /// and why not. A node that found nobody goes on looking. At once where there is no gossip, or no seed.
+    /// Waits until the initial join attempts have finished, and returns the [status of each seed](Node::seeds).
+    ///
+    /// `Ok` does not mean that a seed responded: a node that found no peer keeps trying. Returns immediately if there
+    /// are no seeds or the node does not use gossip.
     ///
     /// # Errors
-    /// [`Exit`], when the node ended before.
+    /// Returns the node's [`Exit`] if the node shuts down first.
     pub async fn joined(&self) -> Result<Vec<SeedStatus>, Exit> {
         if let Some(mut joined) = self.system.joined.clone() {
             tokio::select! {
@@ -364,7 +376,7 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// The codec of serde values below a prefix. Its id is made from the prefix, so that all nodes agree on it.
+/// Returns the CBOR codec for a prefix. The codec id is derived from the prefix, so all nodes agree on it.
 fn cbor_codec<T>(prefix: &str) -> Arc<dyn Codec>
 where
     T: Mergeable + Serialize + DeserializeOwned,

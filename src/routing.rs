@@ -1,8 +1,10 @@
-//! Serving each request where its key lives: a [`tower`](https://docs.rs/tower) layer for axum, hyper and whatever else
-//! takes one, and a middleware of actix-web where that feature is on as well (feature `routing`).
+//! Routes each HTTP request to an owner of its key.
 //!
-//! Every instance gets any request, from whatever balances the load, and [`RouteLayer`] hands it to an owner of its
-//! key: itself, or another one over HTTP.
+//! Requires the feature `routing`.
+//!
+//! [`RouteLayer`] is a [`tower`](https://docs.rs/tower) layer for axum, hyper and other tower-based servers. With the
+//! feature `actix-web` it is also an actix-web middleware. A load balancer can send any request to any instance. The
+//! layer serves the request locally if the instance owns the key, and otherwise forwards it to an owner over HTTP.
 //!
 //! ```
 //! use annulus::routing::RouteLayer;
@@ -10,23 +12,24 @@
 //! use http::request::Parts;
 //!
 //! # fn example(ring: RingHandle) {
-//! // The key of `/users/7/cart` is 7; what has none is served wherever it arrives.
+//! The key of `/users/7/cart` is 7. Requests without a key are served locally.
 //! let key = |request: &Parts| request.uri.path().strip_prefix("/users/")?.split('/').next().map(key_hash);
 //! let layer = RouteLayer::new(ring, key);
 //! # }
 //! // axum: Router::new().route("/users/{id}/cart", get(cart)).layer(layer)
 //! // actix-web: App::new().service(cart).wrap(layer)
 //! ```
+//! # Guarantees and limits
 //!
-//! # What is safe
-//! Two nodes may see different rings for a moment, and then two instances serve one key. A request is handed on twice
-//! at most, and then served where it is: it never goes in circles. An owner is not a lock; see `docs/embedding.md`.
-//!
-//! Where an owner does not answer, the next one is asked, if the request may be repeated (by its method, RFC 9110
-//! §9.2.2) and its body is small; or if it never went out. Everything else is streamed, and fails with 502. Connections
-//! that change their protocol (WebSocket) are not handed on: serve them where they arrive, by a key of `None`.
-//!
-//! A layer inside of a nested axum router hands on the whole path where the feature `axum` is on.
+//! - Two nodes may briefly see different rings, and then two instances serve the same key. [Ownership is not a
+//!   lock](crate::embedding#ownership-is-not-a-lock).
+//! - A request is forwarded at most twice, so it cannot loop. After that it is served locally. A node that only reads
+//!   the ring (`join: false`) responds with 503 instead.
+//! - If an owner does not respond, the next owner is tried, provided that the request was never sent, or that its
+//!   method is idempotent (RFC 9110 §9.2.2) and its body is small. Other requests fail with 502. Large bodies are
+//!   streamed.
+//! - Protocol upgrades such as WebSocket are not forwarded. Return a key of `None` for them to serve them locally.
+//! - Inside a nested axum router, the full path is forwarded only if the feature `axum` is enabled.
 
 #[cfg(feature = "actix-web")]
 mod actix;
@@ -52,13 +55,15 @@ use self::forward::{BoxError, Forwarder, refusal};
 use crate::actors::ring_watcher::routed::RoutedTo;
 use crate::node::RingHandle;
 
-/// How often a request has been handed on.
+/// The header that counts how often a request has been forwarded.
 const HOPS: HeaderName = HeaderName::from_static("x-annulus-hops");
 
-/// After so many it is served where it is.
+/// A request that has been forwarded this often is not forwarded again.
 const MOST_HOPS: u32 = 2;
 
-/// Hands requests to the owners of their keys. `K` finds the key of a request and hashes it; `None`: it has none.
+/// A layer that forwards each request to an owner of its key.
+///
+/// `K` extracts the key from a request and hashes it. If it returns `None`, the request is served locally.
 #[derive(Clone)]
 pub struct RouteLayer<K> {
     router: Arc<Router>,
@@ -72,38 +77,38 @@ struct Router {
     forwarder: Forwarder,
 }
 
-/// Where a request goes that is not served here.
+/// The destination of a request that is not served locally.
 enum Away {
-    /// To one of these, the first one first.
+    /// The owners' addresses, in the order in which to try them.
     To(Vec<Arc<str>>),
     Nowhere(String),
 }
 
 impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
-    /// Routes by this ring. Instances are reached at their addresses, `node.address`, by HTTP/1.1.
+    /// Creates a layer that routes by `ring`. It reaches other instances over plain HTTP/1.1 at their `node.address`.
     pub fn new(ring: RingHandle, key: K) -> Self {
         Self { router: Arc::new(Router { ring, operation: Operation::Write, forwarder: Forwarder::default() }), key }
     }
 
-    /// What look-ups are for. Default [`Operation::Write`].
+    /// Sets the operation used for lookups. Default: [`Operation::Write`].
     #[must_use]
     pub fn operation(self, operation: Operation) -> Self {
         self.with(|router| router.operation = operation)
     }
 
-    /// How long the answer of another instance may take to begin, all attempts together. Default 30 s.
+    /// Sets the time allowed until another instance starts to respond, over all attempts. Default: 30 s.
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {
         self.with(|router| router.forwarder.deadline = deadline)
     }
 
-    /// How many requests may be under way to other instances. More are answered 503. Default 1024.
+    /// Sets the maximum number of forwarded requests in flight. Further requests get status 503. Default: 1024.
     #[must_use]
     pub fn most_forwarded(self, most: usize) -> Self {
         self.with(|router| router.forwarder.allow(most))
     }
 
-    /// The largest body that is kept, to be sent again. Default 64 KiB.
+    /// Sets the size of the largest request body that is buffered for retries. Default: 64 KiB.
     #[must_use]
     pub fn most_buffered(self, bytes: u64) -> Self {
         self.with(|router| router.forwarder.most_buffered = bytes)
@@ -116,7 +121,7 @@ impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
 }
 
 impl Router {
-    /// Whether another instance has to serve a request, and which.
+    /// Returns the destination of a request, or `None` to serve it locally.
     fn away(&self, key: Option<u32>, head: &Parts) -> Option<Away> {
         let away = key.and_then(|key| self.owners(key, head));
         if away.is_none() {
@@ -130,23 +135,26 @@ impl Router {
         let owners = ring.replicas_with(key, self.operation, Strategy::IgnoreUnhealthy);
         let mut owners: Vec<_> =
             owners.iter().flat_map(|set| set.instances()).map(|one| (&*one.id, &one.addr)).collect();
-        // All that had it are gone: whoever takes over.
+        // If no replica is healthy, fall back to the next instance on the ring.
         owners.extend(ring.owner(key, self.operation).filter(|_| owners.is_empty()).map(|one| (&*one.id, &one.addr)));
         if own.is_some_and(|own| owners.iter().any(|(id, _)| *id == own)) {
             return None;
         }
         if hops(head) >= MOST_HOPS {
             self.ring.routed(RoutedTo::TooManyHops);
-            let disagree = || Away::Nowhere("it was handed on too often: nodes do not agree on the ring".to_owned());
+            let disagree = || Away::Nowhere("request forwarded too often: nodes disagree about the ring".to_owned());
             return own.is_none().then(disagree);
         }
         if owners.is_empty() {
-            return Some(Away::Nowhere(format!("nobody in ring {} serves its key", self.ring.name())));
+            return Some(Away::Nowhere(format!(
+                "no instance in ring {} can serve the request's key",
+                self.ring.name()
+            )));
         }
         Some(Away::To(owners.into_iter().map(|(_, addr)| addr.clone()).collect()))
     }
 
-    /// Has another instance answer.
+    /// Forwards the request, or rejects it if it has no destination.
     async fn answer<B>(&self, away: Away, mut head: Parts, body: B) -> Response<ForwardedBody>
     where
         B: Body<Data = Bytes> + Send + 'static,
@@ -183,7 +191,7 @@ impl<K> fmt::Debug for RouteLayer<K> {
     }
 }
 
-/// A service behind a [`RouteLayer`].
+/// A service wrapped by a [`RouteLayer`].
 #[derive(Clone)]
 pub struct Routed<S, K> {
     inner: S,

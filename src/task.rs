@@ -1,18 +1,18 @@
-//! Starts tasks with their futures in a box.
+//! Spawns tasks with boxed futures, to reduce compile time.
 //!
-//! tokio compiles all that runs, wakes and ends a task anew for each type of future and each scheduler: some hundred
-//! functions. Behind a box, futures with the same output share them. That costs one allocation a task.
+//! tokio instantiates its task machinery, some hundred functions, for each future type and scheduler. Boxed futures
+//! with the same output type share one instantiation, at the cost of one allocation per task.
 
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// As [`tokio::spawn`].
+/// Like [`tokio::spawn`].
 pub(crate) fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     spawn_on(&Handle::current(), work)
 }
 
-/// As [`Handle::spawn`].
+/// Like [`Handle::spawn`].
 pub(crate) fn spawn_on<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
@@ -20,7 +20,7 @@ pub(crate) fn spawn_on<T: Send + 'static>(
     runtime.spawn::<BoxFuture<'static, T>>(Box::pin(work))
 }
 
-/// As [`tokio::task::spawn_local`].
+/// Like [`tokio::task::spawn_local`].
 pub(crate) fn spawn_local<T: 'static>(work: impl Future<Output = T> + 'static) -> JoinHandle<T> {
     tokio::task::spawn_local::<LocalBoxFuture<'static, T>>(Box::pin(work))
 }

@@ -1,8 +1,10 @@
-//! Whole clusters in virtual time, for the tests of whoever embeds a node (feature `testing`, for `dev-dependencies`).
+//! Test clusters that run in virtual time.
 //!
-//! The nodes of a [`Cluster`] are real ones, with their actors, stores and rings. They run on the thread of the test,
-//! talk through memory, and their time moves when all of them wait: an hour is over in a moment, and readiness,
-//! suspicion and heartbeat timeouts with it. The same seed gives the same run.
+//! Requires the feature `testing`. Enable it in `[dev-dependencies]`.
+//!
+//! A [`Cluster`] consists of real nodes with their actors, stores and rings. They run on the test's thread and
+//! communicate over an in-memory network. Time advances whenever all nodes are idle, so readiness delays, suspicion and
+//! heartbeat timeouts take almost no real time. The same seed gives the same run.
 //!
 //! ```
 //! use std::time::Duration;
@@ -25,7 +27,7 @@
 //! assert_eq!(owners(&ring), Ok(3));
 //! ```
 //!
-//! What a service of yours does with its node goes into [`Cluster::run`]: it may sleep, and spawn tasks on the thread.
+//! Run your service's asynchronous code in [`Cluster::run`]. It may sleep and spawn local tasks there.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,43 +45,43 @@ use crate::transport::MemoryNetwork;
 use annulus_core::ring::Operation;
 use annulus_core::wire::message::MemberState;
 
-/// The ring that every node joins, unless it is configured otherwise.
+/// The name of the ring that every node joins by default.
 pub const RING: &str = "ring";
 
-/// What the wall clock shows when a cluster begins, in Unix seconds: 15 January 2027.
+/// The wall-clock time at which a cluster starts, in Unix seconds (15 January 2027).
 pub const BEGIN: u64 = 1_800_000_000;
 
-/// How long all may take to know each other, in virtual time.
+/// The timeout of [`Cluster::until`], in virtual time.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// The step in which time moves while something is waited for.
+/// The polling interval of [`Cluster::until`].
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Nodes on one thread and in virtual time. Numbers of nodes begin with 0.
+/// A cluster of nodes that run on one thread in virtual time. Nodes are numbered from 0.
 ///
-/// Its methods are called from a plain `#[test]`, not from asynchronous code: that goes into [`Cluster::run`].
+/// Call its methods from a plain `#[test]` function. Asynchronous code goes into [`Cluster::run`].
 pub struct Cluster {
     seats: Vec<Seat>,
     setup: ClusterBuilder,
     network: MemoryNetwork,
     begun: Instant,
-    /// Each start has chance of its own.
+    /// Counts node starts, so that each start gets its own random seed.
     starts: u64,
     local: Option<LocalSet>,
     runtime: Runtime,
 }
 
-/// A place for a node, which may be empty for a while.
+/// A slot for a node. It is empty while the node is stopped.
 struct Seat {
     node: Option<Node>,
-    /// How far its clock is ahead, in milliseconds.
+    /// How far the node's clock is ahead, in milliseconds.
     skew: Arc<AtomicI64>,
 }
 
 type Configure = Box<dyn Fn(usize, &mut Config)>;
 type Build = Box<dyn Fn(usize, NodeBuilder) -> NodeBuilder>;
 
-/// What a [`Cluster`] is made of.
+/// A builder for a [`Cluster`], created by [`Cluster::builder`].
 #[must_use]
 pub struct ClusterBuilder {
     nodes: usize,
@@ -89,25 +91,26 @@ pub struct ClusterBuilder {
 }
 
 impl ClusterBuilder {
-    /// What all chance follows from. Default 1.
+    /// Sets the seed for all randomness. Default: 1.
     pub fn seed(self, seed: u64) -> Self {
         Self { seed, ..self }
     }
 
-    /// Changes the configuration of each node. Before, it has gossip and one ring, [`RING`], with default settings.
+    /// Sets a function that adjusts each node's configuration, given the node's number. The initial configuration uses
+    /// gossip and one ring, [`RING`], with default settings.
     pub fn configure(self, configure: impl Fn(usize, &mut Config) + 'static) -> Self {
         Self { configure: Box::new(configure), ..self }
     }
 
-    /// Adds to the builder of each node: values, codecs, hand-overs.
+    /// Sets a function that adjusts each node's builder, for example to register values, codecs or hand-overs.
     pub fn build_with(self, build: impl Fn(usize, NodeBuilder) -> NodeBuilder + 'static) -> Self {
         Self { build: Box::new(build), ..self }
     }
 
-    /// Starts all nodes, and waits until they are [complete](Cluster::complete).
+    /// Starts all nodes and waits until the cluster has [converged](Cluster::complete).
     ///
     /// # Panics
-    /// When a node does not start, or they do not find each other.
+    /// Panics if a node fails to start or the cluster does not converge.
     #[must_use]
     pub fn start(self) -> Cluster {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
@@ -125,72 +128,73 @@ impl ClusterBuilder {
 }
 
 impl Cluster {
-    /// So many nodes with default settings, `node-0` and so on, that know each other.
+    /// Starts a cluster of nodes with default settings, named `node-0`, `node-1` and so on, and waits until it has
+    /// converged.
     ///
     /// # Panics
-    /// As [`ClusterBuilder::start`].
+    /// Panics in the same cases as [`ClusterBuilder::start`].
     #[must_use]
     pub fn new(nodes: usize) -> Self {
         Self::builder(nodes).start()
     }
 
-    /// The same with settings of yours.
+    /// Returns a builder for a cluster with custom settings.
     pub fn builder(nodes: usize) -> ClusterBuilder {
         let (configure, build): (Configure, Build) = (Box::new(|_, _| ()), Box::new(|_, builder| builder));
         ClusterBuilder { nodes, seed: 1, configure, build }
     }
 
-    /// A node that runs.
+    /// Returns the node with this number.
     ///
     /// # Panics
-    /// When it was killed.
+    /// Panics if the node is not running.
     #[must_use]
     pub fn node(&self, number: usize) -> &Node {
-        self.seats[number].node.as_ref().expect("a node that runs")
+        self.seats[number].node.as_ref().expect("the node should be running")
     }
 
-    /// All that run.
+    /// Returns all running nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.seats.iter().filter_map(|seat| seat.node.as_ref())
     }
 
-    /// Runs a future on the thread of the nodes until it is ready. Time moves whenever everybody waits, so it takes no
-    /// longer than the work that is done.
+    /// Runs a future to completion on the nodes' thread. Virtual time advances whenever all tasks are idle, so sleeping
+    /// takes no real time.
     ///
     /// # Panics
-    /// When it is called by asynchronous code.
+    /// Panics if called from asynchronous code.
     pub fn run<T>(&self, work: impl Future<Output = T>) -> T {
         self.local.as_ref().expect("it is there until the end").block_on(&self.runtime, work)
     }
 
-    /// Lets time pass.
+    /// Advances virtual time, running the nodes meanwhile.
     pub fn advance(&self, time: Duration) {
         self.run(async { tokio::time::sleep(time).await });
     }
 
-    /// How long the cluster has existed, in its own time.
+    /// Returns the virtual time since the cluster started.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.run(async { self.begun.elapsed() })
     }
 
-    /// Lets time pass until a condition holds.
+    /// Advances virtual time until `condition` is true.
     ///
     /// # Panics
-    /// When ten minutes are over before, with `what` was waited for.
+    /// Panics after ten virtual minutes. The message includes `what`.
     pub fn until(&self, what: &str, condition: impl Fn() -> bool) {
         let end = self.elapsed() + PATIENCE;
         while !condition() {
-            assert!(self.elapsed() < end, "not within {PATIENCE:?}: {what}");
+            assert!(self.elapsed() < end, "timed out after {PATIENCE:?} of virtual time waiting until {what}");
             self.advance(LOOK);
         }
     }
 
-    /// Waits until every node that runs knows all others as members, and sees exactly them in its rings, ACTIVE and
-    /// healthy.
+    /// Waits until the cluster has converged: every running node sees all others as live members, and its rings contain
+    /// exactly the running instances, ACTIVE and healthy.
     ///
     /// # Panics
-    /// When that is not so within ten minutes.
+    /// Panics after ten virtual minutes.
     pub fn complete(&self) {
         let running = self.nodes().count();
         let knows_all = |node: &Node| {
@@ -209,30 +213,30 @@ impl Cluster {
         self.until("all nodes know each other", || self.nodes().all(knows_all));
     }
 
-    /// Ends a node as if its process had died. Nobody is told.
+    /// Stops a node as if its process had crashed, without notifying other nodes.
     ///
     /// # Panics
-    /// When it does not run.
+    /// Panics if the node is not running.
     pub fn kill(&mut self, number: usize) {
-        let node = self.seats[number].node.take().expect("a node that runs");
+        let node = self.seats[number].node.take().expect("the node should be running");
         self.run(node.stop());
     }
 
-    /// Lets a node leave in good order, and returns what it could not finish.
+    /// Shuts a node down gracefully, and returns the steps that it could not finish.
     ///
     /// # Panics
-    /// When it does not run.
+    /// Panics if the node is not running.
     pub fn leave(&mut self, number: usize) -> Vec<String> {
-        let node = self.seats[number].node.take().expect("a node that runs");
+        let node = self.seats[number].node.take().expect("the node should be running");
         self.run(node.leave()).unfinished
     }
 
-    /// Starts a node that does not run, with the settings that it had.
+    /// Starts a stopped node again with the same settings.
     ///
     /// # Panics
-    /// When it runs, or does not start.
+    /// Panics if the node is already running or fails to start.
     pub fn restart(&mut self, number: usize) {
-        assert!(self.seats[number].node.is_none(), "node {number} runs");
+        assert!(self.seats[number].node.is_none(), "node {number} is already running");
         let mut config = Config::default();
         config.node.id = format!("node-{number}");
         config.node.address = address(number, 80).to_string();
@@ -250,26 +254,26 @@ impl Cluster {
         let transport = Arc::new(self.network.endpoint(gossip(number)));
         let builder = (self.setup.build)(number, Node::builder(config).env(env).transport(transport));
         let node = self.run(async { builder.start_local() });
-        self.seats[number].node = Some(node.unwrap_or_else(|error| panic!("node {number} does not start: {error}")));
+        self.seats[number].node = Some(node.unwrap_or_else(|error| panic!("node {number} failed to start: {error}")));
     }
 
-    /// Cuts some nodes off from others, both ways, in addition to the cuts that there are.
+    /// Blocks traffic between two groups of nodes, in both directions. Existing network partitions stay in place.
     pub fn cut(&self, some: &[usize], others: &[usize]) {
         let [some, others] = [some, others].map(|side| side.iter().copied().map(gossip).collect::<Vec<_>>());
         self.network.partition(&some, &others);
     }
 
-    /// Ends all cuts.
+    /// Removes all network partitions.
     pub fn heal(&self) {
         self.network.heal();
     }
 
-    /// Loses this part of all packets from now on, 0 none and 1 all.
+    /// Sets the fraction of packets that the network drops, from 0 (none) to 1 (all).
     pub fn lose(&self, part: f64) {
         self.network.set_loss(part, self.setup.seed);
     }
 
-    /// Sets the wall clock of a node: so many milliseconds ahead of the others, or behind them.
+    /// Sets a node's wall-clock offset in milliseconds. A positive offset puts the clock ahead.
     pub fn skew(&self, number: usize, milliseconds: i64) {
         self.seats[number].skew.store(milliseconds, Ordering::Relaxed);
     }
@@ -277,7 +281,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // While a test panics, what its nodes do at their end matters to nobody.
+        // Skip the orderly stop if the test is already panicking.
         let nodes: Vec<Node> = self.seats.iter_mut().filter_map(|seat| seat.node.take()).collect();
         if !std::thread::panicking() {
             for node in &nodes {

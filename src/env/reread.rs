@@ -1,4 +1,4 @@
-//! Files that are read again and again, on a file system that may hang.
+//! Repeated file reads that tolerate a hanging file system.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,26 +7,27 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// How long somebody waits for files that take a moment.
+/// The timeout for one read.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Reads where it holds up nobody, one reading at a time: a file system that hangs costs one thread, and whoever asks
-/// goes on by what was read before.
+/// Runs reads on the blocking thread pool, one at a time. A hanging file system therefore ties up only one thread, and
+/// callers continue with the data that they read earlier.
 #[derive(Default)]
 pub(crate) struct Reread {
-    /// Held by the thread that reads.
+    /// Held by the reading thread.
     turn: Arc<Mutex<()>>,
-    /// Somebody has waited in vain already.
+    /// Set once a caller has timed out on the current read.
     hangs: AtomicBool,
 }
 
 impl Reread {
-    /// What `read` returns, which may block.
+    /// Runs `read`, which may block, and returns its result.
     ///
     /// # Errors
-    /// In words, when that takes longer than [`PATIENCE`], or did so for others and is not over yet.
+    /// Returns a message if the read takes longer than [`PATIENCE`], or if an earlier read timed out and is still
+    /// running.
     pub(crate) async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-        let late = || format!("reading takes longer than {}s: the file system hangs", PATIENCE.as_secs());
+        let late = || format!("the read took longer than {}s; check whether the file system hangs", PATIENCE.as_secs());
         if self.hangs.load(Ordering::Relaxed) && self.turn.try_lock().is_err() {
             return Err(late());
         }
@@ -58,7 +59,7 @@ mod tests {
         let hung = reread.run(move || answered.recv().is_ok());
         let (hung, ()) = tokio::join!(hung, tokio::time::advance(PATIENCE * 2));
         assert!(hung.is_err_and(|reason| reason.contains("hangs")));
-        // Time stands still from here: nobody waits again.
+        // Time does not advance from here, so this call must fail without waiting.
         assert!(reread.run(|| ()).await.is_err());
         drop(answer);
         while reread.run(|| ()).await.is_err() {

@@ -1,4 +1,4 @@
-//! Waiting on plain threads, without an executor.
+//! Blocking waits for threads without an executor.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::env::Env;
 
-/// Wakes a thread that is parked.
+/// A waker that unparks a thread.
 struct Parked(Thread);
 
 impl Wake for Parked {
@@ -17,8 +17,8 @@ impl Wake for Parked {
     }
 }
 
-/// Runs a future that needs no runtime of its own on this thread, for so long at most; `None` when it was not ready by
-/// then.
+/// Polls a future on this thread, and returns `None` if it takes more than `longest`. The future must not need a
+/// runtime.
 pub(super) fn wait<T>(env: &Env, longest: Duration, work: impl Future<Output = T>) -> Option<T> {
     let waker = Waker::from(Arc::new(Parked(std::thread::current())));
     let (mut context, mut work) = (Context::from_waker(&waker), pin!(work));

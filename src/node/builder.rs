@@ -1,4 +1,4 @@
-//! How a node is put together and started.
+//! Building and starting a node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::stores::memory::Memory;
 use crate::task;
 use crate::transport::Transport;
 
-/// Builds a [`Node`]. Begin with [`Node::builder`].
+/// A builder for a [`Node`], created by [`Node::builder`].
 #[must_use]
 pub struct NodeBuilder {
     config: Config,
@@ -57,81 +57,92 @@ impl NodeBuilder {
         }
     }
 
-    /// The configuration that the node will have.
+    /// Returns the configuration that the node will start with.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Where the node gets its time and chance from, for simulations: see [`Env::simulated`]. Default: the system.
+    /// Sets the source of time and randomness, for simulations. See [`Env::simulated`]. Default: the operating system.
     pub fn env(mut self, env: Env) -> Self {
         self.env = env;
         self
     }
 
-    /// Shares an in-memory store with other nodes of this process, for `kv.store: inmemory`. Without it the node has
-    /// one of its own.
+    /// Shares an in-memory store (`kv.store: inmemory`) with other nodes in this process. By default each node has its
+    /// own.
     pub fn memory_store(mut self, memory: Memory) -> Self {
         self.memory = Some(memory);
         self
     }
 
-    /// Replaces UDP and TCP sockets, for example by an endpoint of a
+    /// Replaces the UDP and TCP sockets with another transport, such as an endpoint of a
     /// [`MemoryNetwork`](crate::transport::MemoryNetwork).
     pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
         self.transport = Some(transport);
         self
     }
 
-    /// From which commit, or as which build, the program was made: a label of the metric `annulus_build_info`. Default:
+    /// Sets the application's commit or build id, reported as a label of the `annulus_build_info` metric. Default:
     /// empty.
     pub fn revision(mut self, revision: impl Into<String>) -> Self {
         self.revision = revision.into();
         self
     }
 
-    /// What this node announces to the members about itself, at most 481 bytes. Default: empty. [`Node::set_meta`]
-    /// changes it later. What nodes of ours say to each other stands behind it, where there is room, and with
-    /// `memberlist.zone_aware_routing` the zone before it; members that are other programs see that, too.
+    /// Sets the application metadata that the node gossips to other members, at most 481 bytes. Default: empty.
+    ///
+    /// [`Node::set_meta`] changes it at run time. Annulus appends its own metadata if there is space, and prepends the
+    /// zone if `memberlist.zone_aware_routing` is enabled. Members that run other software see these additions.
     pub fn meta(mut self, meta: impl Into<Bytes>) -> Self {
         self.meta = meta.into();
         self
     }
 
-    /// What the members' applications speak over gossip: the lowest and the highest version understood, and the one
-    /// spoken. Members whose versions exclude ours are refused, as we are by them. Default: 0, 0, 0, as memberlist's; a
-    /// node among Serf's agents needs 2, 5, 5 (see `docs/interop.md` for what else it takes there).
+    /// Sets memberlist's delegate (application protocol) versions as `[minimum, maximum, current]`.
+    ///
+    /// Members with incompatible versions reject each other. The default is `[0, 0, 0]`, as in memberlist. Joining Serf
+    /// agents requires `[2, 5, 5]`, and the other settings that `docs/interop.md` lists.
     pub fn delegate_versions(mut self, versions: [u8; 3]) -> Self {
         self.delegate_versions = versions;
         self
     }
 
-    /// Asks this DNS server for `dnssrv+` and `dnssrvnoa+` names in `memberlist.join_members`, for example a Consul
-    /// agent on its port 8600, instead of those that the system is configured for.
+    /// Sets the DNS server that resolves `dnssrv+` and `dnssrvnoa+` names in `memberlist.join_members`, such as a
+    /// Consul agent on port 8600. Default: the system's servers.
+    ///
+    /// Requires the feature `dns-srv`.
     #[cfg(feature = "dns-srv")]
     pub fn dns_server(mut self, server: SocketAddr) -> Self {
         self.dns_server = Some(server);
         self
     }
 
-    /// The host answers at `http.listen`, by `http::Server` or by a server of its own. Without this, a node whose
-    /// configuration names that address does not [start](Self::start): nobody would answer there. With the feature
-    /// `http`, `serve` starts the node and answers.
+    /// Declares that the application serves `http.listen` itself, with `http::Server` or its own server.
+    ///
+    /// Without this call, [`start`](Self::start) fails if `http.listen` is set, because nothing would listen there. To
+    /// start the node together with the built-in server, use `serve` (feature `http`) instead.
     pub fn http_by_host(mut self) -> Self {
         self.http_by_host = true;
         self
     }
 
-    /// Fetches the data of this node's instance before it serves in a ring, and gives it away before it goes.
+    /// Registers a callback that transfers data when this node's instance gains or loses keys in `ring`.
     ///
-    /// `hand_over` is called when the instance has its tokens and is JOINING, with the keys that it takes over
-    /// ([`RangeChange::gained`]) and those who have them; and when it is LEAVING, with those that it leaves to others
-    /// ([`RangeChange::lost`]). In between it is called whenever others have taken keys over, with these: what was
-    /// written while they fetched them went to this instance, and is to be sent after. And when it gained keys of
-    /// somebody who was forgotten. The instance goes on when the future is ready, or `hand_over_timeout` is over, which
-    /// is told as a problem; its heartbeats go on meanwhile. The future runs away from the node's own thread and may
-    /// block. It is dropped when it is not needed any more, and begun again if the actor behind it died: what it does
-    /// must be safe to repeat.
+    /// The callback is called:
+    ///
+    /// - when the instance is JOINING and has its tokens, with the ranges that it takes over ([`RangeChange::gained`])
+    ///   and their current owners;
+    /// - when other instances have taken over ranges. Writes made while they were fetching still came to this instance,
+    ///   so it must send these ranges again;
+    /// - when the instance gains ranges from an instance that was forgotten;
+    /// - when the instance is LEAVING, with the ranges that it gives up ([`RangeChange::lost`]).
+    ///
+    /// The instance proceeds when the future completes or `hand_over_timeout` expires. A timeout is reported as a
+    /// problem. Heartbeats continue during the transfer.
+    ///
+    /// The future runs outside the node's thread and may block. It is dropped if it is no longer needed, and started
+    /// again if the actor that drives it restarts, so it must be safe to repeat.
     ///
     /// ```
     /// # use annulus::{Config, Node, RangeChange};
@@ -160,23 +171,27 @@ impl NodeBuilder {
         self
     }
 
-    /// Says how many instances of a ring, or partitions, each tenant gets, 0 being all: `size` is given the name of the
-    /// ring and the tenant. [`RingHandle::tenant_shard`](super::RingHandle::tenant_shard) goes by it, and so do API and
-    /// command line. It is asked each time, in the thread of whoever asks: it should look into memory, and may change
-    /// its mind.
+    /// Sets the shuffle shard size of each tenant, for example to give a hot tenant more instances.
+    ///
+    /// `size` receives the ring name and the tenant. It returns a number of instances or partitions, where 0 means all.
+    /// [`RingHandle::tenant_shard`](super::RingHandle::tenant_shard), the HTTP API and the `annulus` command use this
+    /// size. The function is called for every such lookup, on the caller's thread, so it should only read memory. Its
+    /// result may change over time.
     pub fn shard_sizes(mut self, size: impl Fn(&str, &str) -> usize + Send + Sync + 'static) -> Self {
         self.lives.shard_sizes = Some(Arc::new(size));
         self
     }
 
-    /// Tells the other instances of all rings which version of a feature the application has; both are numbers of its
-    /// own. They see it in [`RingInstance::versions`](annulus_core::ring::RingInstance::versions).
+    /// Publishes the version of an application feature in this node's instance of every ring.
+    ///
+    /// The application defines both numbers. Other nodes read them from
+    /// [`RingInstance::versions`](annulus_core::ring::RingInstance::versions).
     pub fn feature_version(mut self, feature: u64, version: u64) -> Self {
         self.lives.versions.insert(feature, version);
         self
     }
 
-    /// Values of a serde type live below this prefix.
+    /// Registers `T` as the value type for keys under `prefix`, encoded as CBOR. See [`Node::kv`].
     pub fn values<T>(self, prefix: &str) -> Self
     where
         T: Mergeable + Serialize + DeserializeOwned,
@@ -185,43 +200,48 @@ impl NodeBuilder {
         self.codec(prefix, codec)
     }
 
-    /// Values below this prefix have this codec.
+    /// Registers a custom codec for keys under `prefix`.
     pub fn codec(self, prefix: &str, codec: Arc<dyn Codec>) -> Self {
         self.codecs.register(prefix, codec);
         self
     }
 
-    /// Starts the node on a thread of its own. It is registered in its rings soon afterwards; see
-    /// [`Node::ready`] and [`RingHandle::wait_for_instances`](super::RingHandle::wait_for_instances).
+    /// Starts the node on a dedicated thread.
+    ///
+    /// The node registers in its rings shortly after this returns. Use [`Node::ready`] or
+    /// [`RingHandle::wait_for_instances`](super::RingHandle::wait_for_instances) to find out when.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running then.
+    /// Returns [`StartError`] if the node cannot start. Nothing is left running.
     pub async fn start(self) -> Result<Node, StartError> {
         let (started, starting) = oneshot::channel();
         self.spawn(move |result| drop(started.send(result)))?;
         starting.await.unwrap_or_else(|_| Err(died_at_start()))
     }
 
-    /// Like [`NodeBuilder::start`], for threads without an executor. Blocks for the few milliseconds that it takes, or
-    /// for up to 30 s where `memberlist.advertise_addr` is a name that is not in DNS yet.
+    /// Blocking version of [`NodeBuilder::start`], for threads without an executor.
+    ///
+    /// This usually takes a few milliseconds. It takes up to 30 s if `memberlist.advertise_addr` is a name that does
+    /// not resolve yet.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running then.
+    /// Returns [`StartError`] if the node cannot start. Nothing is left running.
     pub fn start_blocking(self) -> Result<Node, StartError> {
         let (started, starting) = std_mpsc::channel();
         self.spawn(move |result| drop(started.send(result)))?;
         starting.recv().unwrap_or_else(|_| Err(died_at_start()))
     }
 
-    /// Like [`NodeBuilder::start`], but on the calling thread, so that many nodes can share one: for simulations,
-    /// benchmarks and tests. Whatever blocks that thread holds up all of its nodes, which makes them look dead to
-    /// others; a server wants [`NodeBuilder::start`].
+    /// Starts the node on the calling thread, so that simulations, benchmarks and tests can run many nodes on one.
+    ///
+    /// Blocking that thread stalls all of its nodes and makes them look dead. Servers should use
+    /// [`NodeBuilder::start`].
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running then.
+    /// Returns [`StartError`] if the node cannot start. Nothing is left running.
     ///
     /// # Panics
-    /// Outside of a [`tokio::task::LocalSet`].
+    /// Panics if called outside a [`tokio::task::LocalSet`].
     pub fn start_local(self) -> Result<Node, StartError> {
         let (config, extras) = self.prepared()?;
         let (node, running) = launch(config, extras)?;
@@ -252,8 +272,8 @@ impl NodeBuilder {
             return Err(StartError::config("NodeBuilder::hand_over", reason));
         }
         if !self.http_by_host && !self.config.http.listen.is_empty() {
-            let reason = "is set, and nobody would answer there: start the node with NodeBuilder::serve; or \
-                          leave it empty, and mount http::Api in a server of yours";
+            let reason = "is set, but no server would listen there; start the node with NodeBuilder::serve, or \
+                          leave the setting empty and mount http::Api in your own server";
             return Err(StartError::config("http.listen", reason));
         }
         let extras = Extras {
@@ -276,7 +296,7 @@ fn died_at_start() -> StartError {
     StartError::Thread(std::io::Error::other("the node's thread died while it was starting"))
 }
 
-/// The node's thread: a current-thread runtime, so that actors never share a thread with the host's work.
+/// Runs the node's thread. It has its own current-thread runtime, so actors never share a thread with the application.
 fn run(mut config: Config, mut extras: Extras, report: impl FnOnce(Result<Node, StartError>)) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -298,7 +318,7 @@ fn run(mut config: Config, mut extras: Extras, report: impl FnOnce(Result<Node, 
     });
 }
 
-/// Starts the actors on this thread. The node ends with the future, and the future when the node ends.
+/// Starts the actors on this thread. The returned future completes when the node ends, and dropping it ends the node.
 fn launch(config: Config, extras: Extras) -> Result<(Node, impl Future<Output = ()>), StartError> {
     let (commands, received) = mpsc::unbounded_channel();
     let system = System::start(config, extras)?;

@@ -1,4 +1,4 @@
-//! Writes to gossip that are known to have arrived.
+//! Confirms that a gossip write has reached other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,56 +16,56 @@ use crate::actors::gossip::shared::GossipShared;
 use crate::actors::protocol::SayInShort;
 use crate::task;
 
-/// Time after which further nodes are asked.
+/// Interval between rounds of confirmation requests.
 const AGAIN: Duration = Duration::from_millis(250);
 
-/// Who must have a write before it counts as confirmed.
+/// The write concern for [`Node::confirm`]: which nodes must have a write for it to count as confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concern {
-    /// So many nodes, this one included.
+    /// At least this many nodes, including this one.
     Nodes(usize),
-    /// More than half of all live members, this one included. Members that are other programs count as members and
-    /// cannot confirm anything.
+    /// More than half of the live members, including this node. Members that run other software count towards the total
+    /// but cannot confirm.
     Majority,
-    /// A node in more than half of all zones, this one's included. The zone of a member is that of its instance in a
-    /// ring of this node; those without any are one zone together.
+    /// At least one node in more than half of the zones, including this node's zone. A member's zone is that of its
+    /// instance in one of this node's rings. All members without a zone count as one zone.
     MajorityOfZones,
 }
 
-/// A node that has a write.
+/// A node that has confirmed a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Witness {
-    /// Its name.
+    /// The node's member name.
     pub node: String,
-    /// How far its clock is ahead of ours, in milliseconds, the way of the answer included.
+    /// How far the node's clock is ahead of the local clock, in milliseconds. Not corrected for network latency.
     pub clock_ahead_ms: i64,
 }
 
-/// A write is known to this node, and not known to be where it should be. It stands, and goes on by gossip.
+/// The error returned by [`Node::confirm`] on timeout. The write is not undone and continues to spread by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "written here and not confirmed as wanted ({concern:?}): {} have it, no word from {}", list(.by.iter().map(|one| &one.node)), list(.silent)
+    "written locally but not confirmed ({concern:?}): confirmed by {}; no response from {}", list(.by.iter().map(|one| &one.node)), list(.silent)
 )]
 #[non_exhaustive]
 pub struct Unconfirmed {
-    /// What was wanted.
+    /// The requested write concern.
     pub concern: Concern,
-    /// Other nodes that have the write.
+    /// The other nodes that confirmed the write.
     pub by: Vec<Witness>,
-    /// Live members that did not say so in time, or cannot.
+    /// The live members that did not confirm in time or cannot confirm.
     pub silent: Vec<String>,
 }
 
 fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
     match names.len() {
-        0 => "nobody else".to_owned(),
+        0 => "no other node".to_owned(),
         1..=10 => names.join(", "),
         many => format!("{} and {} others", names[..10].join(", "), many - 10),
     }
 }
 
-/// What is known of a write so far.
+/// The confirmations received so far for one write.
 struct Count {
     concern: Concern,
     /// The zone of every live member.
@@ -91,11 +91,13 @@ impl Count {
 }
 
 impl Node {
-    /// Waits until a write to gossip is known to be where it should be: it is sent to other nodes directly, and each
-    /// says that it has it. `key` is the whole key, `written` what the compare-and-swap returned. Only nodes of ours
-    /// confirm.
+    /// Waits until enough nodes have confirmed a gossip write, and returns those nodes.
     ///
-    /// A write to Consul or etcd is confirmed by itself, and one that changed nothing has nothing to confirm.
+    /// The write is sent directly to other nodes, and each acknowledges it. Only Annulus nodes can confirm. `key` is
+    /// the full key including its prefix, and `written` is the result of the compare-and-swap.
+    ///
+    /// Returns an empty list immediately if the write changed nothing, or if the primary store is Consul or etcd, where
+    /// a successful write is already confirmed.
     ///
     /// ```
     /// # async fn example(node: annulus::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -112,7 +114,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Unconfirmed`]: not in this time. The write stands all the same.
+    /// Returns [`Unconfirmed`] if `concern` is not met `within` the timeout. The write is not undone.
     pub async fn confirm(
         &self,
         key: &str,
@@ -131,12 +133,12 @@ impl Node {
         let (id, kept) = gossip.confirmations.enter();
         let sending = Sending { gossip: gossip.clone(), message: gossip.to_keep(key, delta, id), witnesses, kept };
         let silent: Vec<String> = count.zones.keys().filter(|node| **node != count.own).cloned().collect();
-        // On the node's own runtime, as every wait: the caller's need not be tokio's.
+        // Timers run on the node's runtime, because the caller's executor may not be tokio.
         let waiting = task::spawn_on(&self.system.handle, sending.until_enough(count, within));
         waiting.await.unwrap_or(Err(Unconfirmed { concern, by: Vec::new(), silent }))
     }
 
-    /// Whom a write counts for, and who can say that it has it, in random order, each zone in its turn.
+    /// Returns an empty tally of all live members, and the members that can confirm, shuffled and interleaved by zone.
     fn witnesses(&self, concern: Concern) -> (Count, Vec<NodeName>) {
         let rings = self.rings();
         let zone_of = |name: &str| {
@@ -169,7 +171,7 @@ impl Node {
     }
 }
 
-/// A write on its way to those who are to keep it.
+/// A write that is being sent to other nodes for confirmation.
 struct Sending {
     gossip: Arc<GossipShared>,
     message: Option<Bytes>,
@@ -186,8 +188,8 @@ impl Sending {
             tokio::select! {
                 _ = again.tick() => {
                     witnesses.retain(|node| !count.by.contains_key(node.as_str()));
-                    // As many as may be missing, and then those after them; and from the beginning, as packets get
-                    // lost.
+                    // Send to as many nodes as are still needed, moving on through the list in each round. Wrap around,
+                    // because packets can be lost.
                     for _ in 0..witnesses.len().min(count.missing()) {
                         let Some((message, to)) = message.clone().zip(witnesses.get(next % witnesses.len())) else { break };
                         gossip.say(SayInShort::To(to.clone(), message));
@@ -211,7 +213,7 @@ impl Sending {
 }
 
 impl Count {
-    /// How many more nodes are wanted, at least about.
+    /// Returns an estimate of how many more confirmations are needed, at least 1.
     fn missing(&self) -> usize {
         let wanted = match self.concern {
             Concern::Nodes(nodes) => nodes,

@@ -1,4 +1,4 @@
-//! How a node ends: it leaves, is stopped, or fails. And whether it still runs.
+//! Shutdown and liveness of a node.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,9 +11,11 @@ use crate::actors::system::{Command, LeaveReport};
 use crate::task;
 
 impl Node {
-    /// Leaves: signs off from every ring, brings the mirror's outbox to the other store, says goodbye to the members,
-    /// ends the node. Each step has its limit; the report names what could not be finished. Safe to call again: that
-    /// waits for the end, and gives the same report.
+    /// Shuts the node down gracefully.
+    ///
+    /// The node leaves every ring, flushes pending mirror writes to the secondary store, and sends a leave message to
+    /// the gossip cluster. Each step has a timeout, and the report lists the steps that did not finish. Calling this
+    /// again waits for the shutdown and returns the same report.
     pub async fn leave(&self) -> LeaveReport {
         self.system.leaving.store(true, Ordering::Relaxed);
         let (done, left) = oneshot::channel();
@@ -23,23 +25,22 @@ impl Node {
             Err(_) => match self.closed().await {
                 Exit::Stopped => self.system.left.get().cloned().unwrap_or_default(),
                 Exit::Failed { actor, cause } => LeaveReport {
-                    unfinished: vec![format!("nothing was signed off, the node had failed: {actor}: {cause}")],
+                    unfinished: vec![format!("could not leave, because the node had failed: {actor}: {cause}")],
                 },
             },
         }
     }
 
-    /// [`Node::leave`] for plain threads, which need no executor: waits for so long at most. `None` when it was not
-    /// over by then; the node goes on leaving.
+    /// Blocking version of [`Node::leave`], for threads without an executor.
     ///
-    /// Not for asynchronous code: it would hold up its thread.
+    /// Returns `None` if the shutdown takes more than `longest`. It then continues in the background. Do not call this
+    /// from asynchronous code, because it blocks the thread.
     #[must_use]
     pub fn leave_blocking(&self, longest: Duration) -> Option<LeaveReport> {
         blocking::wait(&self.system.env, longest, self.leave())
     }
 
-    /// Runs until `signal` is ready, for example `tokio::signal::ctrl_c()`, and then leaves; or until the node has
-    /// ended by itself.
+    /// Waits for `signal`, such as `tokio::signal::ctrl_c()`, and then [leaves](Node::leave).
     ///
     /// ```no_run
     /// # async fn example(node: annulus::Node) {
@@ -53,7 +54,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Exit`], when the node ended before the signal came.
+    /// Returns the node's [`Exit`] if the node shuts down before the signal arrives.
     pub async fn run_until(&self, signal: impl Future<Output = ()>) -> Result<LeaveReport, Exit> {
         tokio::select! {
             () = signal => Ok(self.leave().await),
@@ -61,7 +62,7 @@ impl Node {
         }
     }
 
-    /// Ends the node at once, without a word to anybody, as a crash would. Safe to call again.
+    /// Stops the node immediately without notifying other nodes, as a crash would. It is safe to call this again.
     pub async fn stop(&self) {
         self.system.leaving.store(true, Ordering::Relaxed);
         let (done, stopped) = oneshot::channel();
@@ -69,28 +70,30 @@ impl Node {
         let _ = stopped.await;
     }
 
-    /// Waits until the node's own thread has taken up a task. That is at once, unless something holds the thread up,
-    /// such as a codec of the application that blocks: then it is when that goes on, and until then others take this
-    /// node for dead. For watchdogs, which give it a limit of theirs.
+    /// Checks that the node's thread is responsive, by running an empty task on it.
+    ///
+    /// This normally returns at once. If the thread is blocked, for example by an application codec, the call waits
+    /// until the thread resumes. Other nodes may declare this node dead during that time. Watchdogs should wrap the
+    /// call in a timeout.
     ///
     /// # Errors
-    /// [`Exit`], when the node has ended.
+    /// Returns the node's [`Exit`] if the node has shut down.
     pub async fn pulse(&self) -> Result<(), Exit> {
         let task = task::spawn_on(&self.system.handle, async {});
         tokio::select! {
             biased;
-            // A runtime that others use as well goes on without the node.
+            // Check this first: a shared runtime still runs tasks after the node has shut down.
             exit = self.closed() => Err(exit),
             Ok(()) = task => Ok(()),
         }
     }
 
-    /// Waits until the node has ended, and says how: asked to, or because an actor could not be kept alive.
+    /// Waits until the node has shut down, and returns whether it was stopped or an actor failed.
     pub async fn closed(&self) -> Exit {
         ended(&mut self.system.tree.exit()).await
     }
 
-    /// Whether this node was asked to leave or to stop.
+    /// Returns `true` once [`Node::leave`] or [`Node::stop`] has been called.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.system.leaving.load(Ordering::Relaxed)

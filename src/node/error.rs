@@ -1,135 +1,135 @@
-//! What a node answers when it cannot do what it was asked.
+//! Error types returned by [`Node`](super::Node) and its handles.
 
 use std::time::Duration;
 
 use crate::actors::exit::Exit;
 use crate::actors::problems::Problem;
 
-/// Why a node should be given no work yet, or no more. [`Node::ready`](super::Node::ready) lists all reasons there are.
+/// A reason why a node should not receive work. [`Node::ready`](super::Node::ready) returns all reasons that apply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotReady {
-    /// It was asked to stop, and has.
+    /// The node has shut down on request.
     #[error("the node has stopped")]
     Stopped,
-    /// It ended by itself.
+    /// The node shut down because an actor failed.
     #[error("the node has failed: {actor}: {cause}")]
     Failed {
-        /// The actor that could not be kept alive.
+        /// The actor that could not be kept running.
         actor: String,
-        /// What it died of.
+        /// The cause of the actor's failure.
         cause: String,
     },
-    /// It was asked to leave or to stop, and signs off.
-    #[error("leaving: this node signs off, give it no more work")]
+    /// The node is shutting down after a call to `leave` or `stop`.
+    #[error("leaving: the node is shutting down and should receive no more work")]
     Leaving,
-    /// Its own instance of a ring is not there yet.
+    /// The node's own instance is not ready to serve in a ring.
     #[error("ring {ring}: {reason}")]
     Ring {
         /// The ring's name.
         ring: String,
-        /// What is missing, in words.
+        /// A description of the unmet condition.
         reason: String,
     },
-    /// It looks for its cluster.
-    #[error("no seed has answered yet, and the first attempts to join are not over")]
+    /// The node is still trying to join its gossip cluster.
+    #[error("still joining the cluster: no seed has answered yet")]
     Joining,
-    /// Something is wrong that forbids it.
+    /// A problem of severity [`Severity::NotReady`](super::Severity::NotReady) is active.
     #[error("{0}")]
     Problem(Problem),
 }
 
-/// Why an instance was not switched to reads only, or back.
+/// The error returned by [`RingHandle::set_read_only`](super::RingHandle::set_read_only).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadOnlyError {
-    /// It has no instance to switch.
-    #[error("this node only reads ring {ring:?}, and has no instance in it")]
+    /// The node has no instance in the ring, because the ring is configured with `join: false`.
+    #[error("this node only reads ring {ring:?} (join: false), so it has no instance in it")]
     NotJoined {
         /// The ring's name.
         ring: String,
     },
-    /// The node has ended.
+    /// The node has shut down.
     #[error(transparent)]
     Ended(#[from] WaitError),
 }
 
-/// Why no member was joined.
+/// The error returned by [`Node::join`](super::Node::join).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// There is nobody to join.
+    /// The node does not use gossip.
     #[error("this node's store is not memberlist, so it has no members to join")]
     NoGossip,
-    /// Every address that was given is this node's own.
-    #[error("only this node itself was contacted")]
+    /// Every given address belongs to this node.
+    #[error("only this node itself was contacted; give the address of another member")]
     OnlyItself,
-    /// None answered; what each of them did instead.
+    /// No address responded. Contains one error message for each.
     #[error("{}", .0.join("; "))]
     NobodyAnswered(Vec<String>),
-    /// The membership actor died over it.
-    #[error("the membership actor died over the join; it tries its seeds again")]
+    /// The membership actor crashed during the join.
+    #[error("the membership actor crashed during the join; it will retry its seeds")]
     Interrupted,
 }
 
-/// Why the way to another label cannot be planned.
+/// The error returned by [`Node::plan_label`](super::Node::plan_label).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LabelError {
-    /// There is no gossip to label.
+    /// The node does not use gossip.
     #[error("this node's store is not memberlist, so it has no label")]
     NoGossip,
-    /// Too many checks run at once, or the membership actor died over this one.
+    /// The members could not be checked: too many checks are running, or the membership actor crashed.
     #[error("{0}")]
     Unchecked(String),
-    /// The node has ended.
+    /// The node has shut down.
     #[error("the node has ended")]
     Closed,
 }
 
-/// Why two stores could not be compared.
+/// The error returned by [`Node::parity`](super::Node::parity).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CompareError {
-    /// A store could not be read; which, and why, in words.
+    /// A store could not be read. The message names the store and the cause.
     #[error("{0}")]
     Unreadable(String),
-    /// The mirror actor died over it.
-    #[error("the mirror died over the comparison; ask again")]
+    /// The mirror actor crashed during the comparison.
+    #[error("the mirror actor crashed during the comparison; try again")]
     Interrupted,
-    /// The node has ended.
+    /// The node has shut down.
     #[error("the node has ended")]
     Closed,
 }
 
-/// There is no actor of this name.
+/// The error returned by [`Node::drill`](super::Node::drill) when no actor has the given name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no actor is called {name:?}; there are {}", .known.join(", "))]
+#[error("unknown actor {name:?}; valid names are {}", .known.join(", "))]
 pub struct UnknownActor {
-    /// The name that was asked for.
+    /// The requested name.
     pub name: String,
-    /// The names that there are.
+    /// The valid names.
     pub known: Vec<String>,
 }
 
-/// Why a ring is not waited for any longer.
+/// The error returned when waiting for a ring to meet a condition fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitError {
-    /// The node has ended, so the ring will not change any more.
-    #[error("{exit}, so ring {ring:?} does not change any more")]
+    /// The node has shut down, so the ring receives no more updates.
+    #[error("{exit}, so ring {ring:?} receives no more updates")]
     Ended {
-        /// The ring that was waited for.
+        /// The ring's name.
         ring: String,
         /// How the node ended.
         exit: Exit,
     },
-    /// The time that was given is over.
-    #[error("ring {ring:?} was not so within {}", humantime::format_duration(*.after))]
+    /// The timeout expired.
+    #[error("timed out after {} waiting for ring {ring:?}", humantime::format_duration(*.after))]
     Late {
-        /// The ring that was waited for.
+        /// The ring's name.
         ring: String,
-        /// For how long.
+        /// The timeout.
         after: Duration,
     },
 }

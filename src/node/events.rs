@@ -1,4 +1,4 @@
-//! What happens on a node, and what is wrong with it.
+//! A node's events and problems.
 
 use std::time::Duration;
 
@@ -11,8 +11,9 @@ use crate::actors::exit::ended;
 use crate::actors::problems::{Problem, Severity};
 
 impl Node {
-    /// What happens on this node from now on. A reader that is more than 1024 events behind misses the oldest. The last
-    /// event is [`NodeEvent::Ended`] with the reason; with it the stream ends.
+    /// Returns a stream of the node's future events.
+    ///
+    /// A consumer that falls more than 1024 events behind misses the oldest. The last event is [`NodeEvent::Ended`].
     pub fn events(&self) -> impl Stream<Item = NodeEvent> + Send + Unpin + use<> {
         let reader = Some((self.system.events.subscribe(), self.system.tree.exit()));
         Box::pin(stream::unfold(reader, |reader| async move {
@@ -20,16 +21,16 @@ impl Node {
             loop {
                 let received = tokio::select! {
                     biased;
-                    // What was waiting comes before the end.
+                    // Deliver queued events before `Ended`.
                     received = receiver.recv() => received,
                     exit = ended(&mut exit) => return Some((NodeEvent::Ended { exit }, None)),
                 };
                 match received {
                     Ok(event) => return Some((event, Some((receiver, exit)))),
                     Err(broadcast::error::RecvError::Lagged(missed)) => {
-                        tracing::warn!(missed, "an event reader was too slow");
+                        tracing::warn!(missed, "an event subscriber was too slow and missed events");
                     }
-                    // The node goes, and is about to say how.
+                    // The node is shutting down and is about to publish its exit status.
                     Err(broadcast::error::RecvError::Closed) => {
                         return Some((NodeEvent::Ended { exit: ended(&mut exit).await }, None));
                     }
@@ -38,29 +39,33 @@ impl Node {
         }))
     }
 
-    /// [`Node::events`] for plain threads, which need no executor: each item is waited for, and the last is
-    /// [`NodeEvent::Ended`].
+    /// Blocking version of [`Node::events`], for threads without an executor. The last item is [`NodeEvent::Ended`].
     pub fn events_blocking(&self) -> impl Iterator<Item = NodeEvent> + Send + use<> {
         let (env, mut events) = (self.system.env.clone(), self.events());
         std::iter::from_fn(move || blocking::wait(&env, Duration::MAX, events.next()).flatten()).fuse()
     }
 
-    /// What is wrong on this node now, although it goes on; empty when all is well. The log, `annulus_problems` and
-    /// `/ready` show the same.
+    /// Returns the node's active problems: faults that it keeps running with. The list is empty on a healthy node.
+    ///
+    /// Problems also appear in the log, the `annulus_problems` metric and `/ready`.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         self.system.events.current_problems()
     }
 
-    /// Shows something as wrong with this node until [`Node::clear_problem`], as the node does with what it notices
-    /// itself: in the log when it begins and once a minute, in [`Node::problems`], `annulus_problems` and `/ready`.
-    /// `code` is for alerts, in snake case; `subject` is what it is about, and may be empty; `text` says what is wrong,
-    /// why it matters, and what to do.
+    /// Reports an application problem, which stays active until [`Node::clear_problem`] is called.
+    ///
+    /// Like the node's own problems, it is logged when it begins and once a minute, and appears in [`Node::problems`],
+    /// the `annulus_problems` metric and `/ready`.
+    ///
+    /// - `code` is a snake-case identifier for alerts.
+    /// - `subject` names the affected object, and may be empty.
+    /// - `text` should state what is wrong, why it matters and what to do.
     pub fn raise_problem(&self, code: &'static str, subject: &str, severity: Severity, text: impl Into<String>) {
         self.system.events.raise(code, subject, severity, text);
     }
 
-    /// Ends a problem. Does nothing if there is none with this code and subject.
+    /// Clears the problem with this code and subject, if it is active.
     pub fn clear_problem(&self, code: &'static str, subject: &str) {
         self.system.events.clear(code, subject);
     }

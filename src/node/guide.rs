@@ -1,4 +1,4 @@
-//! The guided migration as the users of a node see it.
+//! The public API of guided migrations, in which one node (the leader) moves all nodes through the stages.
 
 use annulus_core::guide::{Break, Epoch, Fleet, Stage, reached};
 use annulus_core::kv::StoreKind;
@@ -9,66 +9,67 @@ use crate::actors::ask::ask_once;
 pub use crate::actors::guide::order::GuideOrder;
 use crate::actors::protocol::Aim;
 
-/// Where a guided migration stands, as one node knows.
+/// The status of a guided migration as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuideStatus {
-    /// This node.
+    /// The id of the reporting node.
     pub node: String,
-    /// The last decision; `None` where nothing was decided yet.
+    /// The latest decision, or `None` if there is none yet.
     pub epoch: Option<Epoch>,
-    /// Whether this node leads, and takes the next one.
+    /// Whether this node is the leader, which makes the next decision.
     pub leads: bool,
-    /// Whom the fleet waits for, and why; where this node leads.
+    /// The nodes that the migration is waiting for, with reasons. Set on the leader only.
     pub waits: Vec<String>,
-    /// The live members, with what each answered last.
+    /// The live members, with the latest acknowledgement from each.
     pub fleet: Fleet,
-    /// What makes sense now: commands of `annulus`, and at the end what is left to do by hand.
+    /// Suggested next steps: `annulus` commands or, after the last stage, the remaining manual work.
     pub next_steps: Vec<String>,
 }
 
-/// The guided migration that a node takes part in, in short.
+/// A summary of the guided migration that a node takes part in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuidedMove {
     /// The old store.
     pub from: StoreKind,
     /// The new store.
     pub to: StoreKind,
-    /// Where the fleet is.
+    /// The stage of the fleet.
     pub stage: Stage,
-    /// Since when, in milliseconds since the Unix epoch.
+    /// When the fleet reached this stage, in milliseconds since the Unix epoch.
     pub since_unix_ms: i64,
-    /// Whether the old store is given up: the fleet is [`Stage::Sealed`] or [`Stage::Clean`], and so is this node.
+    /// Whether the old store is no longer used: both the fleet and this node are at [`Stage::Sealed`] or
+    /// [`Stage::Clean`].
     pub over: bool,
-    /// What makes sense now, as in [`GuideStatus`].
+    /// Suggested next steps, as in [`GuideStatus`].
     pub next_steps: Vec<String>,
 }
 
-/// The last decisions of a guided migration, and where they do not hold together.
+/// The recent decisions of a guided migration, and any inconsistencies between them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuideLog {
-    /// The oldest first.
+    /// The decisions, oldest first.
     pub epochs: Vec<Epoch>,
-    /// Empty where each follows the one before.
+    /// The places where a decision does not follow from the previous one. Normally empty.
     pub breaks: Vec<Break>,
 }
 
-/// Why a fleet was given no other goal.
+/// The error returned by [`Node::guide`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GuideError {
     /// `migration.enabled` is not set on this node.
-    #[error("the guided migration is off on this node: set migration.enabled, on every node")]
+    #[error("the guided migration is off on this node; set migration.enabled on every node")]
     Off,
-    /// There is no way to that goal, or somebody else leads.
+    /// The target stage cannot be reached, or another node is the leader.
     #[error("{0}")]
     Refused(String),
-    /// The node has ended, or the actor behind it died over the question; ask again.
-    #[error("the node gave no answer; see where the migration stands, and ask again")]
+    /// The node has shut down, or the migration coordinator crashed during the request.
+    #[error("the node did not respond to the request; check the migration status, then try again")]
     Unanswered,
 }
 
 impl Node {
-    /// Where the guided migration stands; `None` where it is off.
+    /// Returns the status of the guided migration, or `None` if guided migration is disabled.
     pub async fn guide_status(&self) -> Option<GuideStatus> {
         let (shared, _) = self.system.guide.as_ref()?;
         let fleet = shared.fleet().await;
@@ -82,8 +83,9 @@ impl Node {
         Some(GuideStatus { node: self.id().to_owned(), epoch, leads, waits, fleet, next_steps })
     }
 
-    /// Where this node is on the way from one store to the other, by the name that people read everywhere: as was
-    /// decided, or else by what it does with its stores. `None` when its store is not `multi`.
+    /// Returns this node's migration stage, or `None` if `kv.store` is not `multi`.
+    ///
+    /// In a guided migration this is the decided stage. Otherwise it is derived from how the node uses its stores.
     #[must_use]
     pub fn stage(&self) -> Option<Stage> {
         let (status, multi) = (self.migration()?, &self.system.config.kv.multi);
@@ -91,8 +93,8 @@ impl Node {
         Some(guided.unwrap_or_else(|| reached(&status, Stage::Wired, (multi.primary, multi.secondary))))
     }
 
-    /// The guided migration that this node takes part in. `None` where it is off, and while nothing counts that was
-    /// decided: nothing was, or the move was called off.
+    /// Returns a summary of the guided migration that this node takes part in. Returns `None` if guided migration is
+    /// disabled, has not started or was aborted.
     #[must_use]
     pub fn guided_move(&self) -> Option<GuidedMove> {
         let (shared, _) = self.system.guide.as_ref()?;
@@ -109,7 +111,7 @@ impl Node {
         })
     }
 
-    /// Its log; `None` where it is off.
+    /// Returns the decision log, or `None` if guided migration is disabled.
     #[must_use]
     pub fn guide_log(&self) -> Option<GuideLog> {
         let (shared, _) = self.system.guide.as_ref()?;
@@ -118,12 +120,13 @@ impl Node {
         Some(GuideLog { epochs: chain.into(), breaks })
     }
 
-    /// Has this node lead the fleet to a stage, one after the other. Returns when that is decided;
-    /// [`Node::guide_status`] shows how it goes. If this node dies, any other one can be asked for the same, and goes
-    /// on.
+    /// Makes this node lead the fleet to a target stage, one stage at a time.
+    ///
+    /// Returns once the target is recorded. Follow the progress with [`Node::guide_status`]. If this node dies, send
+    /// the same order to any other node to resume.
     ///
     /// # Errors
-    /// [`GuideError`].
+    /// Returns [`GuideError`] if guided migration is disabled, or the order is refused or not answered.
     pub async fn guide(&self, order: GuideOrder) -> Result<(), GuideError> {
         let (_, guide) = self.system.guide.as_ref().ok_or(GuideError::Off)?;
         let answer = ask_once(guide.clone(), Aim(order)).await;
@@ -131,13 +134,13 @@ impl Node {
     }
 }
 
-/// The commands that make sense where a fleet is. `decided`: the last decision. `None` where nothing counts that was
-/// decided: each node goes by its runtime file then, wherever that has led it, and there is nothing to call off.
+/// Returns the suggested commands for a stage. `decided` is the latest decision. It is `None` if no decision is in
+/// effect: each node then follows its runtime file, and there is nothing to abort.
 fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool) -> Vec<String> {
     if leads && decided.is_some_and(|epoch| epoch.stage != epoch.goal) {
         return vec!["annulus migrate watch".to_owned(), "annulus migrate abort".to_owned()];
     }
-    // The way on first.
+    // The forward step comes first.
     let steps = match stage {
         Stage::Wired => &["mirror"][..],
         Stage::Dual => &["backfill", "abort"],
@@ -147,9 +150,7 @@ fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool) -> Vec<String>
         Stage::Clean => {
             let last = |epoch: &Epoch| {
                 let (old, new) = (epoch.from, epoch.to);
-                format!(
-                    "kv.store: {new}, and no section migration, in the configuration of each node; then {old} may go"
-                )
+                format!("set kv.store: {new} and remove the migration section on every node; then {old} can be retired")
             };
             return decided.map(last).into_iter().collect();
         }

@@ -1,4 +1,4 @@
-//! The gossip keys of a running node.
+//! Rotation of gossip encryption keys on a running node.
 
 use annulus_core::wire::Key;
 use serde::{Deserialize, Serialize};
@@ -8,21 +8,22 @@ use crate::actors::ask::{Unanswered, ask_once};
 use crate::actors::keys::KeyChangeError;
 use crate::actors::protocol::ChangeKeys;
 
-/// One key of a node's keyring; shows nothing of its bytes.
+/// A description of one key in a node's keyring. It contains no key material.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyStatus {
-    /// What the key is called: [`Key::id`], the same on every node.
+    /// The key's [id](Key::id), which is the same on every node.
     pub id: String,
-    /// Its length: 128, 192 or 256.
+    /// The key length in bits: 128, 192 or 256.
     pub bits: usize,
     /// Whether this node encrypts with it.
     pub primary: bool,
-    /// Whether it stands in this node's configuration. One that does not is gone after the next restart.
+    /// Whether the key is in the node's configuration. Other keys are lost on restart.
     pub configured: bool,
 }
 
 impl Node {
-    /// The keys that this node has now, the one that encrypts first. Empty when it does not encrypt, or not gossip.
+    /// Returns the node's gossip encryption keys, primary key first. The list is empty if the node does not encrypt or
+    /// does not use gossip.
     #[must_use]
     pub fn keys(&self) -> Vec<KeyStatus> {
         let Some(transport) = &self.system.transport else { return Vec::new() };
@@ -43,29 +44,29 @@ impl Node {
         keyring.iter().enumerate().map(status).collect()
     }
 
-    /// Installs a key behind the others: this node can then read what is encrypted with it. The first of three rounds
-    /// over all nodes; [`use_key`](Self::use_key) and [`remove_key`](Self::remove_key) are the others.
+    /// Adds a key to the end of the keyring, so that the node can decrypt messages that use it.
     ///
-    /// The configuration is not changed: put the key there as well, or the node forgets it at its next restart.
+    /// To rotate a key, call this on every node, then [`use_key`](Self::use_key) on every node, then
+    /// [`remove_key`](Self::remove_key) on every node. Add the key to the configuration too, or it is lost on restart.
     ///
     /// # Errors
-    /// [`KeyChangeError`]; a node without any key refuses its first.
+    /// Returns [`KeyChangeError`] if the key cannot be added. A node that has no keys rejects its first one.
     pub async fn install_key(&self, key: Key) -> Result<(), KeyChangeError> {
         self.change_keys(ChangeKeys::Install(key)).await
     }
 
-    /// Encrypts with this key from now on. Do it when every node has the key.
+    /// Makes this key the primary key, which encrypts outgoing messages. Install the key on every node first.
     ///
     /// # Errors
-    /// [`KeyChangeError`].
+    /// Returns [`KeyChangeError`] if the key is not installed or the keyring cannot be changed.
     pub async fn use_key(&self, id: &str) -> Result<(), KeyChangeError> {
         self.change_keys(ChangeKeys::Use(id.to_owned())).await
     }
 
-    /// Removes a key: what is encrypted with it is refused from now on. Do it when every node uses another.
+    /// Removes a key, so that messages encrypted with it are rejected. Switch every node to another key first.
     ///
     /// # Errors
-    /// [`KeyChangeError`]; the key that encrypts cannot be removed.
+    /// Returns [`KeyChangeError`] if the key cannot be removed. The primary key can never be removed.
     pub async fn remove_key(&self, id: &str) -> Result<(), KeyChangeError> {
         self.change_keys(ChangeKeys::Remove(id.to_owned())).await
     }

@@ -1,8 +1,8 @@
-//! Labels of a running cluster: who sends which, and whether the next step of a change of label is safe.
+//! Cluster labels: which member sends which label, and whether the next step of a label change is safe.
 //!
-//! A cluster changes its label in three rounds over its nodes: every node accepts the new label besides the old one,
-//! then every node sends it, then every node accepts nothing else. A node that is a round ahead of another by two loses
-//! it, so each round must be over before the next begins. That is what [`LabelPlan`] finds out.
+//! A label change takes three rounds over all nodes: accept the new label in addition to the old one, send the new
+//! label, and accept only the new label. Nodes that are two rounds apart cannot communicate, so each round must finish
+//! before the next begins. [`LabelPlan`] checks this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,30 +16,30 @@ use crate::actors::keys::{LabelCheck, WireOptions};
 use crate::actors::members::Members;
 use crate::actors::protocol::CheckLabel;
 
-/// Which labels this node sends, accepts and sees.
+/// The cluster labels that a node sends, accepts and has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabelStatus {
-    /// The label that this node sends; empty for none.
+    /// The label that this node sends, or empty for no label.
     pub label: String,
-    /// Whether it refuses labels that are neither its own nor accepted.
+    /// Whether the node rejects labels other than its own and those in `accepted`.
     pub verification: bool,
-    /// Labels accepted besides its own.
+    /// Labels that the node accepts in addition to its own.
     pub accepted: Vec<String>,
-    /// How many live members send each label, this node included.
+    /// The number of live members that send each label, including this node.
     pub sent: BTreeMap<String, usize>,
-    /// The label that each live member sends, by name; `None` for a member that was not heard yet.
+    /// The label that each other live member sends, by name. `None` if nothing has been received from it yet.
     pub members: BTreeMap<String, Option<String>>,
-    /// Packets and streams that were refused for their label, by that label; at most 32 labels.
+    /// The number of packets and streams rejected because of their label, for at most 32 labels.
     pub refused: BTreeMap<String, u64>,
-    /// Those refused for labels beyond these.
+    /// The number of rejections for labels that did not fit into `refused`.
     pub refused_others: u64,
 }
 
-/// A round of a change of label.
+/// A step in changing the cluster label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LabelStep {
-    /// Accept the new label besides the old one.
+    /// Accept the new label in addition to the old one.
     Accept,
     /// Send the new label.
     Send,
@@ -49,23 +49,23 @@ pub enum LabelStep {
     Done,
 }
 
-/// What comes next on the way to a label, and who is in the way.
+/// The next step of a label change on one node, and the members that block it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabelPlan {
-    /// The label that the cluster is to have.
+    /// The target label.
     pub to: String,
-    /// The next round on this node.
+    /// The next step on this node.
     pub step: LabelStep,
-    /// Whether it may begin.
+    /// Whether the step can be taken now.
     pub safe: bool,
-    /// What to change, in words.
+    /// Instructions for the step.
     pub change: String,
-    /// The members that are not ready for it, and why.
+    /// The members that are not ready for the step, with reasons.
     pub in_the_way: BTreeMap<String, String>,
 }
 
 impl Node {
-    /// Which labels this node and the members send. `None` when this node does not gossip.
+    /// Returns the labels that this node and the other members send, or `None` if the node does not use gossip.
     #[must_use]
     pub fn labels(&self) -> Option<LabelStatus> {
         let wire = &self.system.transport.as_ref()?.wire;
@@ -87,11 +87,13 @@ impl Node {
         })
     }
 
-    /// What comes next on this node on the way to the label `to`, by default its own, and whether it is safe. Asks
-    /// every member whether it accepts the label, by pinging it under that label; Go's members are asked like ours.
+    /// Returns this node's next step towards the label `to`, and whether that step is safe.
+    ///
+    /// `to` defaults to the node's own label. The node pings every member with that label to find out whether the
+    /// member accepts it. This also works with Go memberlist nodes.
     ///
     /// # Errors
-    /// [`LabelError`]: why the question cannot be answered.
+    /// Returns [`LabelError`] if the node does not use gossip, has shut down or cannot run the check.
     pub async fn plan_label(&self, to: Option<Label>) -> Result<LabelPlan, LabelError> {
         let (Some(transport), Some(membership)) = (&self.system.transport, &self.system.membership) else {
             return Err(LabelError::NoGossip);
@@ -102,13 +104,14 @@ impl Node {
             Ok(answer) => answer.map_err(LabelError::Unchecked)?,
             Err(Unanswered::Closed) => return Err(LabelError::Closed),
             Err(Unanswered::Died) => {
-                return Err(LabelError::Unchecked("the membership actor died over the check; ask again".to_owned()));
+                let reason = "the membership actor crashed during the check; try again";
+                return Err(LabelError::Unchecked(reason.to_owned()));
             }
         };
         Ok(plan(&options, &to, &check, &self.heard_labels()))
     }
 
-    /// The label of every other live member, as far as it was heard.
+    /// Returns the last label received from each other live member.
     fn heard_labels(&self) -> BTreeMap<String, Option<Label>> {
         let members = self.members();
         let others =
@@ -117,7 +120,7 @@ impl Node {
     }
 }
 
-/// What was refused for its label, packets and streams together.
+/// Returns the combined counts of packets and streams rejected because of their label.
 pub(super) fn foreign(members: &Members, wire: &WireOptions) -> ForeignLabels {
     let mut foreign = members.foreign_labels.clone();
     foreign.merge(&wire.foreign_streams());
@@ -127,7 +130,7 @@ pub(super) fn foreign(members: &Members, wire: &WireOptions) -> ForeignLabels {
 fn plan(own: &PacketOptions, to: &Label, check: &LabelCheck, heard: &BTreeMap<String, Option<Label>>) -> LabelPlan {
     let accept: BTreeSet<&str> = check.accept.iter().map(String::as_str).collect();
     let sends = |label: &Label| if label.is_empty() { "sends no label".to_owned() } else { format!("sends {label}") };
-    // Members that appeared since the check began were not asked.
+    // Members that joined after the check began were not pinged, so they count as silent.
     let silent = |name: &str| (!accept.contains(name)).then(|| format!("does not answer under {}", named(to)));
     let (step, in_the_way) = if own.label != *to {
         if own.accepts(to) {
@@ -142,23 +145,23 @@ fn plan(own: &PacketOptions, to: &Label, check: &LabelCheck, heard: &BTreeMap<St
         let reason = |(name, label): (&String, &Option<Label>)| match label {
             Some(label) if label == to => None,
             Some(label) => Some((name.clone(), sends(label))),
-            None => Some((name.clone(), silent(name).unwrap_or_else(|| "was not heard yet".to_owned()))),
+            None => Some((name.clone(), silent(name).unwrap_or_else(|| "has not been heard from yet".to_owned()))),
         };
         (LabelStep::Verify, heard.iter().filter_map(reason).collect())
     };
     let change = match step {
         LabelStep::Accept => format!(
-            "accept it: add {} to memberlist.accepted_labels, or set cluster_label_verification_disabled, on every node",
+            "accept it: on every node, add {} to memberlist.accepted_labels or set cluster_label_verification_disabled",
             named(to)
         ),
         LabelStep::Send => {
-            format!("send it: set memberlist.cluster_label to {}, and go on accepting {}", named(to), named(&own.label))
+            format!("send it: set memberlist.cluster_label to {}, and keep accepting {}", named(to), named(&own.label))
         }
         LabelStep::Verify => {
-            "accept nothing else: empty memberlist.accepted_labels and end cluster_label_verification_disabled"
+            "accept nothing else: clear memberlist.accepted_labels and unset cluster_label_verification_disabled"
                 .to_owned()
         }
-        LabelStep::Done => format!("nothing: this node sends and accepts {} alone", named(to)),
+        LabelStep::Done => format!("nothing: this node sends {} and accepts no other", named(to)),
     };
     LabelPlan { to: text(to), step, safe: in_the_way.is_empty(), change, in_the_way }
 }
@@ -167,7 +170,7 @@ fn named(label: &Label) -> String {
     if label.is_empty() { "no label".to_owned() } else { format!("the label {label}") }
 }
 
-/// A label as text; escaped when it is none.
+/// Formats a label, escaping it if it is not valid UTF-8.
 pub(super) fn text(label: &Label) -> String {
     match std::str::from_utf8(label.as_bytes()) {
         Ok(text) => text.to_owned(),
@@ -213,7 +216,7 @@ mod tests {
         let early = plan(&options("prod", false, &[]), &label("prod"), &check(&["b", "c", "d"]), &mixed);
         assert_eq!((early.step, early.safe), (LabelStep::Verify, false));
         assert_eq!(early.in_the_way["c"], "sends no label");
-        assert_eq!(early.in_the_way["d"], "was not heard yet");
+        assert_eq!(early.in_the_way["d"], "has not been heard from yet");
         let all = heard(&[("b", Some("prod")), ("c", Some("prod"))]);
         let third = plan(&options("prod", false, &[]), &label("prod"), &check(&["b", "c"]), &all);
         assert_eq!((third.step, third.safe), (LabelStep::Verify, true));

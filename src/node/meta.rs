@@ -1,4 +1,4 @@
-//! What a running node says about itself to the members.
+//! Changes to the metadata that a running node gossips.
 
 use bytes::Bytes;
 
@@ -7,30 +7,36 @@ use crate::actors::ask::{Unanswered, ask};
 use crate::actors::meta::MetaError;
 use crate::actors::protocol::SetMeta;
 
-/// How often the membership actor is asked when it dies over the question.
+/// Maximum attempts if the membership actor restarts during the request.
 const ATTEMPTS: u32 = 3;
 
 impl Node {
-    /// Announces something else about this node to the members: at most 481 bytes, in place of what
-    /// [`NodeBuilder::meta`](super::NodeBuilder::meta) or an earlier call said. They hear of it by gossip; what each
-    /// says is in [`Member::meta`](annulus_core::swim::Member::meta). When this returns, [`Node::members`] shows it,
-    /// and it outlives the membership actor; not the node.
+    /// Replaces the application metadata that the node gossips, at most 481 bytes.
+    ///
+    /// [`NodeBuilder::meta`](super::NodeBuilder::meta) sets the initial value. Other nodes read it from
+    /// [`Member::meta`](annulus_core::swim::Member::meta). When this returns, the local [`Node::members`] shows the new
+    /// value. It survives a restart of the membership actor, but not of the node.
     ///
     /// # Errors
-    /// [`MetaError`]; nothing changes then, but for [`MetaError::Interrupted`].
+    /// Returns [`MetaError`] on failure. The metadata is then unchanged, except possibly after
+    /// [`MetaError::Interrupted`].
     pub async fn set_meta(&self, meta: impl Into<Bytes>) -> Result<(), MetaError> {
         let meta = meta.into();
         self.say(|| SetMeta::Application(meta.clone())).await
     }
 
-    /// Tells the members where this node's HTTP API is, for a host that has it in a server of its own: a URL that
-    /// others reach, up to the path below which it is mounted. Pages and commands that are about all nodes find it by
-    /// that. [`http::Server`](crate::http::Server) does it by itself, unless `http.advertise` says otherwise. An empty
-    /// text takes it back. It travels behind the [meta](Self::set_meta) of the application; where there is no room for
-    /// both, it is left out.
+    /// Announces the URL of this node's HTTP API, for applications that mount the API in their own server.
+    ///
+    /// `url` must be reachable from other nodes and include the mount path. Cluster-wide pages and commands use it to
+    /// find this node. An empty string withdraws the announcement. [`http::Server`](crate::http::Server) announces its
+    /// URL automatically, unless `http.advertise` overrides that.
+    ///
+    /// The URL is appended to the [application metadata](Self::set_meta), and is omitted if both do not fit.
+    ///
+    /// Requires the feature `http`.
     ///
     /// # Errors
-    /// [`MetaError`].
+    /// Returns [`MetaError`] if the node's metadata cannot be changed.
     #[cfg(feature = "http")]
     pub async fn announce_api(&self, url: impl Into<String>) -> Result<(), MetaError> {
         let url = Some(url.into()).filter(|url| !url.is_empty());

@@ -1,8 +1,8 @@
-//! The metrics of a node: tables with one row for each, read from the published snapshots when somebody asks.
+//! A node's metrics. Each metric is a table row that is evaluated against the published snapshots at scrape time.
 //!
-//! To add one, add a row to a file in [`table`]. What it is read from is in [`view`]. Durations alone are counted as
-//! they happen, by a [`Histogram`](crate::histogram::Histogram). `docs/reference/metrics.md` is made of these tables,
-//! and of one of what dskit has (`upstream.rs`).
+//! To add a metric, add a row to a file in [`table`]. [`view`] provides the data. Only durations are recorded as they
+//! happen, in a [`Histogram`](crate::histogram::Histogram). `docs/reference/metrics.md` is generated from these tables
+//! and from the list of dskit's metrics in `upstream.rs`.
 
 mod exposition;
 mod process;
@@ -29,21 +29,21 @@ use super::Node;
 use crate::actors::system::System;
 use crate::histogram::Spread;
 
-/// One row of a table.
+/// The definition of one metric.
 struct Metric {
-    /// The name of a counter has `_total` behind it on the page.
+    /// The name without the `_total` suffix, which the encoder adds to counters.
     name: &'static str,
     help: &'static str,
     kind: MetricType,
     labels: &'static [&'static str],
-    /// `None` on a node that has nothing of the kind.
+    /// Returns `None` if the metric does not apply to this node.
     read: fn(&NodeView<'_>) -> Option<Vec<Sample>>,
 }
 
-/// One line of the page.
+/// One time series of a metric.
 #[derive(Debug)]
 struct Sample {
-    /// As many as the metric has labels.
+    /// One value for each of the metric's labels.
     labels: Vec<String>,
     value: Value,
 }
@@ -56,7 +56,7 @@ enum Value {
 }
 
 impl Node {
-    /// This node's metrics as a whole page of OpenMetrics, made from the published snapshots.
+    /// Returns the node's metrics as a complete OpenMetrics page.
     #[must_use]
     pub fn metrics(&self) -> String {
         let mut page = String::new();
@@ -65,13 +65,14 @@ impl Node {
         page + MetricsFormat::OpenMetrics.end()
     }
 
-    /// How metrics are written on a page that is the node's own.
+    /// Returns the options for the node's own `/metrics` page.
     pub(crate) fn own_page(&self, format: MetricsFormat) -> Exposition<'_> {
         Exposition { grafana_prefix: &self.config().http.metrics_prefix, process: true, ..format.into() }
     }
 
-    /// Writes this node's metrics for a host that shows them among its own, and that writes [`MetricsFormat::end`]
-    /// behind the last ones.
+    /// Writes the node's metrics for inclusion in the application's own metrics page.
+    ///
+    /// The caller must write [`MetricsFormat::end`] after the last metric on the page.
     ///
     /// ```
     /// # use annulus::{Exposition, MetricsFormat, Node};
@@ -83,7 +84,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// What the writer says.
+    /// Returns any error from `writer`.
     pub fn encode_metrics<'a>(
         &self,
         writer: &mut impl std::fmt::Write,
@@ -92,14 +93,14 @@ impl Node {
         write(&self.system, writer, exposition.into())
     }
 
-    /// The same for a host with a registry of `prometheus-client`.
+    /// Returns a collector to register in the application's `prometheus-client` registry.
     #[must_use]
     pub fn collector(&self) -> NodeCollector {
         NodeCollector(self.clone())
     }
 }
 
-/// Writes all metrics of a node, without the mark at the end of a page.
+/// Writes all metrics of a node, without the end-of-page marker.
 fn write(system: &System, writer: &mut impl fmt::Write, exposition: Exposition<'_>) -> fmt::Result {
     let (mut page, mut registry) = (String::new(), Registry::default());
     registry.register_collector(Box::new(Page::of(system, &exposition)));
@@ -110,8 +111,9 @@ fn write(system: &System, writer: &mut impl fmt::Write, exposition: Exposition<'
     }
 }
 
-/// The metrics of a node as a collector of `prometheus-client`, for a host that has a registry: they are read when it
-/// is encoded. A prefix is the registry's to give ([`Registry::sub_registry_with_prefix`]).
+/// A `prometheus-client` collector for a node's metrics, returned by [`Node::collector`].
+///
+/// The metrics are read each time the registry is encoded. To add a prefix, use [`Registry::sub_registry_with_prefix`].
 #[derive(Clone)]
 pub struct NodeCollector(Node);
 
@@ -127,10 +129,10 @@ impl Collector for NodeCollector {
     }
 }
 
-/// What was read.
+/// The metrics collected for one scrape.
 struct Page(Vec<Family>);
 
-/// A metric with its samples, under the name that it has on this page.
+/// A metric with its samples and its prefixed name.
 struct Family {
     name: String,
     metric: &'static Metric,

@@ -1,4 +1,4 @@
-//! The migration as the users of a node see it.
+//! The public API for migrations between two stores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,50 +14,53 @@ use crate::actors::mirror::history::MigrationHistory;
 use crate::actors::protocol::{CompareStores, RestoreNow};
 use crate::actors::shadow::ShadowStatus;
 
-/// What a node says before a flip. Several of these, one of each node, show whether the fleet is ready.
+/// One node's readiness to flip, that is, to switch its reads to the other store.
+///
+/// Collect one from every node to see whether the whole fleet is ready.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Preflight {
-    /// The node.
+    /// The node's member name.
     pub node: String,
-    /// Its version.
+    /// The node's Annulus version.
     pub version: String,
-    /// What it does with its stores.
+    /// How the node currently uses its two stores.
     pub phase: Phase,
-    /// Where it is, as [`Node::stage`]; absent of nodes that do not say so yet.
+    /// The node's [stage](Node::stage). `None` from older versions that do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<Stage>,
-    /// The store that it reads.
+    /// The store that the node reads.
     pub primary: StoreKind,
-    /// The store that it would flip to.
+    /// The store that the node would flip to.
     pub to: StoreKind,
     /// Whether every gate is open.
     pub safe: bool,
-    /// The conditions.
+    /// The gates: conditions that must hold before a flip.
     pub gates: Vec<Gate>,
-    /// A flip that was asked for and waits.
+    /// A requested flip that is still waiting.
     pub pending_flip: Option<PendingFlip>,
-    /// The way back.
+    /// Whether a rollback is safe.
     pub rollback: Rollback,
-    /// Hash of the runtime configuration in force; empty when none is.
+    /// Hash of the active runtime configuration, or empty if there is none.
     pub runtime_config_hash: String,
-    /// Whether the last reading of it succeeded.
+    /// Whether the last reload of the runtime configuration succeeded.
     pub runtime_config_healthy: bool,
-    /// Fingerprint of each ring as this node reads it, heartbeats left out.
+    /// The digest of each ring as this node sees it, excluding heartbeats.
     pub rings: BTreeMap<String, String>,
     /// Live members of the gossip cluster.
     pub members: Vec<String>,
 }
 
 impl Node {
-    /// Where the migration stands on this node, or `None` when its store is not `multi`.
+    /// Returns this node's migration status, or `None` if `kv.store` is not `multi`.
     #[must_use]
     pub fn migration(&self) -> Option<Arc<MigrationStatus>> {
         self.system.mirror.as_ref().map(|shared| shared.status.load_full())
     }
 
-    /// Waits until the migration stands as wanted on this node, and returns its status then. The condition is asked
-    /// again whenever that changes, at least twice a second. `None` when the store is not `multi`. Bound it with a
-    /// timeout.
+    /// Waits until `condition` is true for this node's migration status, and returns that status.
+    ///
+    /// The condition is checked after each change and at least twice a second. There is no built-in timeout. Returns
+    /// `None` if `kv.store` is not `multi`.
     ///
     /// ```no_run
     /// # use annulus::{Exit, Node, config::StoreKind};
@@ -67,7 +70,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Exit`], when the node has ended, so that the condition cannot come true any more.
+    /// Returns the node's [`Exit`] if the node shuts down first.
     pub async fn wait_for_migration(
         &self,
         condition: impl Fn(&MigrationStatus) -> bool,
@@ -77,17 +80,18 @@ impl Node {
         wait::until(shared.published.subscribe(), self.system.tree.exit(), look).await.map(Some)
     }
 
-    /// How the migration went since this node started: its latest steps, and how far the other store was behind. `None`
-    /// when its store is not `multi`.
+    /// Returns the recent migration steps and mirror lag samples since this node started, or `None` if `kv.store` is
+    /// not `multi`.
     #[must_use]
     pub fn migration_history(&self) -> Option<MigrationHistory> {
         self.system.mirror.as_ref().map(|shared| shared.history.read())
     }
 
-    /// Compares both stores thoroughly: lists and reads them, the primary twice. `None` when the store is not `multi`.
+    /// Runs a full comparison of both stores. It lists and reads their keys, and reads the primary store twice. Returns
+    /// `None` if `kv.store` is not `multi`.
     ///
     /// # Errors
-    /// [`CompareError`]: which store could not be read.
+    /// Returns [`CompareError`] if a store cannot be read or the comparison is interrupted.
     pub async fn parity(&self) -> Option<Result<Arc<ParityReport>, CompareError>> {
         Some(match ask_once(self.system.mirror_actor.clone()?, CompareStores).await {
             Ok(compared) => compared.map_err(CompareError::Unreadable),
@@ -96,25 +100,28 @@ impl Node {
         })
     }
 
-    /// Says that what the other store has and the primary lacks is ours: all of it is joined into the primary, keys and
-    /// instances. For what a crash of the whole fleet took from gossip, where that was not taken over at the start (a
-    /// node that starts with nothing in gossip and with the mirror on does it by itself). Nothing is removed or made
-    /// older. Returns as soon as it has begun; [`MigrationStatus::restore`] shows how far it is. `false` when the store
-    /// is not `multi`, or the node has ended.
+    /// Merges the keys and instances of the secondary store into the primary store.
+    ///
+    /// Use this when a crash of the whole fleet emptied gossip and the data was not restored at startup. (A node that
+    /// starts with empty gossip and mirroring enabled restores automatically.) By calling it, you assert that
+    /// everything in the secondary store belongs to this cluster. Nothing is removed or replaced by an older version.
+    ///
+    /// Returns `true` once the restore has started, and [`MigrationStatus::restore`] shows its progress. Returns
+    /// `false` if `kv.store` is not `multi` or the node has shut down.
     pub async fn restore(&self) -> bool {
         let Some(mirror) = &self.system.mirror_actor else { return false };
         mirror.send(RestoreNow).await.is_ok()
     }
 
-    /// Whether this node could flip to the other store now, and what stands in the way. `None` when its store is not
-    /// `multi`.
+    /// Returns whether this node could flip to the other store now, with any blockers. Returns `None` if `kv.store` is
+    /// not `multi`.
     #[must_use]
     pub fn preflight(&self) -> Option<Preflight> {
         let status = self.migration()?;
         let runtime = self.runtime_config();
         let members = self.members();
         Some(Preflight {
-            // Compared with the names of the members.
+            // The member name, because callers compare it with `members`.
             node: self.gossip_name().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             phase: status.phase,
@@ -136,8 +143,8 @@ impl Node {
         })
     }
 
-    /// Lookups that were answered from both stores and compared (`migration.shadow_lookups`), by ring; none when that
-    /// is off.
+    /// Returns the results of shadow lookups for each ring. A shadow lookup repeats a lookup against the secondary
+    /// store and compares the owners. The list is empty unless `migration.shadow_lookups` is enabled.
     #[must_use]
     pub fn shadow_lookups(&self) -> Vec<ShadowStatus> {
         let rings = self.system.rings.iter();

@@ -1,5 +1,7 @@
-//! The store as a node's host holds it: operations run on the node's own runtime, so that a caller needs none;
-//! callbacks run in the caller's task, so that the node needs none of them; and everything ends with the node.
+//! The store wrapper that the application uses.
+//!
+//! Operations run on the node's runtime, so the caller needs no runtime of its own. Callbacks run in the caller's task,
+//! so they cannot block the node. All operations and watches end when the node shuts down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,15 +42,15 @@ impl OnNode {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                // The task is lost only with the runtime: the node has ended.
+                // The task is cancelled only when the runtime stops, which means that the node has shut down.
                 done = task => done.unwrap_or(Err(StoreError::Closed(kind))),
-                // Nor is there anybody to answer when the runtime goes on, as a shared one does.
+                // A shared runtime outlives the node, so the task could wait forever.
                 _ = exit.wait_for(Option::is_some) => Err(StoreError::Closed(kind)),
             }
         })
     }
 
-    /// A watch that ends with the node, whatever store it is on.
+    /// Ends a watch when the node shuts down, regardless of the store.
     fn ending(&self, watch: Watch) -> Watch {
         let mut exit = self.exit.clone();
         let ended = async move { drop(exit.wait_for(Option::is_some).await) };

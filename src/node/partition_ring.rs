@@ -1,4 +1,4 @@
-//! A ring of partitions as its users hold it.
+//! The application's handle to a partition ring.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +18,10 @@ use crate::actors::exit::Exit;
 use crate::actors::heartbeat::hand_over::ShardSizes;
 use crate::actors::partition_ring::shared::{PartitionRingError, PartitionRingShared};
 
-/// Looks up partitions in one ring of them, and who owns them. Cheap to clone; never waits and never allocates on a
-/// look-up.
+/// A handle for looking up partitions and their owners, returned by
+/// [`Node::partition_ring`](super::Node::partition_ring).
+///
+/// It is cheap to clone. Key lookups never wait or allocate.
 #[derive(Clone)]
 pub struct PartitionRingHandle {
     pub(super) shared: Arc<PartitionRingShared>,
@@ -31,42 +33,43 @@ pub struct PartitionRingHandle {
 }
 
 impl PartitionRingHandle {
-    /// The ring's name.
+    /// Returns the ring's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.shared.name
     }
 
-    /// The partition that a key is written to: see [`PartitionRing::partition_for_key`]. Hash keys with
-    /// [`key_hash`](crate::key_hash).
+    /// Returns the partition that a key is written to. Hash keys with [`key_hash`](crate::key_hash). See
+    /// [`PartitionRing::partition_for_key`].
     #[must_use]
     pub fn partition_for_key(&self, key: u32) -> Option<i32> {
         self.shared.ring.load().partition_for_key(key)
     }
 
-    /// The partitions of a tenant: see [`PartitionRing::shuffle_shard`].
+    /// Returns a tenant's shuffle shard of `size` partitions, where 0 means all. See [`PartitionRing::shuffle_shard`].
     #[must_use]
     pub fn shuffle_shard(&self, tenant: &str, size: usize) -> PartitionShard {
         self.shared.ring.load().shuffle_shard(tenant, size)
     }
 
-    /// The same, as many as the application says ([`NodeBuilder::shard_sizes`](super::NodeBuilder::shard_sizes)); all
-    /// where it says nothing.
+    /// Returns a tenant's shuffle shard, with the size given by
+    /// [`NodeBuilder::shard_sizes`](super::NodeBuilder::shard_sizes). Without that function, the shard has all
+    /// partitions.
     #[must_use]
     pub fn tenant_shard(&self, tenant: &str) -> PartitionShard {
         let size = self.shard_sizes.as_ref().map_or(0, |size| size(self.name(), tenant));
         self.shuffle_shard(tenant, size)
     }
 
-    /// [`PartitionRingHandle::shuffle_shard`] with all that were among them within the `lookback`: to read what was
-    /// written meanwhile.
+    /// Like [`PartitionRingHandle::shuffle_shard`], but also includes partitions that were in the shard within the last
+    /// `lookback`. Use it to read data written during that period.
     #[must_use]
     pub fn shuffle_shard_with_lookback(&self, tenant: &str, size: usize, lookback: Duration) -> PartitionShard {
         let now = self.shared.env.now().unix;
         self.shared.ring.load().shuffle_shard_with_lookback(tenant, size, lookback, now)
     }
 
-    /// Sends many keys to their partitions, each partition once for all of its keys: see [`PartitionRing::batch`].
+    /// Groups keys by partition and invokes `call` once per partition. See [`PartitionRing::batch`].
     pub fn batch<F, E>(&self, keys: &[u32], call: impl FnMut(i32, &[usize]) -> F) -> Batch<F, E>
     where
         F: Future<Output = Result<(), E>>,
@@ -74,44 +77,45 @@ impl PartitionRingHandle {
         self.shared.ring.load().batch(keys, call)
     }
 
-    /// The instances that own a partition and serve the operation, one of which is enough: see
+    /// Returns the owners of a partition that can serve the operation. A response from any one of them is enough. See
     /// [`PartitionRing::replicas`].
     ///
     /// # Errors
-    /// [`RingError`] when no owner serves.
+    /// Returns [`RingError`] if no owner can serve the operation.
     pub fn replicas(&self, partition: i32, operation: Operation) -> Result<ReplicationSet, RingError> {
         let instances = self.instances.as_ref().ok_or(RingError::Empty)?.snapshot();
         self.shared.ring.load().replicas(partition, &instances, operation)
     }
 
-    /// The same for every partition that something was written to: who to ask to read everything.
+    /// Returns the [replicas](Self::replicas) of every partition that may hold data, for queries over all data.
     ///
     /// # Errors
-    /// The number of the first partition that nobody serves, with the error.
+    /// Returns the number of the first partition that has no serving owner, with the error.
     pub fn all_replicas(&self, operation: Operation) -> Result<Vec<PartitionReplicas>, (i32, RingError)> {
         let instances = self.instances.as_ref().ok_or((-1, RingError::Empty))?.snapshot();
         self.shared.ring.load().all_replicas(&instances, operation)
     }
 
-    /// The ring itself, for look-ups that must agree with each other.
+    /// Returns the current snapshot. Use it when several lookups must see the same ring.
     #[must_use]
     pub fn snapshot(&self) -> Arc<PartitionRing> {
         self.shared.ring.load_full()
     }
 
-    /// Changes the state of a partition, as an operator does before it goes: INACTIVE, it is read and not written.
-    /// Returns whether it was another one.
+    /// Changes a partition's state. Returns `true` if the state was different before.
+    ///
+    /// Set a partition to INACTIVE before removing it: it is then still read, but no longer written.
     ///
     /// # Errors
-    /// [`PartitionRingError`] when the ring does not allow it, or the store failed.
+    /// Returns [`PartitionRingError`] if the change is not allowed or the store fails.
     pub async fn change_state(&self, partition: i32, to: PartitionState) -> Result<bool, PartitionRingError> {
         self.edit(|ring, now| ring.change_state(partition, to, now)).await
     }
 
-    /// Locks the state of a partition, so that nobody changes it, or unlocks it. Returns whether it was otherwise.
+    /// Locks or unlocks a partition's state. A locked state cannot be changed. Returns `true` if the lock changed.
     ///
     /// # Errors
-    /// [`PartitionRingError`] when there is no such partition, or the store failed.
+    /// Returns [`PartitionRingError`] if the partition does not exist or the store fails.
     pub async fn lock_state(&self, partition: i32, locked: bool) -> Result<bool, PartitionRingError> {
         self.edit(|ring, now| ring.lock_state(partition, locked, now)).await
     }
@@ -127,17 +131,17 @@ impl PartitionRingHandle {
         Ok(matches!(outcome.await?, CasOutcome::Written { .. }))
     }
 
-    /// Waits until the ring satisfies a condition; it is asked again with every new one. Bound it with a timeout.
+    /// Waits until `condition` is true for the ring, checking again after each update. There is no built-in timeout.
     ///
     /// # Errors
-    /// [`WaitError`] when the node has ended, so that the condition cannot come true any more.
+    /// Returns [`WaitError`] if the node shuts down first.
     pub async fn wait_until(&self, condition: impl Fn(&PartitionRing) -> bool) -> Result<(), WaitError> {
         let look = move || condition(&self.snapshot()).then_some(());
         let waited = wait::until(self.shared.published.subscribe(), self.exit.clone(), look).await;
         waited.map_err(|exit| WaitError::Ended { ring: self.name().to_owned(), exit })
     }
 
-    /// The ring for people and scripts.
+    /// Returns a serializable summary of the ring and its partitions.
     #[must_use]
     pub fn status(&self) -> PartitionRingStatus {
         let ring = self.snapshot();
@@ -168,34 +172,34 @@ impl std::fmt::Debug for PartitionRingHandle {
     }
 }
 
-/// A ring of partitions for people and scripts.
+/// A serializable summary of a partition ring.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PartitionRingStatus {
-    /// Its name.
+    /// The ring's name.
     pub name: String,
-    /// Its partitions, in the order of their numbers.
+    /// The partitions, sorted by number.
     pub partitions: Vec<PartitionStatus>,
-    /// Owners of partitions that are not there, with the number of the partition: something went wrong with it.
+    /// Owners whose partition does not exist, as pairs of owner id and partition number. Normally empty.
     pub owners_of_missing: Vec<(String, i32)>,
     /// The partitions that this node owns.
     pub own: Vec<i32>,
 }
 
-/// One partition.
+/// The status of one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PartitionStatus {
-    /// Its number.
+    /// The partition's number.
     pub partition: i32,
-    /// Its state.
+    /// The partition's state.
     pub state: PartitionState,
-    /// Unix time of its last change of state, in seconds.
+    /// Unix time of the last state change, in seconds.
     pub state_timestamp: i64,
     /// Whether the state is locked.
     pub state_change_locked: bool,
-    /// The ids of its owners.
+    /// The ids of the partition's owners.
     pub owners: Vec<String>,
-    /// How many tokens it has.
+    /// The number of tokens.
     pub tokens: usize,
-    /// The share of all keys that belongs to it, between 0 and 1, whatever the states.
+    /// The partition's share of the key space, from 0 to 1, regardless of partition states.
     pub ownership: f64,
 }

@@ -1,11 +1,11 @@
-//! Whether a node may be given work, and why not.
+//! The readiness check.
 
 use std::sync::atomic::Ordering;
 
 use super::{Exit, NotReady, Severity};
 use crate::actors::system::System;
 
-/// Every reason why not; none when it may. [`Node::ready`](super::Node::ready) says what counts.
+/// Returns all reasons why the node is not ready. See [`Node::ready`](super::Node::ready) for the rules.
 pub(super) fn missing(system: &System) -> Vec<NotReady> {
     match system.tree.exit().borrow().clone() {
         Some(Exit::Stopped) => return vec![NotReady::Stopped],

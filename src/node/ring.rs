@@ -1,4 +1,4 @@
-//! A ring as its users hold it.
+//! The application's handle to a ring.
 
 mod changes;
 mod shards;
@@ -32,20 +32,22 @@ use crate::actors::shadow::ShadowRing;
 use crate::actors::system::System;
 use crate::actors::system::rings::RingEntry;
 
-/// Looks up owners in one ring. `Send + Sync + Clone`, cheap to clone, never waits and never allocates on a lookup.
+/// A handle for looking up owners in one ring, returned by [`Node::ring`](super::Node::ring).
+///
+/// It is `Send + Sync` and cheap to clone. Key lookups never wait, and do not allocate up to a replication factor of 8.
 #[derive(Clone)]
 pub struct RingHandle {
     name: Arc<str>,
     snapshot: Arc<ArcSwap<Snapshot>>,
-    /// The same ring as the other store of a migration has it, when lookups are compared.
+    /// The secondary store's copy of the ring, if shadow lookups are enabled.
     shadow: Option<Arc<ShadowRing>>,
     shared: Arc<RingShared>,
-    /// Absent when this node only reads the ring.
+    /// `None` if this node only reads the ring.
     heartbeat: Option<Arc<HeartbeatShared>>,
-    /// The actor that keeps it.
+    /// The heartbeat actor, which maintains this node's instance.
     keeper: Option<Recipient<SetReadOnly>>,
     store: SharedStore,
-    /// Both stores, where there are two.
+    /// Both stores, during a migration.
     mirror: Option<Arc<MirrorShared>>,
     shard_sizes: Option<ShardSizes>,
     /// How the node ended, once it has.
@@ -68,17 +70,18 @@ impl RingHandle {
         }
     }
 
-    /// The ring's name.
+    /// Returns the ring's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Who owns a key now, for this operation. Reads the published snapshot: no await, no lock, no allocation up to a
-    /// replication factor of 8. Hash keys with [`key_hash`](crate::key_hash).
+    /// Returns the healthy replicas of a key for an operation. Hash keys with [`key_hash`](crate::key_hash).
+    ///
+    /// This reads the current snapshot without locking, and does not allocate up to a replication factor of 8.
     ///
     /// # Errors
-    /// [`RingError`]: the ring is empty, or too few of the key's owners are healthy.
+    /// Returns [`RingError`] if the ring is empty or too few of the key's replicas are healthy for a quorum.
     pub fn get(&self, key: u32, operation: Operation) -> Result<ReplicationSet, RingError> {
         let _traced = self.traced(key);
         let answer = self.snapshot.load_full().into_get(key, operation);
@@ -88,37 +91,40 @@ impl RingHandle {
         answer
     }
 
-    /// The one instance to ask for a key, also where its owner is gone: see [`Snapshot::owner`]. For work that any
-    /// instance can take over.
+    /// Returns a single owner for a key, or `None` if no instance can serve the operation.
+    ///
+    /// If none of the key's replicas can serve, this falls back to the next instance on the ring. Use it for work that
+    /// any instance can take over, and [`get`](Self::get) for stored data. See [`Snapshot::owner`].
     #[must_use]
     pub fn owner(&self, key: u32, operation: Operation) -> Option<Owner> {
         let _traced = self.traced(key);
         self.snapshot.load_full().into_owner(key, operation)
     }
 
-    /// A span `lookup`, where somebody wants that: what it takes to make one is more than the look-up itself.
+    /// Enters a `lookup` span only if debug logging is enabled, because creating a span costs more than the lookup.
     #[inline]
     fn traced(&self, key: u32) -> Option<tracing::span::EnteredSpan> {
         let wanted = tracing::Level::DEBUG <= tracing::level_filters::LevelFilter::current();
         wanted.then(|| tracing::debug_span!("lookup", ring = %self.name, key).entered())
     }
 
-    /// A look at the ring for one loop that asks it all the time.
+    /// Returns a per-task cached view of the ring, for lookups in hot loops.
     #[must_use]
     pub fn view(&self) -> RingView {
         RingView::new(self.snapshot.clone(), self.shadow.clone())
     }
 
-    /// All instances that must be asked to reach every key.
+    /// Returns the instances to query in order to cover every key.
     ///
     /// # Errors
-    /// [`RingError`], as [`RingHandle::get`].
+    /// Returns [`RingError`] if the ring is empty or so many instances are unhealthy that keys may be missing.
     pub fn get_all(&self, operation: Operation) -> Result<ReplicationSet, RingError> {
         self.snapshot.load_full().get_all(operation)
     }
 
-    /// Asks the owners of many keys, each once for all of its keys, and is ready when every key has a quorum: see
-    /// [`Snapshot::batch`].
+    /// Groups keys by replica and invokes `call` once per instance, with the indices of that instance's keys.
+    ///
+    /// The returned future completes when every key has a quorum. See [`Snapshot::batch`].
     pub fn batch<F, E>(
         &self,
         operation: Operation,
@@ -130,14 +136,14 @@ impl RingHandle {
     {
         let snapshot = self.snapshot.load_full();
         if let Some(shadow) = &self.shadow {
-            // As many as tell whether the stores agree: each is looked up once more.
+            // Each comparison costs another lookup, and 16 keys are enough to show whether the stores agree.
             keys.iter().take(16).for_each(|key| shadow.saw(*key, operation, &snapshot.replicas(*key, operation)));
         }
         snapshot.batch(operation, keys, call)
     }
 
-    /// The instances that a tenant's data is on, for shuffle sharding: see [`Snapshot::shuffle_shard`]. `size` is what
-    /// the application allows the tenant; 0 is all.
+    /// Returns a tenant's shuffle shard: a subset of `size` instances that is the same on every node. A `size` of 0
+    /// selects all instances. See [`Snapshot::shuffle_shard`].
     ///
     /// ```
     /// # use annulus::{RingHandle, RingError, key_hash, ring::Operation};
@@ -154,35 +160,36 @@ impl RingHandle {
         self.snapshot.load_full().shuffle_shard(tenant, size)
     }
 
-    /// The shard of a tenant, as large as the application says
-    /// ([`NodeBuilder::shard_sizes`](super::NodeBuilder::shard_sizes));
-    /// the whole ring where it says nothing.
+    /// Returns a tenant's shuffle shard, with the size given by
+    /// [`NodeBuilder::shard_sizes`](super::NodeBuilder::shard_sizes). Without that function, the shard is the whole
+    /// ring.
     #[must_use]
     pub fn tenant_shard(&self, tenant: &str) -> Shard {
         self.shuffle_shard(tenant, self.shard_size(tenant).unwrap_or(0))
     }
 
-    /// How many instances the application gives a tenant, 0 being all; `None` where it does not say.
+    /// Returns a tenant's shard size (0 means all instances), or `None` if
+    /// [`NodeBuilder::shard_sizes`](super::NodeBuilder::shard_sizes) was not set.
     #[must_use]
     pub fn shard_size(&self, tenant: &str) -> Option<usize> {
         self.shard_sizes.as_ref().map(|size| size(&self.name, tenant))
     }
 
-    /// [`RingHandle::shuffle_shard`] with all instances that were in it within the `lookback`: to read what was written
-    /// meanwhile. See [`Snapshot::shuffle_shard_with_lookback`].
+    /// Like [`RingHandle::shuffle_shard`], but also includes instances that were in the shard within the last
+    /// `lookback`. Use it to read data written during that period. See [`Snapshot::shuffle_shard_with_lookback`].
     #[must_use]
     pub fn shuffle_shard_with_lookback(&self, tenant: &str, size: usize, lookback: Duration) -> Shard {
         let now = self.shared.env.now().unix;
         self.snapshot.load_full().shuffle_shard_with_lookback(tenant, size, lookback, now)
     }
 
-    /// The snapshot itself, for many lookups that must agree with each other.
+    /// Returns the current snapshot. Use it when several lookups must see the same ring.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
     }
 
-    /// The id of this node's own instance.
+    /// Returns the id of this node's instance.
     #[cfg(feature = "routing")]
     pub(crate) fn own_id(&self) -> Option<&str> {
         self.shared.own.as_deref()
@@ -194,54 +201,54 @@ impl RingHandle {
         self.shared.routed.count(to);
     }
 
-    /// The ring value as last delivered by the store, tombstones included.
+    /// Returns the ring value last received from the store, including tombstones.
     #[must_use]
     pub fn desc(&self) -> Desc {
         self.snapshot.load().desc().clone()
     }
 
-    /// How this node's own instance is doing, or `None` when this node only reads the ring.
+    /// Returns the status of this node's instance, or `None` if the node only reads the ring.
     #[must_use]
     pub fn own(&self) -> Option<Arc<OwnInstance>> {
         self.heartbeat.as_ref().map(|heartbeat| heartbeat.own.load_full())
     }
 
-    /// Has this node's instance take reads only from now on, or writes again, and waits until the ring says so. It
-    /// keeps its tokens and its state: what changes is that shards of tenants are made of the others
-    /// ([`RingHandle::shuffle_shard`]), so that it empties before it goes. It is remembered over restarts, as long as
-    /// the ring has the instance.
+    /// Marks this node's instance as read-only, or as writable again, and waits until the ring shows the change.
+    ///
+    /// A read-only instance keeps its tokens and state, but [`RingHandle::shuffle_shard`] no longer selects it. This
+    /// drains the instance before it is removed. The flag survives restarts as long as the instance stays in the ring.
     ///
     /// # Errors
-    /// [`ReadOnlyError`] when this node only reads the ring, or has ended.
+    /// Returns [`ReadOnlyError`] if the node only reads the ring or has shut down.
     pub async fn set_read_only(&self, read_only: bool) -> Result<(), ReadOnlyError> {
         let (Some(keeper), Some(id)) = (&self.keeper, self.shared.own.as_deref()) else {
             return Err(ReadOnlyError::NotJoined { ring: self.name.to_string() });
         };
-        // Without an answer the node has ended, which is what the wait says.
+        // This fails only if the node has shut down, which the wait below reports.
         let _ = ask(keeper.clone(), u32::MAX, || SetReadOnly(read_only)).await;
         self.wait_until(|ring| ring.instance(id).is_some_and(|own| own.read_only == read_only)).await?;
         Ok(())
     }
 
-    /// Why this node is not ready to serve in this ring, if it is not.
+    /// Returns the reason why this node's instance is not ready to serve in this ring, if there is one.
     #[must_use]
     pub fn not_ready(&self) -> Option<NotReady> {
         let reason = self.own()?.not_ready.clone()?;
         Some(NotReady::Ring { ring: self.name.to_string(), reason })
     }
 
-    /// The ring for people and scripts.
+    /// Returns a serializable summary of the ring and its instances.
     #[must_use]
     pub fn status(&self) -> RingStatus {
         self.status_of(&self.snapshot())
     }
 
-    /// The same, with the tokens of every instance.
+    /// Like [`RingHandle::status`], but also lists the tokens of every instance.
     #[must_use]
     pub fn status_with_tokens(&self) -> RingStatus {
         let snapshot = self.snapshot();
         let mut status = self.status_of(&snapshot);
-        // Both are in the order of ids.
+        // Both lists are sorted by id.
         for (shown, instance) in status.instances.iter_mut().zip(snapshot.instances()) {
             shown.token_list = Some(instance.tokens.to_vec());
         }
@@ -253,43 +260,49 @@ impl RingHandle {
         RingStatus::of(&self.name, snapshot, own, self.shared.env.now())
     }
 
-    /// Waits until at least this many instances are ACTIVE and heartbeat. Lookups may need more: a quorum of the
-    /// replication factor.
+    /// Waits until at least `count` instances are ACTIVE and healthy.
+    ///
+    /// [`RingHandle::get`] needs a quorum of the replication factor, so wait for at least that many.
     ///
     /// # Errors
-    /// [`WaitError`], as [`RingHandle::wait_until`].
+    /// Returns [`WaitError`] if the node shuts down first.
     pub async fn wait_for_instances(&self, count: usize) -> Result<(), WaitError> {
         self.wait_until(|snapshot| snapshot.healthy_count(Operation::WriteNoExtend) >= count).await
     }
 
-    /// [`RingHandle::wait_for_instances`] for plain threads, which need no executor, and for so long at most.
+    /// Blocking version of [`RingHandle::wait_for_instances`], for threads without an executor.
     ///
-    /// Not for asynchronous code: it would hold up its thread.
+    /// Do not call this from asynchronous code, because it blocks the thread.
     ///
     /// # Errors
-    /// [`WaitError`] when the time is over, or the node has ended.
+    /// Returns [`WaitError`] if `longest` elapses or the node shuts down first.
     pub fn wait_for_instances_blocking(&self, count: usize, longest: Duration) -> Result<(), WaitError> {
         let late = WaitError::Late { ring: self.name.to_string(), after: longest };
         blocking::wait(&self.shared.env, longest, self.wait_for_instances(count)).unwrap_or(Err(late))
     }
 
-    /// Waits until the snapshot satisfies a condition; it is asked again with every new snapshot. Bound it with a
+    /// Waits until `condition` is true for the current snapshot, checking again for each new one. There is no built-in
     /// timeout.
     ///
     /// # Errors
-    /// [`WaitError`] when the node has ended, so that the condition cannot come true any more.
+    /// Returns [`WaitError`] if the node shuts down first.
     pub async fn wait_until(&self, condition: impl Fn(&Arc<Snapshot>) -> bool) -> Result<(), WaitError> {
         let look = move || condition(&self.snapshot()).then_some(());
         let waited = wait::until(self.shared.published.subscribe(), self.exit.clone(), look).await;
         waited.map_err(|exit| WaitError::Ended { ring: self.name.to_string(), exit })
     }
 
-    /// Removes an instance from the ring, as an operator does with one that will not come back. One that is alive
-    /// registers itself again with its next heartbeat. Of two stores, one that only the other has is removed there: it
-    /// may be of another cluster that came by an address of ours. Returns whether it was there.
+    /// Removes an instance that will not come back from the ring. Returns `true` if the instance was found.
+    ///
+    /// Forget a dead instance before you start a replacement with a different id. Otherwise keys that have both among
+    /// their replicas can lose their quorum while the replacement is JOINING. An instance that is still alive registers
+    /// again with its next heartbeat.
+    ///
+    /// During a migration, an instance that exists only in the secondary store is removed there. Such an instance may
+    /// come from another cluster that reused one of this cluster's addresses.
     ///
     /// # Errors
-    /// [`StoreError`] when the store could not be written.
+    /// Returns [`StoreError`] if the store could not be written.
     pub async fn forget(&self, id: &str) -> Result<bool, StoreError> {
         let forgotten = id.to_owned();
         let callback = Box::new(move |current: Option<&Value>| {
@@ -309,7 +322,7 @@ impl RingHandle {
     }
 }
 
-/// Buries an instance in the store that is not primary, if it is alive there.
+/// Writes a tombstone for an instance to the secondary store, if the instance exists there.
 async fn forget_in_other(mirror: &MirrorShared, key: &str, id: &str) -> Result<bool, StoreError> {
     let other = mirror.side(mirror.views.borrow().primary.other());
     let found = other.get_latest(key).await?;

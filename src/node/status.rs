@@ -1,4 +1,4 @@
-//! What a node shows of itself: made from published snapshots, so looking never disturbs it.
+//! Serializable status types. They are built from published snapshots, so reading them never blocks an actor.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 use crate::actors::guard::{ActorState, ChildStatus, Death};
 use crate::actors::heartbeat::shared::OwnInstance;
 
-/// One actor of the supervision tree.
+/// The status of one supervised actor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ActorStatus {
-    /// Its name, for example `heartbeat/ingester`.
+    /// The actor's name, such as `heartbeat/ingester`.
     pub name: String,
-    /// What it is doing.
+    /// The actor's current state.
     pub state: ActorState,
-    /// How often it was started again, by reason.
+    /// The number of restarts, by reason.
     pub restarts: BTreeMap<String, u64>,
-    /// How it died last.
+    /// The actor's most recent failure.
     pub last_death: Option<Death>,
-    /// How long ago that was, in milliseconds.
+    /// Time since that failure, in milliseconds.
     pub last_death_ms_ago: Option<u64>,
 }
 
@@ -39,60 +39,60 @@ impl ActorStatus {
         }
     }
 
-    /// Restarts of every kind together.
+    /// Returns the number of restarts for all reasons.
     #[must_use]
     pub fn total_restarts(&self) -> u64 {
         self.restarts.values().sum()
     }
 }
 
-/// A ring for people and scripts.
+/// A serializable summary of a ring.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RingStatus {
-    /// Its name.
+    /// The ring's name.
     pub name: String,
-    /// The structural digest, heartbeats left out: equal digests mean equal owners.
+    /// A hash of the ring that excludes heartbeats. Rings with equal digests assign keys to the same owners.
     pub digest: String,
-    /// How many replicas a key has, as this node reads the ring.
+    /// The number of replicas per key, as configured on this node.
     pub replication_factor: usize,
-    /// Whether they are in different zones.
+    /// Whether a key's replicas are placed in different zones.
     pub zone_awareness: bool,
-    /// Its instances, by id.
+    /// The instances, sorted by id.
     pub instances: Vec<InstanceStatus>,
-    /// How this node's own instance is doing; absent when it only reads the ring.
+    /// The status of this node's instance, or `None` if the node only reads the ring.
     pub own: Option<OwnInstance>,
 }
 
-/// One instance of a ring.
+/// The status of one instance in a ring.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct InstanceStatus {
-    /// Its id.
+    /// The instance's id.
     pub id: String,
-    /// Its state.
+    /// The instance's lifecycle state.
     pub state: InstanceState,
-    /// Where the application's peers dial it.
+    /// The address at which the application's peers reach the instance.
     pub address: String,
-    /// Its failure domain.
+    /// The instance's zone (failure domain).
     pub zone: String,
-    /// Unix time of its last heartbeat, in seconds.
+    /// Unix time of the last heartbeat, in seconds.
     pub timestamp: i64,
-    /// How long ago that was, in seconds; below 0 when it is dated ahead of this node's clock.
+    /// Age of the last heartbeat, in seconds. Negative if the timestamp is ahead of this node's clock.
     pub heartbeat_age_s: i64,
-    /// Whether its heartbeat is recent enough.
+    /// Whether the last heartbeat is recent enough.
     pub healthy: bool,
-    /// Whether it is dated so far ahead that it is no sign of life. Grafana nodes count it as healthy nonetheless,
-    /// until it is forgotten.
+    /// Whether the heartbeat is so far in the future that this node does not accept it as a sign of life. dskit nodes
+    /// (Mimir, Loki, Tempo) still count such an instance as healthy until it is forgotten.
     pub dated_ahead: bool,
-    /// Unix time of its registration, in seconds; 0 when unknown.
+    /// Unix time of registration, in seconds, or 0 if unknown.
     pub registered_timestamp: i64,
-    /// Whether it takes no writes.
+    /// Whether the instance is marked read-only.
     pub read_only: bool,
-    /// How many tokens it holds.
+    /// The number of tokens.
     pub tokens: usize,
-    /// The tokens, where they were asked for.
+    /// The tokens themselves, if they were requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_list: Option<Vec<u32>>,
-    /// The share of the key space that it owns, between 0 and 1, among the tokens of its zone.
+    /// The instance's share of the key space, from 0 to 1, among the tokens of its zone.
     pub ownership: f64,
 }
 

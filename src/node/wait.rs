@@ -1,13 +1,13 @@
-//! Waiting for what a node publishes.
+//! Waits for a condition on a node's published state.
 
 use tokio::sync::watch;
 
 use crate::actors::exit::{Exit, ended};
 
-/// Waits until `look` finds something. It looks at once, and again after each publication.
+/// Waits until `look` returns a value. Calls it immediately, and again after each published update.
 ///
 /// # Errors
-/// How the node ended, when there is nothing to come any more.
+/// Returns the node's [`Exit`] if the node shuts down first.
 pub(super) async fn until<N, T>(
     mut published: watch::Receiver<N>,
     mut exit: watch::Receiver<Option<Exit>>,

@@ -1,4 +1,4 @@
-//! The same layer as a middleware of actix-web.
+//! Implements actix-web's middleware traits for [`RouteLayer`].
 
 use std::future::{Ready, ready};
 use std::io;
@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use super::forward::ForwardedBody;
 use super::{RouteLayer, Routed, Router};
 
-/// How many parts of a body wait between the two sides, which live on threads of their own.
+/// The number of body chunks buffered between the server and the client, which may run on different threads.
 const PARTS: usize = 4;
 
 impl<S, K, B> Transform<S, ServiceRequest> for RouteLayer<K>
@@ -41,7 +41,7 @@ where
     type Future = Ready<Result<Self::Transform, ()>>;
 
     fn new_transform(&self, inner: S) -> Self::Future {
-        // One for each worker: a handler that blocks holds up no other's connections.
+        // Each worker gets its own connection pool, so a blocking handler cannot stall other workers' connections.
         let router = Router { forwarder: self.router.forwarder.apart(), ..Router::clone(&self.router) };
         ready(Ok(Routed { inner, router: Arc::new(router), key: self.key.clone() }))
     }
@@ -83,7 +83,7 @@ where
     }
 }
 
-/// The head of a request. The two speak of versions of `http` that do not know each other.
+/// Converts a request head. actix-web and hyper use incompatible versions of the `http` crate.
 fn head(request: &HttpRequest) -> Result<Parts, ::http::Error> {
     let mut head = Request::builder().method(request.method().as_str()).uri(request.uri().to_string());
     if request.version() == actix_web::http::Version::HTTP_2 {
@@ -102,7 +102,7 @@ fn translated(answer: Response<ForwardedBody>) -> HttpResponse<BoxBody> {
     for (name, value) in &head.headers {
         response.append_header((name.as_str(), value.as_bytes()));
     }
-    // That of a HEAD says how long the body of a GET would be.
+    // Prefer the header: a HEAD response has no body but reports the length that a GET would return.
     let length = length(&head.headers).or(body.size_hint().exact().filter(|length| *length > 0));
     let parts = body.into_data_stream().map(|part| part.map_err(io::Error::other));
     match length {
@@ -111,7 +111,7 @@ fn translated(answer: Response<ForwardedBody>) -> HttpResponse<BoxBody> {
     }
 }
 
-/// A body that is read on the thread of its connection, for a client that is on any.
+/// A request body that is read on its connection's thread and passed through a channel to a client on any thread.
 struct Piped {
     parts: mpsc::Receiver<io::Result<Bytes>>,
     length: Option<u64>,

@@ -1,4 +1,4 @@
-//! Sending a request to another instance.
+//! Forwards a request to another instance.
 
 use std::fmt;
 use std::pin::{Pin, pin};
@@ -27,16 +27,16 @@ use tracing::Instrument as _;
 
 use crate::actors::ring_watcher::routed::RoutedTo;
 
-/// Any error.
+/// A type-erased error.
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The body of an answer of another instance.
+/// The body of a response from another instance, or of an error response from the routing layer.
 pub type ForwardedBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// How long a connection may take: who is gone should not cost much of the deadline.
+/// The connect timeout. It is short so that a dead instance uses little of the deadline.
 const CONNECT: Duration = Duration::from_secs(2);
 
-/// What belongs to one connection (RFC 9110 §7.6.1).
+/// Hop-by-hop headers, which must not be forwarded (RFC 9110 §7.6.1).
 const OF_CONNECTION: [HeaderName; 8] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -48,10 +48,10 @@ const OF_CONNECTION: [HeaderName; 8] = [
     UPGRADE,
 ];
 
-/// A node that is gone without a word, and whose connection was kept.
+/// The TCP keepalive time and user timeout. They detect pooled connections to a node that has vanished.
 const SILENT: Duration = Duration::from_secs(10);
 
-/// Sends requests on, a bounded number at a time.
+/// Forwards requests, with a limit on the number in flight.
 #[derive(Clone)]
 pub(super) struct Forwarder {
     client: Client<HttpConnector, ForwardedBody>,
@@ -82,13 +82,13 @@ impl Forwarder {
         self.slots = Arc::new(Semaphore::new(most.min(Semaphore::MAX_PERMITS)));
     }
 
-    /// The same with connections of its own, for a thread that others must not hold up.
+    /// Returns a clone with its own connection pool, for a thread that other threads must not stall.
     #[cfg(feature = "actix-web")]
     pub(super) fn apart(&self) -> Self {
         Self { client: client(), ..self.clone() }
     }
 
-    /// Has one of the owners answer, the first one if it does.
+    /// Tries the owners in order and returns the first usable response.
     pub(super) async fn forward<B>(
         &self,
         owners: &[Arc<str>],
@@ -105,13 +105,13 @@ impl Forwarder {
         let is_small = body.size_hint().upper().is_some_and(|upper| upper <= self.most_buffered);
         let bodies = match is_small {
             false => Again::Unread(Arc::new(Mutex::new(Some(body.map_err(Into::into).boxed_unsync()))), moved),
-            // What is announced as small may be larger all the same.
+            // Enforce the limit, because a body can be larger than its size hint.
             true => {
                 let most = usize::try_from(self.most_buffered).unwrap_or(usize::MAX);
                 match tokio::time::timeout_at(until, Limited::new(body, most).collect()).await {
                     Ok(Ok(body)) => Again::Whole(body.to_bytes()),
                     Ok(Err(error)) => {
-                        let reason = format!("the request broke off: {error}");
+                        let reason = format!("failed to read the request body: {error}");
                         return (refusal(StatusCode::BAD_REQUEST, reason), RoutedTo::Unanswered);
                     }
                     Err(_) => return (late(), RoutedTo::Unanswered),
@@ -120,7 +120,7 @@ impl Forwarder {
         };
         let Ok(slot) = self.slots.clone().try_acquire_owned() else {
             let mut answer =
-                refusal(StatusCode::SERVICE_UNAVAILABLE, "too many requests are under way to other instances");
+                refusal(StatusCode::SERVICE_UNAVAILABLE, "too many forwarded requests are in flight; retry later");
             answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
             return (answer, RoutedTo::Overloaded);
         };
@@ -128,22 +128,22 @@ impl Forwarder {
         for (attempt, owner) in owners.iter().enumerate() {
             let Some(body) = bodies.next() else { break };
             let Some(request) = request(&head, owner, body) else {
-                reasons.push(format!("{owner} is no address of an HTTP server"));
+                reasons.push(format!("{owner} is not a valid HTTP address"));
                 continue;
             };
             let sent = self.client.request(request).instrument(tracing::debug_span!("forward", to = %owner));
             let left = u32::try_from(owners.len() - attempt).unwrap_or(u32::MAX);
-            // One that hangs leaves time for the others, where they may be asked.
+            // If a retry is possible, split the remaining time so that a hanging owner cannot use all of it.
             let leaves_time = left > 1 && may_repeat && matches!(bodies, Again::Whole(_));
             let end = match leaves_time {
                 true => Instant::now() + until.saturating_duration_since(Instant::now()) / left,
                 false => until,
             };
             match self.in_time(sent, end, &mut moves, &mut until).await {
-                None if leaves_time => reasons.push(format!("{owner} does not answer")),
+                None if leaves_time => reasons.push(format!("{owner} did not respond in time")),
                 None => return (late(), RoutedTo::Unanswered),
                 Some(Ok(answer)) => {
-                    // It is going, or what stands before it has lost it; unless nobody else may be asked.
+                    // 502 or 503 means that the owner is leaving or its proxy cannot reach it. Retry if possible.
                     let is_last = left == 1 || !may_repeat || !bodies.is_there();
                     if is_last || !is_gone(answer.status()) {
                         let outcome = if attempt == 0 { RoutedTo::Forwarded } else { RoutedTo::Retried };
@@ -153,7 +153,7 @@ impl Forwarder {
                 }
                 Some(Err(error)) => {
                     reasons.push(format!("{owner}: {}", Causes(&error)));
-                    // What never went out was done by nobody.
+                    // A request that failed to connect was never processed, so it is always safe to retry.
                     if !may_repeat && !error.is_connect() {
                         break;
                     }
@@ -164,7 +164,7 @@ impl Forwarder {
         (refusal(StatusCode::BAD_GATEWAY, reason), RoutedTo::Unanswered)
     }
 
-    /// The answer, if it begins in time. While a body is on its way, there is time.
+    /// Waits for the response until `end`. Progress in sending a streamed body restarts the deadline.
     async fn in_time<T>(
         &self,
         sent: impl Future<Output = T>,
@@ -192,10 +192,10 @@ fn after(time: Duration) -> Instant {
     Instant::now() + time.min(FAR)
 }
 
-/// A body, for as many attempts as it allows.
+/// A request body that may be reusable for another attempt.
 enum Again {
     Whole(Bytes),
-    /// It can be sent until somebody has begun to read it. Whoever does says so each time.
+    /// A streamed body, reusable until it is first read. Each read is signalled on the channel.
     Unread(Arc<Mutex<Option<ForwardedBody>>>, watch::Sender<()>),
 }
 
@@ -218,7 +218,7 @@ impl Again {
     }
 }
 
-/// A body that goes back to its place if nobody has read it.
+/// A borrowed streamed body. If it is dropped unread, it returns to its slot for the next attempt.
 struct Lent {
     body: Option<ForwardedBody>,
     place: Arc<Mutex<Option<ForwardedBody>>>,
@@ -245,12 +245,12 @@ impl Body for Lent {
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        // Once it was read from, this place is nobody's.
+        // After the first read, `place` is a detached slot, so the body is discarded.
         *self.place.lock() = self.body.take();
     }
 }
 
-/// The request as this instance gets it.
+/// Builds the request to send to `owner`.
 fn request(head: &Parts, owner: &str, body: ForwardedBody) -> Option<Request<ForwardedBody>> {
     let uri = asked(head);
     let path = uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
@@ -259,18 +259,18 @@ fn request(head: &Parts, owner: &str, body: ForwardedBody) -> Option<Request<For
     let mut request = Request::new(body);
     (*request.method_mut(), *request.uri_mut(), *request.version_mut()) = (head.method.clone(), to, Version::HTTP_11);
     *request.headers_mut() = head.headers.clone();
-    // RFC 9112 §3.2.2: what a target says is the host, whatever the header has.
+    // RFC 9112 §3.2.2: the authority in the request target overrides the Host header.
     if let Some(host) = uri.authority().and_then(|authority| authority.as_str().rsplit('@').next()) {
         request.headers_mut().insert(HOST, HeaderValue::from_str(host).ok()?);
     }
     if !has_length {
-        // Without it a GET would lose its body.
+        // Without this header, the body of a GET would be dropped.
         request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     Some(request)
 }
 
-/// What the client asked for: where axum nests routers, the inner ones see the rest of the path only.
+/// Returns the URI that the client requested. Nested axum routers see only the rest of the path.
 fn asked(head: &Parts) -> &Uri {
     #[cfg(feature = "axum")]
     if let Some(axum::extract::OriginalUri(uri)) = head.extensions.get() {
@@ -279,7 +279,7 @@ fn asked(head: &Parts) -> &Uri {
     &head.uri
 }
 
-/// An answer, which has its place among the requests under way until it has ended.
+/// Boxes a response. Its body holds the in-flight permit until it is dropped.
 fn boxed(answer: Response<Incoming>, slot: OwnedSemaphorePermit) -> Response<ForwardedBody> {
     let to_any = move |error: hyper::Error| {
         let _kept = &slot;
@@ -290,7 +290,7 @@ fn boxed(answer: Response<Incoming>, slot: OwnedSemaphorePermit) -> Response<For
     answer
 }
 
-/// Whether the instance says by this that it does not serve, so that another one should.
+/// Returns whether this status means that the instance is not serving, so that another owner should be tried.
 fn is_gone(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE)
 }
@@ -312,7 +312,7 @@ fn late() -> Response<ForwardedBody> {
     refusal(StatusCode::GATEWAY_TIMEOUT, "no owner of this request's key answered in time")
 }
 
-/// An answer of our own.
+/// Builds an error response.
 pub(super) fn refusal(status: StatusCode, reason: impl Into<String>) -> Response<ForwardedBody> {
     let body = Full::new(Bytes::from(reason.into() + "\n")).map_err(Into::into).boxed_unsync();
     let mut answer = Response::new(body);
@@ -320,7 +320,7 @@ pub(super) fn refusal(status: StatusCode, reason: impl Into<String>) -> Response
     answer
 }
 
-/// An error with what caused it: by itself it says "client error" and no more.
+/// Displays an error's root cause. hyper's own message is only "client error".
 struct Causes<'a>(&'a Error);
 
 impl fmt::Display for Causes<'_> {

@@ -1,44 +1,44 @@
-//! The two forms of the page of metrics.
+//! The two exposition formats for metrics.
 //!
-//! A node writes `OpenMetrics`. Scrapers that cannot read that ask for the older text format, or for nothing in
-//! particular; it is made from the same page.
+//! A node encodes `OpenMetrics`. For scrapers that do not request it, the page is converted to the older Prometheus
+//! text format.
 
 use std::fmt::{self, Write};
 
-/// In which form metrics are written.
+/// An exposition format for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MetricsFormat {
     /// `OpenMetrics` 1.0.
     #[default]
     OpenMetrics,
-    /// The text format of Prometheus, version 0.0.4.
+    /// The Prometheus text format, version 0.0.4.
     Text,
 }
 
-/// How metrics are written, for a host that shows them among its own.
+/// Options for [`Node::encode_metrics`](crate::Node::encode_metrics).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Exposition<'a> {
-    /// The form.
+    /// The exposition format.
     pub format: MetricsFormat,
-    /// What the names begin with, for example `myapp_`. Default: nothing, so that dashboards made for Annulus fit.
+    /// A prefix for all metric names, such as `myapp_`. Default: empty, which the Annulus dashboards expect.
     pub prefix: &'a str,
-    /// What those names begin with, besides, that Grafana's databases prefix, too: `cortex_` as in Mimir, `loki_` or
-    /// `tempo_`, so that their dashboards fit. Default: nothing.
+    /// An additional prefix for the metrics that Grafana's databases prefix, so that their dashboards work: `cortex_`
+    /// for Mimir, `loki_` or `tempo_`. Default: empty.
     pub grafana_prefix: &'a str,
-    /// Whether `process_…` is on the page, too: CPU, memory, open files. For whoever has no page of his own that says
-    /// it. There on Linux only. Default: no.
+    /// Whether to include the `process_…` metrics (CPU, memory, open files). Enable this if the application does not
+    /// export them itself. Linux only. Default: `false`.
     pub process: bool,
 }
 
 impl Exposition<'_> {
-    /// What a metric is called on this page.
+    /// Returns a metric's name with its prefixes.
     pub(super) fn name(&self, name: &str) -> String {
         let grafana_prefix = if is_prefixed(name, self.grafana_prefix) { self.grafana_prefix } else { "" };
         [self.prefix, grafana_prefix, name].concat()
     }
 }
 
-/// Whether Grafana's databases put this prefix in front of a name. Mimir leaves what is about members as it is.
+/// Returns whether Grafana's databases add this prefix to the name. Mimir does not prefix memberlist metrics.
 fn is_prefixed(name: &str, prefix: &str) -> bool {
     match name {
         _ if ["annulus_", "process_"].iter().any(|own| name.starts_with(own)) => false,
@@ -56,14 +56,14 @@ impl From<MetricsFormat> for Exposition<'_> {
 }
 
 impl MetricsFormat {
-    /// The form that the header `Accept` of a scraper asks for. `OpenMetrics` must be named: everything else is
-    /// answered with the text format, as by the exporters that people know.
+    /// Returns the format for a scraper's `Accept` header. As with common exporters, the result is the text format
+    /// unless the header explicitly requests `OpenMetrics`.
     #[must_use]
     pub fn accepted(accept: &str) -> Self {
         if wants_open_metrics(accept) { Self::OpenMetrics } else { Self::Text }
     }
 
-    /// The content type of a page in this form.
+    /// Returns the `Content-Type` of this format.
     #[must_use]
     pub const fn content_type(self) -> &'static str {
         match self {
@@ -72,7 +72,7 @@ impl MetricsFormat {
         }
     }
 
-    /// What must stand at the end of a page, behind everything that a host adds to it.
+    /// Returns the marker that must end a page, after any metrics that the application adds.
     #[must_use]
     pub const fn end(self) -> &'static str {
         match self {
@@ -82,14 +82,13 @@ impl MetricsFormat {
     }
 }
 
-/// Whether the header `Accept` prefers `OpenMetrics`, which must be named: everything else is answered with the text
-/// format, as by the exporters that people know.
+/// Returns whether an `Accept` header names `OpenMetrics` and does not prefer the text format.
 fn wants_open_metrics(accept: &str) -> bool {
     let quality = |wanted: &str| {
         let of = |range: &str| {
             let mut parts = range.split(';').map(str::trim);
             let named = parts.next().is_some_and(|name| name.eq_ignore_ascii_case(wanted));
-            // What cannot be read counts as 1, which is what a missing one means.
+            // A missing or invalid quality value counts as 1.
             let weight = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
             named.then(|| weight.and_then(|text| text.parse::<f64>().ok()).unwrap_or(1.0))
         };
@@ -102,9 +101,9 @@ fn wants_open_metrics(accept: &str) -> bool {
         .is_some_and(|open| open > 0.0 && quality("text/plain").is_none_or(|text| open >= text))
 }
 
-/// Writes a page of `OpenMetrics` in the text format. There a counter is called as its samples are, the ends of buckets
-/// are written as Go writes numbers, and neither units nor an end are marked. Of kind `unknown` are counters without
-/// `_total` alone, and here they may be such.
+/// Converts an `OpenMetrics` page to the text format. Counter families get the `_total` suffix, bucket bounds are
+/// formatted as in Go, and units and the end marker are dropped. Type `unknown` becomes `counter`, because it is only
+/// used for counters without `_total`, which the text format allows.
 pub(super) fn write_text_format(open_metrics: &str, writer: &mut impl Write) -> fmt::Result {
     let counters: std::collections::HashSet<&str> =
         open_metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
@@ -126,10 +125,10 @@ pub(super) fn write_text_format(open_metrics: &str, writer: &mut impl Write) -> 
     Ok(())
 }
 
-/// How the labels of a bucket begin.
+/// The text that precedes a bucket's upper bound.
 const BUCKET: &str = "_bucket{le=\"";
 
-/// Of a bucket whose end is a whole number: the metric's name, the end without `.0`, and the rest of the line.
+/// Splits a bucket line with an integer bound into the metric name, the bound without `.0`, and the rest.
 fn whole_end(line: &str) -> Option<(&str, &str, &str)> {
     let (name, labels) = line.split_once(BUCKET).filter(|(name, _)| !name.contains('{'))?;
     let (end, rest) = labels.split_once('"')?;

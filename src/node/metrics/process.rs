@@ -1,6 +1,6 @@
-//! What the process takes of its machine, by the names that the clients of Prometheus have for it on Linux.
+//! Process metrics, with the names that Prometheus clients use on Linux.
 //!
-//! It is read from `/proc`, as they do. Elsewhere, and where something cannot be read, it is left out.
+//! The values come from `/proc`. A metric is omitted on other platforms, or if it cannot be read.
 
 use std::fs;
 
@@ -9,35 +9,33 @@ use prometheus_client::metrics::MetricType;
 use super::view::one;
 use super::{Metric, Sample};
 
-/// In which parts of a second Linux tells times to programs: `USER_HZ`, which is the same wherever Rust runs on Linux.
+/// Clock ticks per second in `/proc` (`USER_HZ`). It is the same on all Linux targets that Rust supports.
 const TICKS: f64 = 100.0;
 
-/// For pages that are a node's own: a host has its own page, with its own process on it.
+/// Used only on a node's own page by default, because an application's page has its own process metrics.
 pub(super) static METRICS: &[Metric] = &[
-    counter("process_cpu_seconds", "Time on processors, in user and system mode", |_| {
+    counter("process_cpu_seconds", "User and system CPU time", |_| {
         let stat = Stat::read()?;
         one((stat.field(14)? + stat.field(15)?) / TICKS)
     }),
     gauge("process_open_fds", "Open file descriptors", |_| one(fs::read_dir("/proc/self/fd").ok()?.count())),
-    gauge("process_max_fds", "Most file descriptors that may be open", |_| one(limit("Max open files")?)),
-    gauge("process_virtual_memory_bytes", "Virtual memory", |_| one(Stat::read()?.field(23)?)),
-    gauge("process_virtual_memory_max_bytes", "Most virtual memory that may be had", |_| {
-        one(limit("Max address space")?)
-    }),
-    gauge("process_resident_memory_bytes", "Resident memory", |_| {
+    gauge("process_max_fds", "Maximum number of open file descriptors", |_| one(limit("Max open files")?)),
+    gauge("process_virtual_memory_bytes", "Virtual memory size", |_| one(Stat::read()?.field(23)?)),
+    gauge("process_virtual_memory_max_bytes", "Maximum virtual memory size", |_| one(limit("Max address space")?)),
+    gauge("process_resident_memory_bytes", "Resident memory size", |_| {
         let status = fs::read_to_string("/proc/self/status").ok()?;
         let kilobytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
         one(kilobytes?.trim().parse::<u64>().ok()? * 1024)
     }),
-    gauge("process_start_time_seconds", "When the process started, unix seconds", |_| {
+    gauge("process_start_time_seconds", "Start time of the process, in Unix seconds", |_| {
         let machine = fs::read_to_string("/proc/stat").ok()?;
         let booted = machine.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse::<f64>().ok());
         one(booted? + Stat::read()?.field(22)? / TICKS)
     }),
-    counter("process_network_receive_bytes", "Bytes that came over the process's network", |_| {
+    counter("process_network_receive_bytes", "Bytes received in the process's network namespace", |_| {
         one(octets(&fs::read_to_string("/proc/self/net/netstat").ok()?, "InOctets")?)
     }),
-    counter("process_network_transmit_bytes", "Bytes that went over the process's network", |_| {
+    counter("process_network_transmit_bytes", "Bytes sent in the process's network namespace", |_| {
         one(octets(&fs::read_to_string("/proc/self/net/netstat").ok()?, "OutOctets")?)
     }),
 ];
@@ -52,7 +50,7 @@ const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
     Metric { name, help, kind: MetricType::Counter, labels: &[], read }
 }
 
-/// `/proc/self/stat`, from behind the name of the program: that may contain anything.
+/// The part of `/proc/self/stat` after the program name, which may contain any character.
 struct Stat(String);
 
 impl Stat {
@@ -61,20 +59,20 @@ impl Stat {
         Some(Self(stat.rsplit_once(')')?.1.to_owned()))
     }
 
-    /// A field by its number in proc(5); the first behind the name is 3.
+    /// Returns a field by its number in proc(5). The first field after the name is 3.
     fn field(&self, number: usize) -> Option<f64> {
         self.0.split_whitespace().nth(number.checked_sub(3)?)?.parse().ok()
     }
 }
 
-/// A limit that is in force. No limit is the largest number of 64 bits, as for others.
+/// Returns a soft limit. "unlimited" becomes `u64::MAX`, as in other clients.
 fn limit(name: &str) -> Option<f64> {
     let limits = fs::read_to_string("/proc/self/limits").ok()?;
     let soft = limits.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next())?;
     if soft == "unlimited" { Some(u64::MAX as f64) } else { soft.parse().ok() }
 }
 
-/// A counter of `netstat`: a line has the names, and the next one their values.
+/// Returns an `IpExt` counter from `netstat`, where one line has the names and the next has the values.
 fn octets(netstat: &str, name: &str) -> Option<u64> {
     let lines: Vec<&str> = netstat.lines().filter(|line| line.starts_with("IpExt:")).collect();
     let [names, values] = lines[..] else { return None };

@@ -1,5 +1,5 @@
-//! The tables of all metrics, one for each part of a node. Names that exist in the Grafana stack are theirs, so that
-//! its dashboards and alerts work.
+//! The metric tables, one for each part of a node. Metrics that also exist in dskit keep dskit's names, so that
+//! existing dashboards and alerts work.
 
 mod members;
 mod migration;
@@ -19,12 +19,12 @@ const fn gauge(name: &'static str, help: &'static str, labels: &'static [&'stati
     Metric { name, help, kind: MetricType::Gauge, labels, read }
 }
 
-/// `_total` is put behind its name.
+/// The encoder appends `_total` to the name.
 const fn counter(name: &'static str, help: &'static str, labels: &'static [&'static str], read: Read) -> Metric {
     Metric { name, help, kind: MetricType::Counter, labels, read }
 }
 
-/// A counter that dskit gave a name without `_total`. `OpenMetrics` has no such thing, so there its kind is not said.
+/// A counter whose dskit name lacks `_total`. `OpenMetrics` does not allow that, so its type is `unknown` there.
 const fn bare_counter(name: &'static str, help: &'static str, labels: &'static [&'static str], read: Read) -> Metric {
     Metric { name, help, kind: MetricType::Unknown, labels, read }
 }
@@ -33,7 +33,7 @@ const fn histogram(name: &'static str, help: &'static str, labels: &'static [&'s
     Metric { name, help, kind: MetricType::Histogram, labels, read }
 }
 
-/// Every metric of a node, in the order of the page.
+/// Returns every metric of a node, in page order.
 pub(super) fn all() -> impl Iterator<Item = &'static Metric> {
     let tables =
         [members::METRICS, store::METRICS, transport::METRICS, rings::METRICS, migration::METRICS, node::METRICS];

@@ -1,25 +1,25 @@
-//! Every metric that dskit registers, and what this node has in its place. Read by the test that writes
-//! `docs/reference/metrics.md`; `tests/metrics_parity.rs` holds that page against a running dskit.
+//! Every metric that dskit registers, and its Annulus equivalent. The test that generates `docs/reference/metrics.md`
+//! reads this list, and `tests/metrics_parity.rs` checks that page against a running dskit.
 
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
 
-/// A metric of dskit's.
+/// A dskit metric.
 pub(super) struct Upstream {
-    /// As on the page of a program that prefixes nothing.
+    /// The name without any prefix.
     pub(super) name: &'static str,
     pub(super) kind: MetricType,
-    /// Those that dskit's rings and lifecyclers add to a store's metrics (`kv_name`) included.
+    /// Includes the labels that dskit's rings and lifecyclers add to store metrics (`kv_name`).
     pub(super) labels: &'static [&'static str],
     pub(super) here: Here,
 }
 
-/// What this node has in place of a metric.
+/// How Annulus supports a dskit metric.
 pub(super) enum Here {
-    /// The same.
+    /// Exported with the same meaning.
     Same,
-    /// The same name, and something to know about it.
+    /// Exported under the same name, with a note.
     But(&'static str),
-    /// Nothing, and why.
+    /// Not exported, with the reason.
     Not(&'static str),
 }
 
@@ -29,7 +29,7 @@ const fn row(name: &'static str, kind: MetricType, labels: &'static [&'static st
     Upstream { name, kind, labels, here }
 }
 
-/// All of them, by the package that registers them.
+/// dskit's metrics, grouped by the Go package that registers them.
 pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
     (
         "kv",
@@ -38,15 +38,20 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "kv_request_duration_seconds",
                 Histogram,
                 &["kv_name", "operation", "role", "status_code", "type"],
-                But("of a watch it is the time to its first answer; in dskit, how long it was open"),
+                But("for a watch, the time to its first response; dskit reports how long the watch was open"),
             ),
             row(
                 "multikv_mirror_enabled",
                 Gauge,
                 &["kv_name"],
-                But("one for all rings, as there is one pair of stores"),
+                But("one series for all rings, which share one pair of stores"),
             ),
-            row("multikv_mirror_write_errors_total", Counter, &["kv_name"], But("attempts that are made again")),
+            row(
+                "multikv_mirror_write_errors_total",
+                Counter,
+                &["kv_name"],
+                But("counts failed attempts, which are retried"),
+            ),
             row("multikv_mirror_writes_total", Counter, &["kv_name"], Same),
             row("multikv_primary_store", Gauge, &["kv_name", "store"], Same),
         ],
@@ -57,7 +62,7 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
             "consul_request_duration_seconds",
             Histogram,
             &["kv_name", "operation", "status_code"],
-            But("without the requests by which a watch waits for news; one for all rings"),
+            But("excludes the blocking queries of watches; all rings are counted together"),
         )],
     ),
     (
@@ -73,13 +78,13 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "memberlist_client_kv_store_value_tombstones",
                 Gauge,
                 &["key"],
-                But("64 keys at most, and `(others)` for the rest"),
+                But("at most 64 keys; the rest are counted as `(others)`"),
             ),
             row(
                 "memberlist_client_kv_store_value_tombstones_removed_total",
                 Counter,
                 &["key"],
-                But("64 keys at most, and `(others)` for the rest"),
+                But("at most 64 keys; the rest are counted as `(others)`"),
             ),
             row("memberlist_client_messages_in_broadcast_queue", Gauge, &["queue"], Same),
             row("memberlist_client_messages_in_broadcast_queue_bytes", Gauge, &[], Same),
@@ -89,15 +94,15 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
             row("memberlist_client_received_broadcasts_dropped_total", Counter, &[], But("counts batches")),
             row("memberlist_client_received_broadcasts_invalid_total", Counter, &[], Same),
             row("memberlist_client_received_broadcasts_total", Counter, &[], Same),
-            row("memberlist_client_state_pulls_bytes_total", Counter, &[], But("sent, as in dskit")),
-            row("memberlist_client_state_pulls_total", Counter, &[], But("sent, as in dskit")),
-            row("memberlist_client_state_pushes_bytes_total", Counter, &[], But("received, as in dskit")),
-            row("memberlist_client_state_pushes_total", Counter, &[], But("received, as in dskit")),
+            row("memberlist_client_state_pulls_bytes_total", Counter, &[], But("counts sent states, as in dskit")),
+            row("memberlist_client_state_pulls_total", Counter, &[], But("counts sent states, as in dskit")),
+            row("memberlist_client_state_pushes_bytes_total", Counter, &[], But("counts received states, as in dskit")),
+            row("memberlist_client_state_pushes_total", Counter, &[], But("counts received states, as in dskit")),
             row(
                 "memberlist_client_watch_prefix_dropped_notifications",
                 Counter,
                 &["prefix"],
-                But("the latest of each key comes all the same; 32 prefixes at most, and `(others)` for the rest"),
+                But("the latest value of each key is still delivered; at most 32 prefixes, then `(others)`"),
             ),
             row("memberlist_client_zone_aware_routing_select_nodes_skipped_total", Counter, &[], Same),
             row("memberlist_client_zone_aware_routing_select_nodes_total", Counter, &[], Same),
@@ -128,9 +133,14 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "partition_ring_lifecycler_reconciles_failed_total",
                 Counter,
                 &["name", "type"],
-                But("both types at once"),
+                But("both `type` values have the same count"),
             ),
-            row("partition_ring_lifecycler_reconciles_total", Counter, &["name", "type"], But("both types at once")),
+            row(
+                "partition_ring_lifecycler_reconciles_total",
+                Counter,
+                &["name", "type"],
+                But("both `type` values have the same count"),
+            ),
             row("partition_ring_partitions", Gauge, &["name", "state"], Same),
             row("ring_member_heartbeats_total", Counter, &["name"], Same),
             row("ring_member_tokens_owned", Gauge, &["name"], Same),
@@ -140,7 +150,7 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "ring_oldest_member_timestamp",
                 Gauge,
                 &["name", "state"],
-                But("nothing for a state that no instance is in; in dskit, 0"),
+                But("absent for a state without instances; dskit reports 0"),
             ),
             row("ring_tokens_total", Gauge, &["name"], Same),
             row("ring_zone_members", Gauge, &["name", "state", "zone"], Same),
@@ -148,7 +158,7 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "shutdown_duration_seconds",
                 Histogram,
                 &["name", "op", "status"],
-                But("where the application hands data over; `op` is always `transfer`"),
+                But("only if the application registers a hand-over; `op` is always `transfer`"),
             ),
         ],
     ),
@@ -195,10 +205,9 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
     ),
 ];
 
-/// What memberlist counts by itself, and the metric here that says it; empty where none does.
+/// memberlist's own metrics, each with the Annulus equivalent, or an empty string if there is none.
 ///
-/// dskit offers it a place on the page, by names with the type in front. Programs take it that are built with the tag
-/// `hashicorpmetrics`.
+/// dskit exports them with their type as a prefix, and only in programs built with the tag `hashicorpmetrics`.
 pub(super) static MEMBERLIST: &[(&str, &str)] = &[
     ("counter_memberlist_compress_attempts_total", ""),
     ("counter_memberlist_compress_errors_total", ""),

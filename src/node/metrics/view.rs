@@ -1,4 +1,4 @@
-//! What the rows of the table are read from: the snapshots that a node publishes, each taken once for a page.
+//! The data that metrics are read from: a node's published snapshots, loaded once per scrape.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -22,26 +22,26 @@ use crate::histogram::Spread;
 use crate::stores::timed::{BOTH_STORES, Client};
 use crate::transport::{CounterValues, TcpCounterValues};
 
-/// What instances count as whose heartbeat is too old.
+/// The `state` label of instances whose heartbeat has expired.
 const UNHEALTHY: &str = "Unhealthy";
 
-/// Most zones of a ring that are counted, as in dskit: instances say themselves where they are.
+/// Maximum zones reported per ring, as in dskit. Instances choose their own zone, so the cardinality needs a bound.
 const MOST_ZONES: usize = 32;
 
 /// The phase of a node whose store is not `multi`.
 const SOLO: &str = "solo";
 
-/// A node at one moment.
+/// A node's state at the time of a scrape.
 pub(super) struct NodeView<'a> {
     pub(super) system: &'a System,
     gossip: Option<GossipView<'a>>,
-    /// Counters of the gossip store; all 0 where there is none.
+    /// Counters of the gossip store. All 0 if the node does not use gossip.
     pub(super) store: GossipStats,
     migration: Option<Arc<MigrationStatus>>,
     rings: Vec<(&'a str, Arc<Snapshot>)>,
 }
 
-/// The part of a node that gossips.
+/// The state of a node's gossip components.
 pub(super) struct GossipView<'a> {
     pub(super) transport: &'a TransportShared,
     pub(super) members: Arc<Members>,
@@ -73,32 +73,32 @@ impl<'a> NodeView<'a> {
         Some(&self.gossip()?.members)
     }
 
-    /// The members as a node with zone-aware routing sees them.
+    /// Returns the members if zone-aware routing is enabled.
     pub(super) fn routes_by_zone(&self) -> Option<&Members> {
         self.members().filter(|_| self.system.config.memberlist.zone_aware_routing.enabled)
     }
 
-    /// What went through the transport.
+    /// Returns the transport's traffic counters.
     pub(super) fn moved(&self) -> Option<&CounterValues> {
         Some(&self.gossip()?.moved)
     }
 
-    /// What only a transport over TCP alone counts.
+    /// Returns the counters that only the TCP-only transport has.
     pub(super) fn tcp(&self) -> Option<TcpCounterValues> {
         self.gossip()?.transport.transport.tcp_counters()
     }
 
-    /// As [`moved`](Self::moved), where that was over TCP alone.
+    /// Returns [`moved`](Self::moved) if the transport is TCP-only.
     pub(super) fn moved_by_tcp(&self) -> Option<&CounterValues> {
         self.tcp().and_then(|_| self.moved())
     }
 
-    /// As [`moved`](Self::moved), where packets go over UDP.
+    /// Returns [`moved`](Self::moved) if packets use UDP.
     pub(super) fn moved_by_udp(&self) -> Option<&CounterValues> {
         self.moved().filter(|_| self.tcp().is_none())
     }
 
-    /// What became of TLS with other members, where there is any.
+    /// Returns the handshake counters if gossip uses TLS.
     pub(super) fn handshakes(&self) -> Option<&Handshakes> {
         self.system.handshakes.as_deref()
     }
@@ -111,15 +111,15 @@ impl<'a> NodeView<'a> {
         self.migration.as_ref()?.parity.as_ref()
     }
 
-    /// 1 for the phase of this node and 0 for the others; of a node with one store, too, so that a fleet in the middle
-    /// of a rollout shows who is how far.
+    /// Returns 1 for this node's phase and 0 for the others. Nodes with one store report too, so that the metric shows
+    /// the progress of a rollout.
     pub(super) fn phases(&self) -> impl Iterator<Item = (&'static str, bool)> {
         let now = self.migration().map_or(SOLO, |status| status.phase.as_str());
         let names = std::iter::once(SOLO).chain(Phase::ALL.iter().map(|phase| phase.as_str()));
         names.map(move |name| (name, name == now))
     }
 
-    /// For how long each store has not answered its oldest watch, in seconds.
+    /// Returns the seconds since each store last responded to its longest-waiting watch.
     pub(super) fn watch_ages(&self) -> impl Iterator<Item = (&'static str, f64)> {
         let both = self.system.mirror.as_ref().map(|mirror| &mirror.sides[..]);
         let stores = both.unwrap_or(std::slice::from_ref(&self.system.store));
@@ -127,12 +127,12 @@ impl<'a> NodeView<'a> {
         stores.iter().filter_map(move |store| Some((store.kind().as_str(), store.watch_age(now)?.as_secs_f64())))
     }
 
-    /// A figure of each ring.
+    /// Computes one value per ring.
     pub(super) fn by_ring<V>(&self, figure: impl Fn(&Snapshot) -> V) -> impl Iterator<Item = (&str, V)> {
         self.rings.iter().map(move |(name, snapshot)| (*name, figure(snapshot)))
     }
 
-    /// Of each ring: how many instances are in each state, 0 included.
+    /// Returns the number of instances by ring and state, including zero counts.
     pub(super) fn instances_by_state(&self) -> Vec<([String; 2], usize)> {
         let mut all = Vec::new();
         for (name, snapshot) in &self.rings {
@@ -144,7 +144,8 @@ impl<'a> NodeView<'a> {
         all
     }
 
-    /// The same by zone, of rings that heed zones. A zone that was seen stays on the page, so that alerts see it go.
+    /// Returns the number of instances by zone and state, for zone-aware rings. A zone stays listed once seen, so that
+    /// alerts see its count drop to 0.
     pub(super) fn instances_by_zone(&self) -> Vec<([String; 3], usize)> {
         let mut all = Vec::new();
         for (ring, (name, snapshot)) in self.system.rings.iter().zip(&self.rings) {
@@ -170,7 +171,7 @@ impl<'a> NodeView<'a> {
         all
     }
 
-    /// Of each ring: the date of the oldest heartbeat in each state that an instance is in.
+    /// Returns the oldest heartbeat timestamp by ring and state. States without instances are omitted.
     pub(super) fn oldest_heartbeats(&self) -> BTreeMap<[String; 2], i64> {
         let mut oldest = BTreeMap::new();
         for (name, snapshot) in &self.rings {
@@ -183,12 +184,12 @@ impl<'a> NodeView<'a> {
         oldest
     }
 
-    /// The rings that this node has an instance in.
+    /// Returns the rings in which this node has an instance.
     pub(super) fn joined(&self) -> impl Iterator<Item = (&'a str, &'a HeartbeatShared)> {
         self.system.rings.iter().filter_map(|ring| Some((ring.config.name.as_str(), &**ring.heartbeat.as_ref()?)))
     }
 
-    /// How long the application took to give its data away, where an instance left.
+    /// Returns the durations of the application's hand-overs on leaving.
     pub(super) fn hand_overs(&self) -> impl Iterator<Item = ([String; 3], Spread)> {
         self.joined().flat_map(|(name, heartbeat)| {
             let of_status = ["success", "fail"].into_iter().zip(&heartbeat.counts.gave_away);
@@ -197,7 +198,7 @@ impl<'a> NodeView<'a> {
         })
     }
 
-    /// What was asked of stores, by who asked which, what, and how that ended.
+    /// Returns store request durations by client, store, operation and status.
     pub(super) fn requests(&self) -> Vec<([String; 5], Spread)> {
         let mut all = Vec::new();
         for (Client { name, role, kind }, times) in self.system.requests.all() {
@@ -208,32 +209,33 @@ impl<'a> NodeView<'a> {
         all
     }
 
-    /// What Consul's own API was asked, and how that ended.
+    /// Returns the durations of Consul API requests by operation and status.
     pub(super) fn consul_requests(&self) -> Option<Vec<([String; 3], Spread)>> {
         let all = self.system.requests.consul()?.all().map(|(operation, status, took)| {
-            // Here dskit writes it otherwise.
+            // dskit capitalizes this operation differently in this metric.
             let operation = if operation == "GET" { "Get" } else { operation };
             ([BOTH_STORES.to_owned(), operation.to_owned(), status.to_owned()], took)
         });
         Some(all.collect())
     }
 
-    /// Counters of the gossip store; `None` where there is none.
+    /// Returns the gossip store's counters, or `None` if the node does not use gossip.
     pub(super) fn kept(&self) -> Option<&GossipStats> {
         self.gossip().map(|_| &self.store)
     }
 
-    /// Tombstones inside the values of the gossip store, by key.
+    /// Returns the tombstone counts of the gossip store's values, by key.
     pub(super) fn tombstones(&self) -> Option<Vec<(Arc<str>, TombstoneCount)>> {
         Some(self.system.contents.as_ref()?.tombstones())
     }
 
-    /// What DNS was asked for seeds.
+    /// Returns the counters of DNS lookups for seeds.
     pub(super) fn lookups(&self) -> Option<Lookups> {
         Some(self.system.membership_shared.as_ref()?.lookups())
     }
 
-    /// A count of each ring of partitions that this node owns some of. It sees to its own and to the others at once.
+    /// Returns a counter for each partition ring in which this node owns partitions. One pass reconciles both owned and
+    /// other partitions, so both label values have the same count.
     pub(super) fn reconciles(
         &self,
         counter: impl Fn(&PartitionRingShared) -> &AtomicU64,
@@ -246,14 +248,14 @@ impl<'a> NodeView<'a> {
         })
     }
 
-    /// Requests that are routed by each ring, by what became of them.
+    /// Returns the number of routed requests by ring and outcome.
     pub(super) fn routed(&self) -> impl Iterator<Item = ([String; 2], u64)> {
         self.system.rings.iter().flat_map(|ring| {
             ring.shared.routed.all().map(|(outcome, count)| ([ring.config.name.clone(), outcome.to_owned()], count))
         })
     }
 
-    /// Of each partition ring: how many partitions are in each state, by Grafana's names of the states.
+    /// Returns the number of partitions by ring and state, with dskit's state names.
     pub(super) fn partition_states(&self) -> impl Iterator<Item = ([String; 2], usize)> {
         let states = [
             ("Pending", PartitionState::Pending),
@@ -266,7 +268,7 @@ impl<'a> NodeView<'a> {
         })
     }
 
-    /// Lookups that were compared, and those of them that differed, by ring.
+    /// Returns the numbers of shadow lookups and of mismatches, by ring.
     pub(super) fn shadows(&self) -> impl Iterator<Item = (&'a str, [u64; 2])> {
         self.system.rings.iter().filter_map(|ring| {
             let status = ring.shadow.as_ref()?.status(&ring.config.name);
@@ -275,11 +277,11 @@ impl<'a> NodeView<'a> {
     }
 }
 
-/// How many instances are in each state.
+/// The number of instances in each state.
 struct States(BTreeMap<Cow<'static, str>, usize>);
 
 impl States {
-    /// None in each of those that dskit knows.
+    /// Returns zero counts for all states that dskit reports.
     fn none() -> Self {
         let known = [UNHEALTHY, "ACTIVE", "LEAVING", "PENDING", "JOINING"];
         Self(known.into_iter().map(|state| (state.into(), 0)).collect())
@@ -290,7 +292,7 @@ impl States {
     }
 }
 
-/// How an instance counts: by its state, unless its heartbeat is too old.
+/// Returns an instance's `state` label: its state, or `Unhealthy` if its heartbeat has expired.
 fn state_of(instance: &RingInstance, heartbeat: Heartbeat) -> Cow<'static, str> {
     if !heartbeat.fresh {
         return UNHEALTHY.into();
@@ -321,13 +323,13 @@ pub(super) fn labelled<V: Into<Value>, const LABELS: usize>(
     Some(values.into_iter().map(sample).collect())
 }
 
-/// A number of milliseconds in seconds.
+/// Converts milliseconds to seconds.
 #[allow(clippy::cast_precision_loss, reason = "ages in milliseconds are far below 2^52")]
 pub(super) fn seconds(millis: u64) -> f64 {
     millis as f64 / 1e3
 }
 
-/// A size as part of a limit.
+/// Returns a size as a fraction of a limit.
 #[allow(clippy::cast_precision_loss, reason = "sizes are far below 2^52")]
 pub(super) fn ratio(size: usize, limit: usize) -> f64 {
     size as f64 / limit.max(1) as f64

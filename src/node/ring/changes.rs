@@ -1,4 +1,4 @@
-//! A ring as it changes: each new snapshot, and the keys that change hands.
+//! Streams of ring snapshots and of ownership changes.
 
 use std::sync::Arc;
 
@@ -10,20 +10,21 @@ use super::RingHandle;
 use crate::actors::heartbeat::range_change::RangeChange;
 
 impl RingHandle {
-    /// The keys that this node's instance is a replica of now, healthy or not: see [`Snapshot::owned`]. None where it
-    /// only reads the ring.
+    /// Returns the key ranges for which this node's instance is a replica, regardless of its health. The list is empty
+    /// if the node only reads the ring. See [`Snapshot::owned`].
     #[must_use]
     pub fn owned(&self, operation: Operation) -> Vec<KeyRange> {
         self.shared.own.as_deref().map_or_else(Vec::new, |id| self.snapshot().owned(id, operation))
     }
 
-    /// The ring as it is now, and each new one: one for every change and every heartbeat. Who is slow sees the newest
-    /// and none of those between. It ends with the node.
+    /// Returns a stream that yields the current snapshot, and then a new one after every change or heartbeat.
+    ///
+    /// A slow consumer skips to the latest snapshot. The stream ends when the node shuts down.
     pub fn snapshots(&self) -> impl Stream<Item = Arc<Snapshot>> + Send + Unpin + use<> {
         let watch = (self.shared.published.subscribe(), self.exit.clone(), self.snapshot.clone(), None);
         Box::pin(stream::unfold(watch, |(mut published, mut exit, snapshot, last)| async move {
             loop {
-                // Marked as seen before it is read: what is published meanwhile is a change again.
+                // Mark as seen before loading, so that an update published in between is not missed.
                 published.borrow_and_update();
                 let now = snapshot.load_full();
                 if !last.as_ref().is_some_and(|last| Arc::ptr_eq(last, &now)) {
@@ -38,16 +39,17 @@ impl RingHandle {
         }))
     }
 
-    /// The ranges of keys that this node gains and loses, with who had them and who has them. The first item is all
-    /// that it owns already, as if the ring had been empty before.
+    /// Returns a stream of the key ranges that this node gains and loses, with their previous and new owners.
     ///
-    /// Items are in order, and each begins where the last one ended: the sum of all is what the node owns. Who is slow
-    /// gets fewer and larger ones, and misses nothing. With [`Operation::Write`] a node learns of the keys that it
-    /// takes over from one that is LEAVING while that one is still there to be asked for them; with
-    /// [`Operation::WriteNoExtend`] when it is gone.
+    /// The first item contains all ranges that the node already owns, as if the ring had been empty before. Each later
+    /// item is relative to the previous one, so applying all items in order gives the node's current ranges. A slow
+    /// consumer receives fewer, larger items and misses nothing.
     ///
-    /// A node that only reads the ring owns nothing, and is told nothing; compare its [`RingHandle::snapshots`] by
-    /// [`Snapshot::moved_since`].
+    /// With [`Operation::Write`], the ranges of a LEAVING instance are reported while that instance can still serve the
+    /// data. With [`Operation::WriteNoExtend`], they are reported after it has left.
+    ///
+    /// A node that only reads the ring owns nothing and receives no items. On such a node, compare
+    /// [`RingHandle::snapshots`] with [`Snapshot::moved_since`].
     ///
     /// ```no_run
     /// # use annulus::{RingHandle, ring::Operation};
@@ -66,7 +68,7 @@ impl RingHandle {
         self.ranges_since(Arc::new(empty), operation)
     }
 
-    /// [`RingHandle::ranges`] from a snapshot on that somebody kept: the first item is what changed since.
+    /// Like [`RingHandle::ranges`], but the first item contains the changes since the snapshot `held`.
     pub fn ranges_since(
         &self,
         held: Arc<Snapshot>,

@@ -1,4 +1,4 @@
-//! Work that is shared out: a fixed number of shards, each done by one node.
+//! Divides work into a fixed number of shards and assigns each shard to one node.
 
 use std::sync::Arc;
 
@@ -8,18 +8,18 @@ use futures_util::{StreamExt, stream};
 
 use super::RingHandle;
 
-/// Which shards a node begins and ends to work on.
+/// A change in the shards assigned to this node, yielded by [`RingHandle::shards`].
 #[derive(Clone, Debug)]
 pub struct ShardChange {
-    /// Those that it has from now on.
+    /// Shards newly assigned to this node.
     pub started: Vec<u32>,
-    /// Those that another node has.
+    /// Shards no longer assigned to this node.
     pub stopped: Vec<u32>,
-    /// The ring that says so.
+    /// The snapshot that the change was computed from.
     pub snapshot: Arc<Snapshot>,
 }
 
-/// The shard of a key, where all keys are shared out to so many: equal parts of the key space, from 0 on.
+/// Returns the shard that contains `key`, with the key space split into `shards` equal ranges numbered from 0.
 ///
 /// ```
 /// use annulus::node::shard_of;
@@ -30,12 +30,12 @@ pub fn shard_of(key: u32, shards: u32) -> u32 {
     ((u64::from(key) * u64::from(shards.max(1))) >> 32) as u32
 }
 
-/// The key of a shard that says who has it: anywhere between its ends. Tokens that are placed evenly would otherwise
-/// lie in step with the keys, and one node have them all.
+/// Returns the key whose owner gets the shard. The key lies at a pseudo-random offset within the shard, because evenly
+/// spaced keys could line up with evenly spaced tokens and give all shards to one node.
 fn key_of(shard: u32, shards: u32) -> u32 {
     let begin = (u64::from(shard) << 32).div_ceil(u64::from(shards));
     let width = ((1 << 32) / u64::from(shards)).saturating_sub(1).max(1);
-    // The last step of MurmurHash3, which spreads neighbours.
+    // MurmurHash3's finalizer, which spreads consecutive inputs.
     let mut mixed = shard.wrapping_add(0x9e37_79b9);
     mixed = (mixed ^ (mixed >> 16)).wrapping_mul(0x85eb_ca6b);
     mixed = (mixed ^ (mixed >> 13)).wrapping_mul(0xc2b2_ae35);
@@ -43,16 +43,18 @@ fn key_of(shard: u32, shards: u32) -> u32 {
 }
 
 impl RingHandle {
-    /// The shards that this node is to work on, as they come and go, where the application splits its keys into
-    /// `shards` parts ([`shard_of`]): for work that has to be done by somebody and should be done by one. The first
-    /// item has those that it has now; there is none before it has any. When the node ends, the last item stops them
-    /// all.
+    /// Splits the key space into `shards` parts (see [`shard_of`]) and returns a stream of changes to the parts
+    /// assigned to this node.
     ///
-    /// Each shard has one node. When a node goes, its shards are spread over the others, and no other moves. Take many
-    /// more shards than nodes, and always the same number: of 128, each of three nodes has between 30 and 55.
+    /// The first item lists the node's current shards, and is not yielded until it has at least one. When the node
+    /// shuts down, a last item stops all of them.
     ///
-    /// Nodes learn of a change one after the other, so for a moment two may have a shard, or nobody. What must not be
-    /// done twice needs more than this: see `docs/embedding.md`.
+    /// Each shard is assigned to one node. When a node leaves or dies, its shards are spread over the other nodes and
+    /// no other shard moves. Use many more shards than nodes, and never change the number. With 128 shards, each of
+    /// three nodes gets between 30 and 55.
+    ///
+    /// An assignment is not a lock. Nodes see a change at different times, so a shard may briefly have two nodes or
+    /// none. See the [embedding guide](crate::embedding#ownership-is-not-a-lock).
     ///
     /// ```no_run
     /// # use annulus::RingHandle;
@@ -75,7 +77,7 @@ impl RingHandle {
             };
             (0..shards).filter(is_ours).collect()
         };
-        // It is asked once more after its end: for the last item.
+        // Fused, because the stream is polled again after it ends and the last item has been yielded.
         let begin = (self.snapshots().fuse(), Vec::<u32>::new(), self.snapshot());
         Box::pin(stream::unfold(begin, move |(mut snapshots, had, mut snapshot)| {
             let owned = owned.clone();
@@ -112,7 +114,7 @@ mod tests {
         for tokens in [128_u32, 256] {
             let mut counts = [0; 3];
             for shard in 0..tokens {
-                // Three nodes in turn, at equal distances.
+                // Evenly spaced tokens, assigned to three nodes in turn.
                 let place = (u64::from(key_of(shard, tokens)) * u64::from(3 * tokens)) >> 32;
                 counts[(place % 3) as usize] += 1;
             }

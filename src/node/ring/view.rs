@@ -1,4 +1,4 @@
-//! A ring as one loop looks at it.
+//! A cached view of a ring.
 
 use std::sync::Arc;
 
@@ -7,9 +7,11 @@ use arc_swap::{ArcSwap, Cache};
 
 use crate::actors::shadow::ShadowRing;
 
-/// Looks up owners as [`RingHandle`](super::RingHandle) does, for a loop that does it all the time: the answers are
-/// borrowed, and nothing is written that other threads read. One for each task or thread; it sees every new ring, and
-/// holds the one that it saw last.
+/// A per-task cached view of a ring, for lookups in hot loops.
+///
+/// Unlike [`RingHandle`](super::RingHandle), a view returns borrowed results and avoids writes to memory shared between
+/// threads. Create one per task or thread. Each lookup uses the latest snapshot, and the view keeps the last snapshot
+/// that it used in memory.
 ///
 /// ```
 /// # use annulus::{RingHandle, key_hash, ring::Operation};
@@ -34,10 +36,10 @@ impl RingView {
         Self { snapshot: Cache::new(snapshot), shadow }
     }
 
-    /// Who owns a key now, for this operation.
+    /// Returns the healthy replicas of a key for an operation.
     ///
     /// # Errors
-    /// As [`RingHandle::get`](super::RingHandle::get).
+    /// Fails in the same cases as [`RingHandle::get`](super::RingHandle::get).
     #[inline]
     pub fn get(&mut self, key: u32, operation: Operation) -> Result<Replicas<'_>, RingError> {
         let answer = self.snapshot.load().replicas(key, operation);
@@ -47,12 +49,12 @@ impl RingView {
         answer
     }
 
-    /// The one instance to ask for a key: see [`Snapshot::owner`].
+    /// Returns a single owner for a key. See [`Snapshot::owner`].
     pub fn owner(&mut self, key: u32, operation: Operation) -> Option<&RingInstance> {
         self.snapshot.load().owner(key, operation)
     }
 
-    /// The ring now, for look-ups that must agree with each other.
+    /// Returns the current snapshot. Use it when several lookups must see the same ring.
     pub fn snapshot(&mut self) -> &Arc<Snapshot> {
         self.snapshot.load()
     }

@@ -1,4 +1,4 @@
-//! The members of the gossip cluster, how they are reached, and whom this node does not listen to.
+//! Metrics for gossip membership, probes, seeds and rejected packets.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,15 @@ pub(super) static METRICS: &[Metric] = &[
     gauge("memberlist_client_cluster_members_count", "Members that are alive or suspected", &[], |node| {
         one(node.members()?.list.iter().filter(|member| member.is_live()).count())
     }),
-    gauge("memberlist_client_cluster_node_health_score", "Local health; 0 is healthy", &[], |node| {
-        one(node.members()?.health_score)
-    }),
+    gauge(
+        "memberlist_client_cluster_node_health_score",
+        "Local health score of this node; 0 is healthy and higher is worse",
+        &[],
+        |node| one(node.members()?.health_score),
+    ),
     gauge(
         "memberlist_client_messages_in_broadcast_queue",
-        "Messages about keys that wait to be gossiped: local ones are this node's own",
+        "Key updates queued for gossip; the local queue holds this node's own writes",
         &["queue"],
         |node| {
             let queued = node.members()?.queued_updates;
@@ -29,13 +32,13 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     gauge(
         "memberlist_client_messages_in_broadcast_queue_bytes",
-        "Bytes of the messages about keys that wait to be gossiped",
+        "Bytes of key updates queued for gossip",
         &[],
         |node| one(node.members()?.queued_updates.bytes),
     ),
     counter(
         "memberlist_client_messages_to_broadcast_dropped",
-        "Messages given up before they were gossiped: too large, or pushed out of a full queue",
+        "Messages dropped before broadcast because they were too large or the queue was full",
         &[],
         |node| one(node.members()?.broadcasts_dropped),
     ),
@@ -46,25 +49,28 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     counter(
         "annulus_incarnation_jumps",
-        "Incarnations that grew as no member's does: somebody may be forging them",
+        "Implausibly large increases of a member's incarnation number, which may indicate forged messages",
         &[],
         |node| one(node.members()?.incarnation_jumps),
     ),
-    counter("annulus_members_evicted", "Dead members forgotten early, the table being full", &[], |node| {
+    counter("annulus_members_evicted", "Dead members removed early because the member table was full", &[], |node| {
         one(node.members()?.evicted)
     }),
-    counter("annulus_probes_tcp_only", "Probes that only TCP answered: no UDP packets get through", &[], |node| {
-        one(node.members()?.probes_tcp_only)
-    }),
+    counter(
+        "annulus_probes_tcp_only",
+        "Probes that succeeded only over TCP, which indicates that UDP is blocked",
+        &[],
+        |node| one(node.members()?.probes_tcp_only),
+    ),
     counter(
         "annulus_probes_indirect_only",
-        "Probes answered through other members only: packets between that member and this node are lost",
+        "Probes that succeeded only through other members, which indicates packet loss on the direct path",
         &[],
         |node| one(node.members()?.probes_indirect_only),
     ),
     gauge(
         "annulus_zone_members",
-        "Live members by the zone and the role that they announce for zone-aware routing",
+        "Live members by the zone and role that they announce for zone-aware routing",
         &["zone", "role"],
         |node| {
             let zones = node.members()?.zones().into_iter();
@@ -76,17 +82,17 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     counter(
         "memberlist_client_zone_aware_routing_select_nodes",
-        "How often members to gossip or exchange state with were chosen by their zones",
+        "Zone-aware selections of peers for gossip or push/pull",
         &[],
         |node| one(node.routes_by_zone()?.zone_choices),
     ),
     counter(
         "memberlist_client_zone_aware_routing_select_nodes_skipped",
-        "How often a zone had no live bridge then, so that all of its members talked to others",
+        "Peer selections that skipped zone-aware routing because a zone had no live bridge",
         &[],
         |node| one(node.routes_by_zone()?.zone_choices_without_bridge),
     ),
-    gauge("annulus_seeds", "Addresses of seeds by how they stand", &["outcome"], |node| {
+    gauge("annulus_seeds", "Seed addresses by status", &["outcome"], |node| {
         node.gossip()?;
         let mut counts = BTreeMap::<_, usize>::new();
         for seed in node.system.membership_shared.iter().flat_map(|shared| shared.seed_status()) {
@@ -94,17 +100,17 @@ pub(super) static METRICS: &[Metric] = &[
         }
         each(counts)
     }),
-    // What DNS was asked for seeds.
-    counter("dns_lookups", "Names of seeds that were looked up", &[], |node| one(node.lookups()?.all)),
-    counter("dns_failures", "Names of seeds that could not be looked up, wholly or in part", &[], |node| {
+    // DNS lookups for seeds.
+    counter("dns_lookups", "DNS lookups of seed names", &[], |node| one(node.lookups()?.all)),
+    counter("dns_failures", "DNS lookups of seed names that failed fully or partly", &[], |node| {
         one(node.lookups()?.failed)
     }),
-    gauge("dns_provider_results", "Addresses that a name of a seed means", &["addr"], |node| {
+    gauge("dns_provider_results", "Number of addresses that a seed name resolves to", &["addr"], |node| {
         each(node.lookups()?.results)
     }),
     counter(
         "annulus_packets_refused",
-        "Packets and messages refused; label_mismatch tells of another cluster",
+        "Rejected packets and messages; reason label_mismatch indicates traffic from another cluster",
         &["reason"],
         |node| {
             let refused = node.members()?.refused.iter().map(|(reason, count)| (*reason, *count));
@@ -113,13 +119,13 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     counter(
         "annulus_foreign_label",
-        "Packets and streams refused for their label, by that label",
+        "Packets and streams rejected because of their cluster label, by label",
         &["label"],
         |node| {
             let gossip = node.gossip()?;
             let counts = labels::foreign(&gossip.members, &gossip.transport.wire);
             let labels = counts.iter().map(|(label, count)| (labels::text(label), count));
-            // A label of this name cannot be told from it, but neither can do harm.
+            // A real label named "(others)" would be indistinguishable, which is harmless.
             let others = (counts.others() > 0).then(|| ("(others)".to_owned(), counts.others()));
             each(labels.chain(others).collect::<Vec<_>>())
         },

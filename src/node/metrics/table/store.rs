@@ -1,89 +1,90 @@
-//! The gossip store.
+//! Metrics for the gossip store.
 
 use super::super::Metric;
 use super::super::view::{each, one};
 use super::{bare_counter, counter, gauge, histogram};
 
 pub(super) static METRICS: &[Metric] = &[
-    // What others say, and what this node tells them.
-    counter("memberlist_client_received_broadcasts", "Gossiped messages about keys received", &[], |node| {
+    // Broadcasts and push/pulls.
+    counter("memberlist_client_received_broadcasts", "Key updates received by gossip", &[], |node| {
         one(node.kept()?.received)
     }),
-    counter("memberlist_client_received_broadcasts_bytes", "Bytes of gossiped messages about keys", &[], |node| {
+    counter("memberlist_client_received_broadcasts_bytes", "Bytes of key updates received by gossip", &[], |node| {
         one(node.kept()?.received_bytes)
     }),
     counter(
         "memberlist_client_received_broadcasts_invalid",
-        "Gossiped messages that could not be read, or are about keys that this node does not know",
+        "Received key updates that could not be decoded or were for keys unknown to this node",
         &[],
         |node| one(node.kept()?.received_invalid),
     ),
     counter(
         "memberlist_client_received_broadcasts_dropped",
-        "Batches of gossiped messages dropped because the store had too much to do; a push/pull brings them again",
+        "Batches of received key updates dropped because the store was overloaded; push/pull recovers them",
         &[],
         |node| one(node.members()?.refused.get("updates_store_overloaded").copied().unwrap_or_default()),
     ),
     counter(
         "memberlist_client_state_pushes",
-        "Whole states received in push/pulls: the name is dskit's, which counts so",
+        "Full states received in push/pull exchanges (dskit calls these pushes)",
         &[],
         |node| one(node.kept()?.states),
     ),
-    counter("memberlist_client_state_pushes_bytes", "Bytes of whole states received", &[], |node| {
+    counter("memberlist_client_state_pushes_bytes", "Bytes of full states received", &[], |node| {
         one(node.kept()?.state_bytes)
     }),
     counter(
         "memberlist_client_state_pulls",
-        "Whole states sent in push/pulls: the name is dskit's, which counts so",
+        "Full states sent in push/pull exchanges (dskit calls these pulls)",
         &[],
         |node| one(node.kept()?.states_sent),
     ),
-    counter("memberlist_client_state_pulls_bytes", "Bytes of whole states sent", &[], |node| {
+    counter("memberlist_client_state_pulls_bytes", "Bytes of full states sent", &[], |node| {
         one(node.kept()?.state_bytes_sent)
     }),
-    // What this node writes, and keeps.
-    counter("memberlist_client_cas_attempt", "Attempts of compare-and-swaps in the gossip store", &[], |node| {
+    // Local writes and stored keys.
+    counter("memberlist_client_cas_attempt", "Compare-and-swap attempts in the gossip store", &[], |node| {
         one(&node.system.gossip.as_ref()?.cas.attempts)
     }),
-    counter("memberlist_client_cas_success", "Compare-and-swaps that changed something", &[], |node| {
+    counter("memberlist_client_cas_success", "Compare-and-swaps that changed a value", &[], |node| {
         one(&node.system.gossip.as_ref()?.cas.successes)
     }),
-    counter("memberlist_client_cas_failure", "Compare-and-swaps that were given up", &[], |node| {
+    counter("memberlist_client_cas_failure", "Compare-and-swaps that failed", &[], |node| {
         one(&node.system.gossip.as_ref()?.cas.failures)
     }),
-    gauge("memberlist_client_kv_store_count", "Keys in the gossip store, deleted ones included", &[], |node| {
+    gauge("memberlist_client_kv_store_count", "Keys in the gossip store, including deleted keys", &[], |node| {
         let kept = node.kept()?;
         one(kept.keys + kept.deleted_keys)
     }),
     gauge(
         "memberlist_client_kv_store_value_tombstones",
-        "Tombstones inside the value of a key, counted once a minute or more often",
+        "Tombstones in the value of a key, counted at least once a minute",
         &["key"],
         |node| each(node.tombstones()?.into_iter().map(|(key, count)| (key, count.present))),
     ),
     counter(
         "memberlist_client_kv_store_value_tombstones_removed",
-        "Tombstones that were forgotten after their time",
+        "Expired tombstones removed from the value of a key",
         &["key"],
         |node| each(node.tombstones()?.into_iter().map(|(key, count)| (key, count.removed))),
     ),
-    // Who watches keys.
+    // Watchers.
     bare_counter(
         "memberlist_client_watch_prefix_dropped_notifications",
-        "Changes that a watcher of a prefix skipped because it is too slow; it gets the latest of each key all the same",
+        "Changes skipped by a slow prefix watcher, which still receives the latest value of each key",
         &["prefix"],
         |node| each(node.system.gossip.as_ref()?.hub.skipped()),
     ),
     gauge(
         "memberlist_client_pending_key_notifications",
-        "Keys whose watchers will be told of a change, with memberlist.notify_interval",
+        "Changed keys whose watcher notifications are delayed by memberlist.notify_interval",
         &[],
         |node| one(node.system.gossip.as_ref()?.hub.untold()),
     ),
     counter(
         "annulus_entries_refused",
-        "Entries of other nodes refused for their dates, or with reason own_clock just accepted",
+        "Remote entries rejected because of their timestamps; reason own_clock counts entries accepted \
+         because the local clock seems wrong",
         &["reason"],
         |node| {
             node.gossip()?;
@@ -92,7 +93,7 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     counter(
         "annulus_pairs_refused",
-        "Gossiped keys refused whole, or with reason dated_ahead taken although their date lies ahead",
+        "Rejected gossiped key-value pairs; reason dated_ahead counts pairs accepted despite a future timestamp",
         &["reason"],
         |node| {
             node.gossip()?;
@@ -108,29 +109,32 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     counter(
         "annulus_news",
-        "How often something of others changed this node's values: by broadcast, or by push/pull, which repairs",
+        "Remote changes applied to local values, by path: broadcast, or push/pull, which repairs missed broadcasts",
         &["way"],
         |node| {
             node.gossip()?;
             each(node.system.news.as_ref().map(|news| news.counts()).into_iter().flatten())
         },
     ),
-    // Proof that gossip arrives.
+    // Propagation beacons.
     histogram(
         "memberlist_propagation_tracker_delay_seconds",
-        "How long beacons of other nodes took to arrive",
+        "Propagation delay of beacons from other nodes",
         &[],
         |node| one(node.system.propagation.as_ref()?.delays.spread()),
     ),
-    counter("memberlist_propagation_tracker_beacons_published", "Beacons written", &[], |node| {
+    counter("memberlist_propagation_tracker_beacons_published", "Propagation beacons published", &[], |node| {
         one(&node.system.propagation.as_ref()?.published)
     }),
-    counter("memberlist_propagation_tracker_beacons_received", "Beacons of other nodes that arrived", &[], |node| {
-        one(node.system.propagation.as_ref()?.delays.spread().count)
-    }),
+    counter(
+        "memberlist_propagation_tracker_beacons_received",
+        "Propagation beacons received from other nodes",
+        &[],
+        |node| one(node.system.propagation.as_ref()?.delays.spread().count),
+    ),
     counter(
         "annulus_comparisons",
-        "Comparisons of what this node and another one hold, by what they found; `exchange` is each time that did not help",
+        "State comparisons with other nodes, by result; `exchange` counts fallbacks to a full state exchange",
         &["result"],
         |node| {
             node.gossip()?;
@@ -142,11 +146,16 @@ pub(super) static METRICS: &[Metric] = &[
             ])
         },
     ),
-    counter("annulus_entries_asked_for", "Entries that a comparison found missing here", &[], |node| {
-        node.gossip()?;
-        one(node.store.asked)
-    }),
-    counter("annulus_compact_heartbeats", "Heartbeats received in few bytes", &[], |node| {
+    counter(
+        "annulus_entries_asked_for",
+        "Entries requested from other nodes after a comparison found them missing",
+        &[],
+        |node| {
+            node.gossip()?;
+            one(node.store.asked)
+        },
+    ),
+    counter("annulus_compact_heartbeats", "Heartbeats received in the compact encoding", &[], |node| {
         node.gossip()?;
         one(node.store.beats)
     }),

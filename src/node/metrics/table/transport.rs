@@ -1,4 +1,4 @@
-//! The transport. Over TCP alone it is counted as dskit does.
+//! Metrics for the gossip transport. The TCP-only transport also reports dskit's metrics.
 
 use super::super::Metric;
 use super::super::view::{each, labelled, one};
@@ -25,7 +25,7 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     counter(
         "memberlist_tcp_transport_packets_dropped",
-        "Packets dropped because others were still being sent",
+        "Outgoing packets dropped because earlier packets were still being sent",
         &[],
         |node| one(node.moved_by_tcp()?.packets_dropped),
     ),
@@ -38,14 +38,14 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     counter(
         "memberlist_tcp_transport_unknown_connections",
-        "Connections that were neither packet nor stream",
+        "Incoming connections that were neither a packet nor a stream",
         &[],
         |node| one(node.tcp()?.unknown_connections),
     ),
-    counter("memberlist_tcp_transport_sent_bytes", "Bytes sent, framing included", &[], |node| {
+    counter("memberlist_tcp_transport_sent_bytes", "Bytes sent, including framing", &[], |node| {
         one(node.tcp()?.sent_bytes)
     }),
-    counter("memberlist_tcp_transport_received_bytes", "Bytes received, framing included", &[], |node| {
+    counter("memberlist_tcp_transport_received_bytes", "Bytes received, including framing", &[], |node| {
         one(node.tcp()?.received_bytes)
     }),
     counter("annulus_packets_damaged", "Packets dropped because they did not match their digest", &[], |node| {
@@ -54,19 +54,19 @@ pub(super) static METRICS: &[Metric] = &[
     // TLS between members.
     counter(
         "annulus_tls_handshakes",
-        "Connections between members that could be used: after a full handshake, a resumed one, or plain without TLS",
+        "Connections established between members, by kind: full handshake, resumed handshake or plaintext",
         &["direction", "kind"],
         |node| labelled(node.handshakes()?.all_done()),
     ),
     counter(
         "annulus_tls_handshake_failures",
-        "Connections between members that could not be used for want of TLS",
+        "Connections between members that failed because TLS could not be established",
         &["direction", "reason"],
         |node| labelled(node.handshakes()?.all_failed()),
     ),
     gauge(
         "annulus_tls_certificate_expiry_timestamp_seconds",
-        "When the certificate of this node ends, and that of the authority that signed it",
+        "Expiry time of this node's certificate and of its CA certificate, in Unix seconds",
         &["certificate"],
         |node| each(node.handshakes()?.ends()),
     ),
@@ -83,7 +83,7 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     counter("annulus_streams_accepted", "Streams accepted", &[], |node| one(node.moved()?.streams_in)),
     counter("annulus_streams_opened", "Streams opened", &[], |node| one(node.moved()?.streams_out)),
-    counter("annulus_streams_refused", "Streams of others that were not answered", &["reason"], |node| {
+    counter("annulus_streams_refused", "Incoming streams rejected, by reason", &["reason"], |node| {
         let moved = node.moved()?;
         let over_limits = [
             ("too_many", moved.streams_over_total),
@@ -92,10 +92,10 @@ pub(super) static METRICS: &[Metric] = &[
         ];
         each(over_limits.into_iter().chain(node.gossip()?.transport.streams.refused()))
     }),
-    gauge("annulus_streams_active", "Streams of others that are being answered", &[], |node| {
+    gauge("annulus_streams_active", "Incoming streams being served", &[], |node| {
         one(node.gossip()?.transport.streams.active())
     }),
-    gauge("annulus_stream_budget_free_bytes", "Bytes that streams may still hold", &[], |node| {
+    gauge("annulus_stream_budget_free_bytes", "Unused bytes of the memory budget for streams", &[], |node| {
         one(node.gossip()?.transport.budget.free())
     }),
 ];
