@@ -1,59 +1,112 @@
-//! # Annulus
+//! Annulus turns the instances of a server into a consistent hash ring.
 //!
-//! Embed this crate in a server, and its instances become a **hash ring**: they share out a key space by tokens,
-//! heartbeat, notice the dead, and any of them answers "who owns this key" in nanoseconds. The ring lives in **gossip**
-//! between the instances (SWIM with Lifeguard, and a mergeable key-value store on top), in Consul, or in both at once
-//! while it **moves from one to the other** without a restart and without losing an instance.
+//! Each instance embeds a [`Node`], which claims a share of the key space, sends heartbeats and detects failed peers.
+//! Any instance can then look up the owners of a key in local memory. The ring is stored in gossip between the
+//! instances (SWIM with Lifeguard, plus a mergeable key-value store), in Consul or in etcd. A running cluster can
+//! migrate from one store to another without losing an instance.
 //!
-//! # Start here
+//! # Example
 //!
-//! * [`Node`] is what a server starts and holds; [`RingHandle::get`] is the lookup.
-//! * [`Config`] is what can be set, from a file or in code.
-//! * `cargo run --release --example multi_node` shows five nodes moving their ring, live.
+//! The crate is not published. Depend on a local clone, or use `git = "<URL of your clone>"` in place of `path`:
 //!
-//! # Layout
+//! ```toml
+//! [dependencies]
+//! annulus = { path = "../annulus" }
+//! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+//! ```
 //!
-//! | room | what is in it |
-//! |---|---|
-//! | [`node`] | the builder and the handle that an embedding server holds |
-//! | [`config`] | what can be set: static, and runtime (reloaded while running) |
-//! | [`ring`] | the ring value and its merge, tokens, lookup, replication |
-//! | [`kv`] | stores and mergeable values |
-//! | [`stores`] | stores that live elsewhere: Consul, etcd, in-memory |
-//! | [`migration`] | how a move from one store to another stands |
-//! | [`swim`], [`wire`] | members of the gossip cluster; labels and keys |
-//! | [`transport`] | sockets, and a network in memory for tests |
-//! | `http` | pages, JSON API and metrics (feature `http`) |
-//! | `routing` | requests served where their keys live (feature `routing`) |
-//! | `testing` | clusters in virtual time (feature `testing`) |
-//! | [`clock`] | the time, as mergeable values are given it |
-//! | [`env`](mod@env) | where a node gets its time, its chance and its threads |
-//! | `operations`, `runbooks` | for whoever operates nodes: text alone |
+//! This program starts three nodes that gossip over loopback, and looks up the replicas of a key. A real service starts
+//! one node per process.
 //!
-//! What decides (membership, gossip store, ring, migration) is a set of pure state machines in the crate
-//! `annulus-core`; this crate runs them in supervised actors. See `docs/architecture.md`.
+//! ```
+//! use annulus::{Config, Node, Operation, key_hash};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let mut nodes = Vec::new();
+//!     let mut seeds: Vec<String> = Vec::new();
+//!     for number in 1..=3 {
+//!         let config = Config::builder(format!("cache-{number}"))
+//!             .address(format!("127.0.0.1:900{number}")) // your service's address, which lookups return
+//!             .bind("127.0.0.1".parse()?, 0) // the gossip socket; port 0 picks a free port
+//!             .join_members(seeds.clone()) // gossip addresses of running nodes
+//!             .ring("cache") // three replicas per key by default
+//!             .build()?;
+//!         let node = Node::builder(config).start().await?;
+//!         seeds.push(node.gossip_addr().expect("gossip is the default store").to_string());
+//!         nodes.push(node);
+//!     }
+//!
+//!     let ring = nodes[0].ring("cache").expect("the ring is configured");
+//!     ring.wait_for_instances(3).await?;
+//!
+//!     let replicas = ring.get(key_hash("tenant-7"), Operation::Write)?;
+//!     assert_eq!(replicas.len(), 3);
+//!     for instance in replicas.instances() {
+//!         println!("write tenant-7 to {} at {}", instance.id, instance.addr);
+//!     }
+//!
+//!     for node in &nodes {
+//!         node.leave().await;
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
+//! Continue with the **[embedding guide](crate::embedding)**. It covers lookups, request routing, sharded work, data
+//! hand-over, shared values and testing. The main types are [`Config`], [`Node`] and [`RingHandle`].
+//!
+//! # What Annulus does not promise
+//!
+//! - **Ownership is not a lock.** Nodes see ring changes at different times. Two nodes can both consider themselves the
+//!   owner of a key: briefly after any change, and for as long as a network partition lasts.
+//! - **Compare-and-swap is not a lock in gossip.** [`Kv::cas`](kv::Kv::cas) compares against the local copy only.
+//!   Concurrent calls on different nodes can all succeed, and their changes are merged.
+//! - **Gossip is not durable storage.** Values live in memory. A write is lost if its node dies before passing it on,
+//!   unless you wait for [`Node::confirm`]. All values are lost if all nodes stop at once.
+//! - **Annulus does not store or replicate your data.** It tells you which instances own a key and when that changes.
+//!   Your service moves the data.
+//! - **Failure detection takes time.** With default settings, lookups return a crashed instance for about six seconds
+//!   with gossip (longer in large clusters), and for a minute with Consul or etcd.
+//! - **Gossip is not encrypted or authenticated by default.** Configure encryption keys or TLS on untrusted networks.
+//!
+//! `docs/reliability.md` in the repository lists the guarantees and limits in full.
 //!
 //! # Features
 //!
-//! | feature | default | what |
+//! | feature | default | enables |
 //! |---|---|---|
 //! | `consul` | yes | the Consul store |
 //! | `consul-tls` | no | TLS to Consul |
 //! | `etcd` | no | the etcd store |
 //! | `etcd-tls` | no | TLS to etcd |
-//! | `interfaces` | no | names of network interfaces in place of addresses |
-//! | `tls` | no | TLS between nodes |
-//! | `dns-srv` | no | `dnssrv+name` and `dnssrvnoa+name` in `join_members` |
-//! | `http` | yes | pages, the JSON API, metrics, and the server that the agent runs |
-//! | `https` | no | TLS for that server, and to other nodes |
-//! | `axum`, `actix-web` | no | the same in a host's own server |
-//! | `routing` | no | a `tower` layer that serves requests where their keys live |
-//! | `testing` | no | clusters in virtual time, for your own tests |
+//! | `http` | yes | the `http` module: status pages, JSON API, metrics and a built-in server |
+//! | `https` | no | TLS for that server, and for its requests to other nodes |
+//! | `axum`, `actix-web` | no | mounting the pages and API in your own server |
+//! | `routing` | no | the `routing` module: middleware that forwards each request to an owner of its key |
+//! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |
+//! | `tls` | no | TLS for gossip between nodes |
+//! | `dns-srv` | no | `dnssrv+name` and `dnssrvnoa+name` seeds in `join_members` |
+//! | `interfaces` | no | network interface names in place of addresses |
 //!
-//! With `default-features = false` a library user pays for none of them. The `annulus` command is the crate
-//! `annulus-cli`.
+//! Gossip and the in-memory store need no feature, so they work with `default-features = false`. The four TLS features
+//! build the `ring` cryptography crate, which needs a C compiler. To see the items of all features, run
+//! `cargo doc -p annulus --all-features --open` in the repository.
+//!
+//! # Platforms
+//!
+//! Annulus needs Rust 1.89 or later. It is tested on Linux on x86-64. Other platforms, including macOS and Windows, are
+//! untested. The `process_…` metrics exist only on Linux. Connecting to Consul through a Unix socket and checking the
+//! permissions of token files work only on Unix.
+//!
+//! # Crates
+//!
+//! This crate is the public API. It runs the protocol state machines of `annulus-core` in supervised actors, and
+//! re-exports the stable types of that crate. Do not depend on `annulus-core` directly. The `annulus` command is in the
+//! crate `annulus-cli`.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod actors;
@@ -80,14 +133,14 @@ pub use node::{
 };
 pub use ring::{Operation, ReplicationSet, RingError, key_hash};
 
-// What follows is all of `annulus-core` that we promise to keep. The rest of it may change with every release.
+// The modules below re-export the stable part of `annulus-core`. The rest of that crate may change in any release.
 
-/// The time, as a value is given it.
+/// The timestamp type that is passed to mergeable values.
 pub mod clock {
     pub use annulus_core::clock::Now;
 }
 
-/// Stores, and values that merge: what an embedding server keeps beside its ring, and how it adds types of its own.
+/// The key-value store: typed access, ready-made mergeable values, and the traits for custom value types.
 pub mod kv {
     pub use annulus_core::kv::laws;
     pub use annulus_core::kv::{
@@ -99,7 +152,7 @@ pub mod kv {
     pub use annulus_core::names::UnknownName;
 }
 
-/// How a move from one store to another stands, and what was decided about it.
+/// The status, stages and decisions of a migration between two stores.
 pub mod migration {
     pub use annulus_core::guide::{Ack, Break, Epoch, EpochId, Fleet, Patience, Stage, Step, UnknownStage};
     pub use annulus_core::migration::{
@@ -109,7 +162,7 @@ pub mod migration {
     pub use annulus_core::ring::parity::{Fields, Heartbeats, Ids, RingParity, Sides};
 }
 
-/// The ring's value, and the snapshot that look-ups read.
+/// The ring as it is stored, the snapshots that lookups read, and lookup results.
 pub mod ring {
     pub use annulus_core::ring::{
         Balance, Batch, CallError, Desc, Heartbeat, Instance, InstanceCounts, InstanceState, KeyRange, LookupStrategy,
@@ -118,7 +171,7 @@ pub mod ring {
         UnknownOperation, key_hash,
     };
 
-    /// Partitions: parts of a data set that instances own together.
+    /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.
     pub mod partition {
         pub use annulus_core::ring::partition::{
             OwnerState, Partition, PartitionError, PartitionOwner, PartitionReplicas, PartitionRing,
@@ -127,34 +180,40 @@ pub mod ring {
     }
 }
 
-/// Members of the gossip cluster.
+/// Members of the gossip cluster, and settings of the SWIM membership protocol.
 pub mod swim {
     pub use annulus_core::swim::{Detour, ForeignLabels, HeardLabels, Member, NodeRole, Place, ProbeWay, SwimConfig};
     pub use annulus_core::wire::{MemberState, NodeName};
 }
 
-/// What keeps clusters apart, and keeps strangers out.
+/// Cluster labels, encryption keys and compression for gossip messages.
 pub mod wire {
     pub use annulus_core::wire::{Compression, Key, KeyError, Label};
 }
 
-/// For whoever operates nodes: what is wrong, where to look, what to do. This module has nothing but its text, whose
-/// links to other files lead there in the repository only.
+/// A guide to embedding a node in your service. This module contains only documentation.
+///
+#[cfg(any(doc, doctest))]
+#[doc = include_str!("../docs/embedding.md")]
+pub mod embedding {}
+
+/// A troubleshooting guide for operators. This module contains only documentation.
+///
+/// Its links to other pages work only in the repository, in `docs/operations.md`.
+///
 #[cfg(doc)]
 #[doc = include_str!("../docs/operations.md")]
 pub mod operations {}
 
-/// What to do about each alert. This module has nothing but its text.
+/// A runbook for each alert. This module contains only documentation.
+///
+/// Its links to other pages work only in the repository, in `docs/runbooks.md`.
+///
 #[cfg(doc)]
 #[doc = include_str!("../docs/runbooks.md")]
 pub mod runbooks {}
 
-/// The examples in the README, compiled with the tests.
+/// Compiles the README's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
-
-/// Those of the page for whoever embeds a node.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/embedding.md")]
-struct Embedding;

@@ -44,7 +44,9 @@ pub struct Witness {
 /// The error returned by [`Node::confirm`] on timeout. The write is not undone and continues to spread by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "written locally but not confirmed ({concern:?}): confirmed by {}; no response from {}", list(.by.iter().map(|one| &one.node)), list(.silent)
+    "written locally but not confirmed ({concern:?}): confirmed by {}; no response from {}",
+    list(.by.iter().map(|one| &one.node)),
+    list(.silent)
 )]
 #[non_exhaustive]
 pub struct Unconfirmed {
