@@ -1,4 +1,4 @@
-//! What a node tells: who comes and goes, and what is wrong.
+//! Follows a node's events: members that join and leave, and problems.
 //!
 //! ```text
 //! cargo run --example events
@@ -19,10 +19,10 @@ async fn start(id: &str, seeds: &[String]) -> anyhow::Result<Node> {
 async fn main() -> anyhow::Result<()> {
     let a = start("a", &[]).await?;
     let mut events = a.events();
-    let b = start("b", &[a.gossip_addr().expect("it gossips").to_string()]).await?;
+    let b = start("b", &[a.gossip_addr().expect("gossip is the default store").to_string()]).await?;
     while let Some(event) = events.next().await {
         match event {
-            // Its own name comes as well.
+            // A node also reports its own join.
             NodeEvent::MemberJoined { name } if name != a.id() => {
                 println!("{name} joined");
                 b.leave().await;
@@ -31,9 +31,9 @@ async fn main() -> anyhow::Result<()> {
                 println!("{name} left");
                 a.leave().await;
             }
-            // With what to do about it. `Node::problems` has those that there are now.
+            // The text includes advice. `Node::problems` returns all active problems.
             NodeEvent::ProblemBegan { code, text, .. } => eprintln!("{code}: {text}"),
-            // The last one.
+            // Always the last event.
             NodeEvent::Ended { exit } => println!("{exit}"),
             _ => {}
         }

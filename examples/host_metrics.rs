@@ -1,4 +1,4 @@
-//! A node's metrics among those of its host, in one registry.
+//! Adds a node's metrics to the application's own registry.
 //!
 //! ```text
 //! cargo run --example host_metrics
@@ -18,11 +18,11 @@ fn main() -> anyhow::Result<()> {
     let ring = RingConfig::named("orders").with(|ring| ring.replication_factor = 1);
     let config = Config::builder("shop-1").store(StoreKind::InMemory).address("shop-1:80").ring_with(ring).build()?;
     let node = Node::builder(config).start_blocking()?;
-    node.ring("orders").expect("it is configured").wait_for_instances_blocking(1, Duration::from_secs(30))?;
+    node.ring("orders").expect("the ring is configured").wait_for_instances_blocking(1, Duration::from_secs(30))?;
 
     let (mut registry, orders) = (Registry::with_prefix("shop"), Counter::<u64>::default());
-    registry.register("orders", "What was ordered", orders.clone());
-    // Read whenever the registry is.
+    registry.register("orders", "Orders received", orders.clone());
+    // The node's metrics are read each time the registry is encoded.
     registry.register_collector(Box::new(node.collector()));
     orders.inc();
 

@@ -1,4 +1,4 @@
-//! A value of one's own in the store: two nodes keep the highest load that each zone has seen.
+//! Defines a custom mergeable value: two nodes share the peak load of each zone.
 //!
 //! ```text
 //! cargo run --example own_value
@@ -6,7 +6,7 @@
 //! two sees {"zone-a": 70, "zone-b": 90}
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "a program has the clocks of the system")]
+#![allow(clippy::disallowed_methods, reason = "an application may use the system clock")]
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use annulus::kv::{Mergeable, laws};
 use annulus::{Config, Node, config::StoreKind, stores::memory::Memory};
 use serde::{Deserialize, Serialize};
 
-/// By zone. The greater of two numbers counts, whoever is heard first.
+/// The peak load by zone. A merge keeps the higher number, so the order of updates does not matter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Peaks(BTreeMap<String, u64>);
 
@@ -39,7 +39,7 @@ impl Mergeable for Peaks {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    // In a test of yours: a type that breaks a law would seem to work.
+    // Run this check in your own tests. A type that breaks a merge law can appear to work while its copies diverge.
     laws::check(&[1, 2].map(|load| Peaks([("zone-a".to_owned(), load)].into())), Now::read())?;
 
     let memory = Memory::default();

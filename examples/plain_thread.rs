@@ -1,4 +1,4 @@
-//! A node in a program that has no executor, and what it tells.
+//! Runs a node and follows its events in a program without an async runtime.
 //!
 //! ```text
 //! cargo run --example plain_thread
@@ -7,7 +7,7 @@
 //! the node has left or was stopped
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "a program has threads of its own")]
+#![allow(clippy::disallowed_methods, reason = "an application may start its own threads")]
 
 use std::thread;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use annulus::config::{RingConfig, StoreKind};
 use annulus::{Config, Node, NodeEvent, Operation, key_hash};
 
-/// How long anything may take here.
+/// The timeout for each blocking call.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn main() -> anyhow::Result<()> {
@@ -23,9 +23,9 @@ fn main() -> anyhow::Result<()> {
     let config =
         Config::builder("worker-1").store(StoreKind::InMemory).address("worker-1:80").ring_with(ring).build()?;
     let node = Node::builder(config).start_blocking()?;
-    let ring = node.ring("jobs").expect("it is configured");
+    let ring = node.ring("jobs").expect("the ring is configured");
     ring.wait_for_instances_blocking(1, PATIENCE)?;
-    println!("job-7 is for {}", ring.owner(key_hash("job-7"), Operation::Write).expect("somebody is there").id);
+    println!("job-7 is for {}", ring.owner(key_hash("job-7"), Operation::Write).expect("one instance is active").id);
 
     let events = node.events_blocking();
     let told = thread::spawn(|| {
@@ -37,7 +37,7 @@ fn main() -> anyhow::Result<()> {
             }
         }
     });
-    anyhow::ensure!(node.leave_blocking(PATIENCE).is_some(), "it takes too long");
-    told.join().expect("it does not panic");
+    anyhow::ensure!(node.leave_blocking(PATIENCE).is_some(), "timed out while leaving the ring");
+    told.join().expect("the event thread does not panic");
     Ok(())
 }

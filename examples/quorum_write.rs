@@ -1,4 +1,4 @@
-//! A batch of writes that counts when most owners of each key have it, though one instance does not answer.
+//! Writes a batch of keys to a quorum of their replicas, while one of three instances fails.
 //!
 //! ```text
 //! cargo run --example quorum_write
@@ -19,30 +19,30 @@ const FRUIT: [&str; 3] = ["apple", "pear", "plum"];
 async fn main() -> anyhow::Result<()> {
     let (memory, mut nodes) = (Memory::default(), Vec::new());
     for id in ["a", "b", "c"] {
-        // Three replicas of each key, as is usual.
+        // The default replication factor is 3.
         let config =
             Config::builder(id).store(StoreKind::InMemory).address(format!("{id}:80")).ring("fruit").build()?;
         nodes.push(Node::builder(config).memory_store(memory.clone()).start().await?);
     }
-    let ring = nodes[0].ring("fruit").expect("it is configured");
+    let ring = nodes[0].ring("fruit").expect("the ring is configured");
     ring.wait_for_instances(3).await?;
 
     let shelves = Mutex::new(BTreeMap::<String, Vec<&str>>::new());
-    // Each instance is asked once, for all of its keys. In a server of yours this is a request to `instance.addr`.
+    // Called once per instance, with the indices of its keys. A real server would send a request to `instance.addr`.
     let send = |instance: &annulus::ring::RingInstance, which: &[usize]| {
         let (id, fruit) = (instance.id.to_string(), which.iter().map(|place| FRUIT[*place]).collect());
         async {
             if id == "b" {
                 return Err("b is broken".to_owned());
             }
-            shelves.lock().expect("nobody panics").insert(id, fruit);
+            shelves.lock().expect("the lock is not poisoned").insert(id, fruit);
             Ok(())
         }
     };
     let (written, rest) = ring.batch(Operation::Write, &FRUIT.map(key_hash), send).await;
     written?;
-    rest.await; // Whoever is slower gets it as well; a server would not wait for that.
-    for (id, fruit) in shelves.lock().expect("nobody panics").iter() {
+    rest.await; // Finishes the writes beyond the quorum. A real server would do this in the background.
+    for (id, fruit) in shelves.lock().expect("the lock is not poisoned").iter() {
         println!("{id} has {}", fruit.join(", "));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! One actor for each shard that a node owns: begun, ended and begun elsewhere as nodes come and go.
+//! Runs one actor for each shard that a node owns. The actors move as nodes join and leave.
 //!
 //! ```text
 //! cargo run --example sharded_actors
@@ -15,7 +15,7 @@ use actix::{Actor, Context};
 use annulus::{Config, Node, config::StoreKind, stores::memory::Memory};
 use futures_util::StreamExt;
 
-/// Does the work of one shard, until nobody has its address any more.
+/// Does the work of one shard. It stops when its address is dropped.
 struct Worker {
     _counted: Arc<()>,
 }
@@ -27,7 +27,8 @@ impl Actor for Worker {
 async fn start(id: String, memory: &Memory, workers: &Arc<()>) -> anyhow::Result<Node> {
     let config = Config::builder(id).store(StoreKind::InMemory).address("127.0.0.1:80").ring("work").build()?;
     let node = Node::builder(config).memory_store(memory.clone()).start().await?;
-    let (mut shards, counted) = (node.ring("work").expect("it is configured").shards(64), Arc::downgrade(workers));
+    let (mut shards, counted) =
+        (node.ring("work").expect("the ring is configured").shards(64), Arc::downgrade(workers));
     actix_rt::spawn(async move {
         let mut workers = BTreeMap::new();
         while let Some(change) = shards.next().await {
@@ -47,8 +48,12 @@ fn main() -> anyhow::Result<()> {
                 true => nodes.push(start(format!("node-{count}"), &memory, &workers).await?),
                 false => drop(nodes.remove(0).leave().await),
             }
-            nodes[0].ring("work").expect("it is configured").wait_until(|ring| ring.instances().len() == count).await?;
-            // For a moment two nodes may have a shard, or nobody.
+            nodes[0]
+                .ring("work")
+                .expect("the ring is configured")
+                .wait_until(|ring| ring.instances().len() == count)
+                .await?;
+            // A shard may briefly have two nodes or none.
             while Arc::strong_count(&workers) != 1 + 64 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

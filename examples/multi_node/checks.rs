@@ -1,4 +1,4 @@
-//! What an operator looks at before each step: do both stores hold the same, and do the nodes say that it is safe?
+//! The checks that an operator runs before each step: parity between the stores, and the nodes' gates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use crate::peer::{differing, peer};
 use crate::screen::{Screen, mark};
 use crate::story::PATIENCE;
 
-/// How the stores compare on the node where they differ most.
+/// The comparison of both stores on the node where they differ most.
 #[derive(Clone, Debug)]
 pub struct Comparison {
     report: ParityReport,
     /// Keys that differ.
     differing: BTreeSet<String>,
-    /// The part of the ring, 0 to 1, that would get another owner.
+    /// The fraction of the key space, from 0 to 1, whose owner a flip would change.
     pub ownership_delta: f64,
 }
 
 impl Comparison {
-    /// Whether nothing differs.
+    /// Returns whether the stores are equal.
     pub fn equal(&self) -> bool {
         self.differing.is_empty()
     }
@@ -33,8 +33,8 @@ impl Comparison {
         let ParityReport { primary, secondary, keys, .. } = &self.report;
         let verdict = match self.differing.len() {
             0 => "equal".to_owned(),
-            1 => "1 differs".to_owned(),
-            many => format!("{many} differ"),
+            1 => "1 key differs".to_owned(),
+            many => format!("{many} keys differ"),
         };
         format!(
             "{} {verdict}: {} keys in {primary}, {} in {secondary}; a flip would move {:.2} % of the ring",
@@ -46,10 +46,10 @@ impl Comparison {
     }
 }
 
-/// What must be so before the next step.
+/// The precondition for the next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed {
-    /// The nodes see each other; that the stores are not equal yet is why there is a next step.
+    /// The nodes see each other. The stores are still expected to differ.
     Members,
     /// All gates are open and nothing differs.
     All,
@@ -61,8 +61,8 @@ impl Needed {
     }
 }
 
-/// Has every node compare its stores, and shows that and the gates as the nodes report them. Waits for what is
-/// needed, but not for ever: a machine too busy for its mirror's lag can still be shown that nothing is lost.
+/// Compares the stores on every node, and prints the result and the gates. Waits for the precondition, but continues
+/// after a timeout: a machine too busy to keep the mirror lag low can still show that nothing is lost.
 pub async fn look(slots: &[Arc<Slot>], screen: &Screen, needed: Needed) -> anyhow::Result<Comparison> {
     let deadline = Instant::now() + PATIENCE;
     let compared = try_join_all(slots.iter().map(|slot| compare(slot, needed, deadline))).await?;
@@ -73,7 +73,7 @@ pub async fn look(slots: &[Arc<Slot>], screen: &Screen, needed: Needed) -> anyho
     let mut said = ask(slots).await?;
     while !said.iter().all(|one| needed.met(one)) && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        // A node compares its stores every few seconds, and at once when it is asked.
+        // Request a comparison instead of waiting a few seconds for the periodic one.
         let waiting = slots.iter().zip(&said).filter(|(_, said)| !needed.met(said));
         try_join_all(waiting.map(|(slot, _)| compare(slot, Needed::Members, deadline))).await?;
         said = ask(slots).await?;
@@ -82,7 +82,7 @@ pub async fn look(slots: &[Arc<Slot>], screen: &Screen, needed: Needed) -> anyho
     Ok(worst)
 }
 
-/// Whether every one of these nodes says that the way back is open.
+/// Returns whether all of these nodes report that a rollback is safe.
 pub async fn may_go_back(slots: &[Arc<Slot>]) -> anyhow::Result<bool> {
     Ok(ask(slots).await?.iter().all(|one| one.rollback == Rollback::Safe))
 }
@@ -91,7 +91,7 @@ async fn ask(slots: &[Arc<Slot>]) -> anyhow::Result<Vec<Preflight>> {
     try_join_all(slots.iter().map(|slot| async { peer(slot)?.preflight().await })).await
 }
 
-/// Asks again while something differs that must not, and while a store is too busy to answer.
+/// Compares the stores, retrying while they differ unexpectedly or a store fails to respond.
 async fn compare(slot: &Slot, needed: Needed, deadline: Instant) -> anyhow::Result<Comparison> {
     let node = peer(slot)?;
     loop {
@@ -108,7 +108,7 @@ async fn compare(slot: &Slot, needed: Needed, deadline: Instant) -> anyhow::Resu
     }
 }
 
-/// `mirror ✓  backfill ✓  parity ✗ on 2 of 5: …`, with the first reason in a node's own words.
+/// Formats the gates as `mirror ✓  backfill ✓  parity ✗ on 2 of 5: …`, ending with the first closed gate's reason.
 fn gates(said: &[Preflight]) -> String {
     let names = said.first().map(|one| one.gates.iter().map(|gate| &gate.name)).into_iter().flatten();
     let texts = names.map(|name| {

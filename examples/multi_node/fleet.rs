@@ -16,7 +16,7 @@ use hyper::Method;
 use crate::peer::{Agent, KEYS, Peer, RING, agent_binary};
 use crate::{Options, http};
 
-/// Where the ring is kept at the beginning.
+/// The store that the ring starts in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OldStore {
     Memory,
@@ -33,7 +33,7 @@ impl std::str::FromStr for OldStore {
             Some((store @ ("consul" | "etcd"), url)) => {
                 let host = url.strip_prefix("http://").unwrap_or(url).trim_end_matches('/');
                 if host.is_empty() || host.contains('/') {
-                    return Err(format!("{url:?} is not an http://host:port"));
+                    return Err(format!("{url:?} is not of the form http://host:port"));
                 }
                 match store {
                     "consul" => Ok(Self::Consul(host.to_owned())),
@@ -41,7 +41,7 @@ impl std::str::FromStr for OldStore {
                     _ => Err("this program was built without etcd: add --features etcd".to_owned()),
                 }
             }
-            _ => Err("it must be memory, consul=http://host:port, or etcd=http://host:port".to_owned()),
+            _ => Err("expected memory, consul=http://host:port or etcd=http://host:port".to_owned()),
         }
     }
 }
@@ -56,18 +56,18 @@ impl OldStore {
     }
 }
 
-/// What a node's static configuration says about stores.
+/// The stores in a node's static configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wiring {
-    /// The old store alone.
+    /// Only the old store.
     Old,
-    /// Both, the old one primary until the runtime file says otherwise.
+    /// Both stores. The old one is primary until the runtime file changes that.
     Both,
-    /// Gossip alone; the flag tells that the old store is being torn down.
+    /// Only gossip. `teardown` sets `migration.teardown`, which marks the old store as being removed.
     Gossip { teardown: bool },
 }
 
-/// How long things take in this run.
+/// The intervals and timeouts of this run.
 #[derive(Clone, Copy, Debug)]
 pub struct Timings {
     pub reload: Duration,
@@ -101,22 +101,22 @@ impl Timings {
     }
 }
 
-/// One place in the fleet; the node in it changes when it is restarted.
+/// One position in the fleet. A restart replaces the node in it.
 pub struct Slot {
-    /// Names this run of the demonstration.
+    /// A unique name for this run of the demonstration.
     pub run: String,
     pub id: String,
     pub zone: String,
-    /// The node's runtime file: each has one of its own, as each host of a fleet has.
+    /// The node's runtime file. Each node has its own, as it would on a separate host.
     pub runtime_file: PathBuf,
     gossip_port: u16,
     http_port: u16,
-    /// The workload holds a read lock during each operation, so that whoever replaces the node waits for them.
+    /// The workload holds a read lock during each operation, so that a restart can wait for operations in flight.
     pub working: tokio::sync::RwLock<()>,
     pub peer: ArcSwapOption<Peer>,
     /// Whether the ring on this node must be complete.
     pub settled: AtomicBool,
-    /// Whether the node was killed: what fails on it now is no failure of the ring.
+    /// Whether the node was killed. Failures on a killed node are not counted.
     pub killed: AtomicBool,
 }
 
@@ -133,7 +133,7 @@ pub struct Fleet {
 }
 
 impl Slot {
-    /// Where the node's pages are.
+    /// Returns the URL of the node's status pages.
     pub fn page(&self) -> String {
         format!("http://127.0.0.1:{}/", self.http_port)
     }
@@ -175,12 +175,12 @@ impl Fleet {
         })
     }
 
-    /// Nodes that were not killed.
+    /// Returns the nodes that were not killed.
     pub fn living(&self) -> Vec<Arc<Slot>> {
         self.slots.iter().filter(|slot| !slot.killed.load(Ordering::Acquire)).cloned().collect()
     }
 
-    /// Rewrites the runtime file of these nodes as an operator's tools do: whole, by a rename.
+    /// Replaces the runtime file of these nodes atomically, by a rename.
     pub fn write_runtime(&self, slots: &[Arc<Slot>], text: &str) -> anyhow::Result<()> {
         for slot in slots {
             let temporary = slot.runtime_file.with_extension("new");
@@ -190,7 +190,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Removes from a real server what this run left there.
+    /// Deletes this run's keys from Consul or etcd.
     pub async fn clean_up(&self) -> anyhow::Result<()> {
         for prefix in [self.prefix.clone(), format!("{KEYS}{}", self.prefix)] {
             match &self.old {
@@ -199,7 +199,8 @@ impl Fleet {
                     http::ask(Method::DELETE, &format!("http://{host}/v1/kv/{prefix}?recurse"), None).await?;
                 }
                 OldStore::Etcd(host) => {
-                    // All keys from the prefix up to the next text of its length, over etcd's JSON gateway.
+                    // Delete the prefix's key range through etcd's JSON gateway. The range ends at the incremented
+                    // prefix.
                     let mut end = prefix.clone().into_bytes();
                     if let Some(last) = end.last_mut() {
                         *last += 1;
@@ -234,7 +235,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// The static configuration, in the words of Mimir and Loki.
+    /// Returns a node's static configuration, which uses the setting names of Mimir and Loki.
     fn config_of(&self, slot: &Slot, wiring: Wiring) -> String {
         let millis = |duration: Duration| format!("{}ms", duration.as_millis());
         let t = &self.timings;
@@ -281,8 +282,8 @@ impl Fleet {
     }
 }
 
-/// Ports that are free for UDP and TCP now. They are below those that systems give to outgoing connections, one of
-/// which could take a node's port while it restarts.
+/// Returns ports that are currently free for both UDP and TCP. They are below the ephemeral range, so that an outgoing
+/// connection cannot take a node's port during a restart.
 fn free_ports() -> impl Iterator<Item = u16> {
     (rand::random_range(10_000..30_000)..32_768).filter(|port| {
         let addr = (Ipv4Addr::LOCALHOST, *port);

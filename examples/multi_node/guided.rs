@@ -1,4 +1,4 @@
-//! Steps 2 and 3 with `--guided`: one node leads all others, and is killed half way.
+//! Steps 2 and 3 with `--guided`: one node leads the migration and is killed half way.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,15 +13,15 @@ use crate::screen::{Screen, Summary};
 use crate::story::{complete_ring, until};
 use crate::swap::owners;
 
-/// How long the node that flips first is watched.
+/// How long the canary is observed before the other nodes flip.
 const SOAK: Duration = Duration::from_secs(5);
 
 pub async fn lead(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
-    let [first, canary, other, ..] = &*fleet.slots else { anyhow::bail!("this takes three nodes") };
-    screen.chapter(&format!("steps 2 and 3: {} leads the fleet (no restart, no file)", first.id));
+    let [first, canary, other, ..] = &*fleet.slots else { anyhow::bail!("--guided needs at least three nodes") };
+    screen.chapter(&format!("steps 2 and 3: {} leads the migration (no restarts or file edits)", first.id));
     order(screen, first, GuideOrder::to(Stage::Shadow)).await?;
     arrive(fleet, first, Stage::Shadow).await?;
-    screen.tell("every write goes to both stores, gossip has every key, and every node says that a flip is safe");
+    screen.tell("writes go to both stores, gossip has every key, and every node reports that a flip is safe");
     let compared = checks::look(&fleet.slots, screen, Needed::All).await?;
     (summary.parity_before_flip, summary.ownership_delta) = (compared.equal(), compared.ownership_delta);
 
@@ -30,38 +30,38 @@ pub async fn lead(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyh
     order(screen, first, GuideOrder { canary: [canary.id.clone()].into(), ..flip() }).await?;
     let reads_gossip =
         || async { Ok(peer(canary)?.migration().await?.is_some_and(|status| status.primary.as_str() == "memberlist")) };
-    until(reads_gossip, "the first node reads gossip").await?;
-    screen.tell(&format!("{} reads gossip, and is watched; now {}, which leads, is killed", canary.id, first.id));
+    until(reads_gossip, "the canary reads gossip").await?;
+    screen.tell(&format!("the canary {} reads gossip; killing the leader, {}", canary.id, first.id));
     crash(fleet, first).await?;
-    screen.tell(&format!("{} is back, and does what was decided; anybody can lead on", first.id));
+    screen.tell(&format!("{} restarted and follows the recorded decision; any node can take over", first.id));
     let began = Instant::now();
     order(screen, other, flip()).await?;
     arrive(fleet, other, Stage::Flipped).await?;
     summary.flip_ms_max = began.elapsed().as_millis() as u64;
     let moved = summary.moved(&before, &owners(&fleet.slots).await?);
-    screen.tell(&format!("all read gossip; owners changed by the flip: {moved}"));
+    screen.tell(&format!("all nodes read gossip; owners changed by the flip: {moved}"));
 
     let began = Instant::now();
     order(screen, other, GuideOrder { back: true, ..GuideOrder::to(Stage::Shadow) }).await?;
     arrive(fleet, other, Stage::Shadow).await?;
     summary.rollback_ms = began.elapsed().as_millis() as u64;
     let (old, took) = (fleet.old.name(), summary.rollback_ms);
-    screen.tell(&format!("all read {old} again after {took} ms; and forward once more"));
+    screen.tell(&format!("rolled back: all nodes read {old} again after {took} ms; now migrating forward again"));
     order(screen, other, GuideOrder::to(Stage::Clean)).await?;
     arrive(fleet, other, Stage::Clean).await?;
     summary.moved(&before, &owners(&fleet.slots).await?);
-    screen.tell(&format!("nobody reads or writes {} any more", fleet.old.name()));
+    screen.tell(&format!("no node reads or writes {} any more", fleet.old.name()));
     Ok(())
 }
 
 async fn order(screen: &Screen, leader: &Slot, order: GuideOrder) -> anyhow::Result<()> {
     let canary = order.canary.iter().cloned().collect::<Vec<_>>().join(", ");
-    let first = if canary.is_empty() { canary } else { format!(", {canary} first") };
-    screen.tell(&format!("{} is asked to lead to {}{first}", leader.id, order.goal));
+    let first = if canary.is_empty() { canary } else { format!(", with {canary} as the canary") };
+    screen.tell(&format!("{} leads the fleet to the stage {}{first}", leader.id, order.goal));
     peer(leader)?.guide(order).await
 }
 
-/// Waits until the whole fleet rests at a stage.
+/// Waits until every node has settled at a stage.
 async fn arrive(fleet: &Fleet, asked: &Slot, stage: Stage) -> anyhow::Result<()> {
     let is_there = |status: &GuideStatus| {
         let nodes = &status.fleet.nodes;
@@ -73,11 +73,11 @@ async fn arrive(fleet: &Fleet, asked: &Slot, stage: Stage) -> anyhow::Result<()>
     until(arrived, &format!("all nodes are at {stage}")).await
 }
 
-/// A node dies without a word, and comes back a moment later.
+/// Kills a node and starts it again.
 async fn crash(fleet: &Fleet, slot: &Slot) -> anyhow::Result<()> {
     slot.settled.store(false, Ordering::Release);
     {
-        // What it was asked for meanwhile would fail, and that is no failure of the ring.
+        // Pause this node's workload. Its operations would fail, which would not be the ring's fault.
         let _idle = slot.working.write().await;
         peer(slot)?.kill().await;
         fleet.start(slot, Wiring::Both).await?;

@@ -1,4 +1,4 @@
-//! Requests to agents and to the old store, by the client that the library brings already: nothing more to compile.
+//! HTTP requests to agents and to the old store. Uses the library's own HTTP client, to avoid another dependency.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 
-/// Longer than any answer takes that does come.
+/// The request timeout.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Asks, and returns the body of a good answer; any other is an error with its text.
+/// Sends a request and returns the response body. A status other than 2xx is an error that includes the body.
 pub async fn ask(method: Method, url: &str, json: Option<&Value>) -> anyhow::Result<Bytes> {
     let body = json.map(Value::to_string).unwrap_or_default();
     let request = Request::builder()
@@ -21,7 +21,7 @@ pub async fn ask(method: Method, url: &str, json: Option<&Value>) -> anyhow::Res
         .uri(url)
         .header("content-type", "application/json")
         .body(Full::new(Bytes::from(body)))?;
-    let (status, body) = tokio::time::timeout(PATIENCE, exchange(request)).await.context("no answer in time")??;
+    let (status, body) = tokio::time::timeout(PATIENCE, exchange(request)).await.context("the request timed out")??;
     anyhow::ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
     Ok(body)
 }

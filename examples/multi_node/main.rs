@@ -1,32 +1,41 @@
-//! Five nodes move their ring from an old store into gossip, live, with a change of mind half way; then one node is
-//! killed and one actor panics.
+//! A demonstration of a live migration. Five nodes move their ring from an old store to gossip, with a rollback half
+//! way. Then one node is killed and one actor panics.
+//!
+//! Every node runs lookups and compare-and-swaps throughout. At the end, a checker verifies that every acknowledged
+//! write is still there. The exit status is 1 if an operation failed or anything was lost.
 //!
 //! ```text
-//! cargo run --release --example multi_node
-//! cargo run --release --example multi_node -- --serve
-//! cargo run --release --example multi_node -- --guided
-//! cargo run --release --example multi_node -- --fast --output json
-//! cargo run --release --example multi_node -- --old-store consul=http://127.0.0.1:8500 --processes
-//! cargo run --release --features etcd --example multi_node -- --old-store etcd=http://127.0.0.1:2379
+//! cargo run --release -p annulus --example multi_node
+//! cargo run --release -p annulus --example multi_node -- --fast --output json
+//! cargo run --release -p annulus --example multi_node -- --old-store consul=http://127.0.0.1:8500 --processes
+//! cargo run --release -p annulus --features etcd --example multi_node -- --old-store etcd=http://127.0.0.1:2379
 //! ```
 //!
-//! All the time, on every node, a workload looks up owners and does compare-and-swaps; a checker remembers every write
-//! that was acknowledged and looks for it at the end. The process exits 1 if anything was lost.
-//!
-//! | file | what |
+//! | option | effect |
 //! |---|---|
-//! | `story.rs` | the walk: the five steps of the migration, the kill, the panic |
-//! | `checks.rs` | before each step: do the stores hold the same, and do the nodes say that it is safe |
-//! | `swap.rs` | step 3: half of the nodes, back again, and all of them |
-//! | `guided.rs` | the same with `--guided`: one node leads, and is killed half way |
-//! | `fleet.rs` | the nodes: their files, ports, starts and restarts |
-//! | `peer.rs` | one node, in this process or as an `annulus agent` of its own |
-//! | `http.rs` | requests to agents and to the old store |
-//! | `workload.rs` | lookups, compare-and-swaps, the checker, the watch on lost instances |
-//! | `screen.rs` | what you see |
+//! | `--fast` | uses shorter timeouts and pauses |
+//! | `--serve` | keeps the nodes and their status pages running at the end, until Ctrl-C |
+//! | `--guided` | one node leads the migration and is killed half way; takes about a minute longer |
+//! | `--old-store consul=URL` | starts in a real Consul instead of an in-memory store |
+//! | `--old-store etcd=URL` | starts in a real etcd; requires `--features etcd` |
+//! | `--processes` | runs each node as an `annulus agent` process; requires Consul or etcd |
+//! | `--nodes N` | runs 4 to 20 nodes instead of 5 |
+//! | `--output json` | prints only the summary, as one JSON object |
+//!
+//! | file | contents |
+//! |---|---|
+//! | `story.rs` | the scenario: five migration steps, the kill and the panic |
+//! | `checks.rs` | the parity and gate checks before each step |
+//! | `swap.rs` | step 3: flip half of the nodes, roll back, then flip all |
+//! | `guided.rs` | steps 2 and 3 with `--guided` |
+//! | `fleet.rs` | the nodes' configuration files, ports and restarts |
+//! | `peer.rs` | one node, in this process or as an `annulus agent` |
+//! | `http.rs` | HTTP requests to agents and to the old store |
+//! | `workload.rs` | lookups, writes, and the checks for lost writes and instances |
+//! | `screen.rs` | terminal output |
 
-#![allow(unreachable_pub, reason = "a program has no outside")]
-#![allow(clippy::disallowed_methods, reason = "a program has the clocks of the system")]
+#![allow(unreachable_pub, reason = "a binary has no public API")]
+#![allow(clippy::disallowed_methods, reason = "an application may use the system clock")]
 
 mod checks;
 mod fleet;
@@ -47,28 +56,39 @@ use tracing_subscriber::prelude::*;
 use crate::fleet::{Fleet, OldStore};
 use crate::screen::Screen;
 
-/// Five nodes move their ring from an old store into gossip, live.
+/// Demonstrates a live migration of a hash ring from an old store to gossip.
+///
+/// Five nodes migrate their ring, with a rollback half way. Then one node is killed and one actor panics. Every node
+/// runs lookups and writes throughout. The exit status is 1 if an operation failed or anything was lost.
 #[derive(Clone, Debug, Parser)]
+#[command(name = "multi_node", after_help = "Set RUST_LOG=annulus=debug to see the logs of in-process nodes.")]
 struct Options {
-    /// How many nodes.
+    /// Number of nodes, from 4 to 20.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(4..=20))]
     nodes: u8,
-    /// Where the ring is kept at the beginning: `memory`, `consul=URL` or `etcd=URL`.
+    /// Store to migrate from: `memory`, `consul=http://HOST:PORT` or `etcd=http://HOST:PORT`.
+    ///
+    /// The Consul or etcd server must be running. The demonstration uses its own key prefix and deletes its keys at the
+    /// end. For etcd, build with `--features etcd`.
     #[arg(long, default_value = "memory")]
     old_store: OldStore,
-    /// Each node is an `annulus agent` process of its own (needs a Consul or an etcd that they can share).
+    /// Run each node as a separate `annulus agent` process. Requires Consul or etcd as --old-store.
+    ///
+    /// The `annulus` binary is built if necessary. Set `ANNULUS_BIN` to use an existing one.
     #[arg(long)]
     processes: bool,
-    /// One node leads the others from store to store, in place of changes to their files.
+    /// Let one node lead the migration, instead of editing each node's runtime file.
+    ///
+    /// The leader is killed half way and another node takes over. This takes about a minute longer.
     #[arg(long)]
     guided: bool,
-    /// Leave the fleet running at the end, for a browser, until Ctrl-C.
+    /// Keep the nodes and their status pages running at the end, until Ctrl-C.
     #[arg(long)]
     serve: bool,
-    /// Shorter timings, no pauses for the reader.
+    /// Use shorter timeouts and shorter pauses between steps.
     #[arg(long)]
     fast: bool,
-    /// What to print; `json` prints one object, on the last line.
+    /// Output format. `json` prints only the summary, as one object.
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
@@ -81,7 +101,7 @@ enum Output {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    // `RUST_LOG=annulus=debug` shows what the nodes log.
+    // `RUST_LOG=annulus=debug` shows the nodes' logs.
     let filter: Targets = std::env::var("RUST_LOG").ok().and_then(|text| text.parse().ok()).unwrap_or_default();
     tracing_subscriber::registry()
         .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr))
@@ -97,7 +117,7 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("no runtime: {error}");
+            eprintln!("failed to start the tokio runtime: {error}");
             return ExitCode::FAILURE;
         }
     };
@@ -113,13 +133,13 @@ fn main() -> ExitCode {
             if summary.all_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
-            eprintln!("the demonstration could not go on: {error:#}");
+            eprintln!("the demonstration failed: {error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// One of the acts is a panic: a line is enough for it. Panics elsewhere stay loud.
+/// Prints panics on node threads briefly, because the scenario causes one on purpose. Other panics print in full.
 fn show_panics_briefly() {
     let loud = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -1,4 +1,4 @@
-//! One node, wherever it runs: in this process, or as an `annulus agent` that is asked over HTTP.
+//! One node, running either in this process or as an `annulus agent` that is queried over HTTP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -24,10 +24,10 @@ use serde_json::{Value, json};
 use crate::fleet::Slot;
 use crate::http;
 
-/// The ring that the demonstration is about.
+/// The name of the demonstration's ring.
 pub const RING: &str = "ingester";
 
-/// Where the workload writes.
+/// The key prefix that the workload writes to.
 pub const KEYS: &str = annulus::JSON_PREFIX;
 
 pub enum Peer {
@@ -35,7 +35,7 @@ pub enum Peer {
     Agent(Agent),
 }
 
-/// The keys that differ, each by name (of many keys that one store lacks, the report names the first).
+/// Returns the keys that differ. If one store lacks many keys, the report lists only the first ones.
 pub fn differing(report: &ParityReport) -> BTreeSet<String> {
     let missing = report.only_primary.ids.iter().chain(&report.only_secondary.ids);
     let rings = report.rings.iter().filter(|(_, ring)| {
@@ -51,11 +51,11 @@ impl Peer {
         Ok(Self::Local(node))
     }
 
-    /// The ids of a key's owners.
+    /// Returns the ids of a key's owners.
     pub async fn owners(&self, key: &str) -> anyhow::Result<Vec<String>> {
         match self {
             Self::Local(node) => {
-                let set = node.ring(RING).expect("it is configured").get(key_hash(key), Operation::Write)?;
+                let set = node.ring(RING).expect("the ring is configured").get(key_hash(key), Operation::Write)?;
                 Ok(set.ids().map(str::to_owned).collect())
             }
             Self::Agent(agent) => {
@@ -66,7 +66,7 @@ impl Peer {
         }
     }
 
-    /// Writes one entry of a map, by compare-and-swap; returns when it is acknowledged.
+    /// Writes one map entry by compare-and-swap, and waits for the acknowledgement.
     pub async fn write(&self, key: &str, entry: &str, value: u64) -> anyhow::Result<()> {
         match self {
             Self::Local(node) => {
@@ -86,7 +86,7 @@ impl Peer {
         }
     }
 
-    /// All entries of a map.
+    /// Returns all entries of a map.
     pub async fn read(&self, key: &str) -> anyhow::Result<BTreeMap<String, u64>> {
         match self {
             Self::Local(node) => {
@@ -101,16 +101,16 @@ impl Peer {
         }
     }
 
-    /// The instances of the ring as this node sees them.
+    /// Returns the ring's instances as this node sees them.
     pub async fn ring(&self) -> anyhow::Result<Vec<InstanceStatus>> {
         let status: RingStatus = match self {
-            Self::Local(node) => node.ring(RING).expect("it is configured").status(),
+            Self::Local(node) => node.ring(RING).expect("the ring is configured").status(),
             Self::Agent(agent) => agent.get(&format!("/api/v1/rings/{RING}")).await?,
         };
         Ok(status.instances)
     }
 
-    /// The ring itself, of a node in this process.
+    /// Returns the ring handle if the node runs in this process.
     pub fn handle(&self) -> Option<RingHandle> {
         match self {
             Self::Local(node) => node.ring(RING),
@@ -118,7 +118,7 @@ impl Peer {
         }
     }
 
-    /// State of each member, by name; empty when the node does not gossip.
+    /// Returns each member's state by name. Empty if the node does not use gossip.
     pub async fn members(&self) -> anyhow::Result<BTreeMap<String, MemberState>> {
         Ok(match self {
             Self::Local(node) => node.members().list.iter().map(|m| (m.name.to_string(), m.state)).collect(),
@@ -129,7 +129,7 @@ impl Peer {
         })
     }
 
-    /// `None` when the node has one store only.
+    /// Returns the migration status, or `None` if the node has only one store.
     pub async fn migration(&self) -> anyhow::Result<Option<MigrationStatus>> {
         Ok(match self {
             Self::Local(node) => node.migration().map(|status| (*status).clone()),
@@ -140,7 +140,7 @@ impl Peer {
         })
     }
 
-    /// What the node says before a flip. Only while it has two stores.
+    /// Returns the node's readiness to flip. Fails unless the node has two stores.
     pub async fn preflight(&self) -> anyhow::Result<Preflight> {
         match self {
             Self::Local(node) => node.preflight().context("the node has one store"),
@@ -148,7 +148,7 @@ impl Peer {
         }
     }
 
-    /// Has the node lead the fleet.
+    /// Makes the node lead a guided migration.
     pub async fn guide(&self, order: GuideOrder) -> anyhow::Result<()> {
         match self {
             Self::Local(node) => Ok(node.guide(order).await?),
@@ -159,7 +159,7 @@ impl Peer {
         }
     }
 
-    /// Where the guided migration stands.
+    /// Returns the status of the guided migration.
     pub async fn guide_status(&self) -> anyhow::Result<GuideStatus> {
         match self {
             Self::Local(node) => node.guide_status().await.context("the guided migration is off"),
@@ -167,7 +167,7 @@ impl Peer {
         }
     }
 
-    /// Has the node read and compare both of its stores.
+    /// Makes the node read and compare both of its stores.
     pub async fn parity(&self) -> anyhow::Result<ParityReport> {
         Ok(match self {
             Self::Local(node) => {
@@ -178,7 +178,7 @@ impl Peer {
         })
     }
 
-    /// Restarts of all actors of this node together.
+    /// Returns the total number of actor restarts on this node.
     pub async fn restarts(&self) -> anyhow::Result<u64> {
         let actors = match self {
             Self::Local(node) => node.actors(),
@@ -195,7 +195,7 @@ impl Peer {
         }
     }
 
-    /// Says goodbye and ends.
+    /// Shuts the node down gracefully.
     pub async fn leave(&self) -> anyhow::Result<()> {
         match self {
             Self::Local(node) => {
@@ -207,7 +207,7 @@ impl Peer {
         }
     }
 
-    /// Ends without a word.
+    /// Stops the node as a crash would.
     pub async fn kill(&self) {
         match self {
             Self::Local(node) => node.stop().await,
@@ -216,12 +216,12 @@ impl Peer {
     }
 }
 
-/// The node in a slot.
+/// Returns the node that runs in a slot.
 pub fn peer(slot: &Slot) -> anyhow::Result<Arc<Peer>> {
     slot.peer.load_full().with_context(|| format!("{} is not running", slot.id))
 }
 
-/// A process of its own.
+/// An `annulus agent` child process.
 pub struct Agent {
     child: Mutex<Option<tokio::process::Child>>,
     url: String,
@@ -265,7 +265,7 @@ impl Agent {
         http::ask(method, &format!("{}{path}", self.url), body).await
     }
 
-    /// SIGTERM, then waits: the agent leaves gracefully.
+    /// Sends SIGTERM and waits for the agent to leave gracefully.
     async fn terminate(&self) -> anyhow::Result<()> {
         let Some(mut child) = self.child.lock().ok().and_then(|mut child| child.take()) else { return Ok(()) };
         let pid = child.id().context("the agent has ended already")?;
@@ -284,8 +284,8 @@ impl Agent {
     }
 }
 
-/// The `annulus` binary: what `ANNULUS_BIN` names, or the one beside this example, built first if it is missing or
-/// older than the example.
+/// Returns the path of the `annulus` binary: `ANNULUS_BIN` if set, or else the one in this example's target directory.
+/// Builds it first if it is missing or older than the example.
 pub async fn agent_binary() -> anyhow::Result<PathBuf> {
     if let Some(named) = std::env::var_os("ANNULUS_BIN") {
         return Ok(named.into());
@@ -300,7 +300,7 @@ pub async fn agent_binary() -> anyhow::Result<PathBuf> {
     eprintln!("building the annulus binary …");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = tokio::process::Command::new(cargo);
-    // Together with the example, so that the dependencies keep their features and are not built anew.
+    // Build the example too, so that the dependencies keep their features and are not rebuilt.
     build
         .args(["build", "--quiet", "-p", "annulus-cli", "--bin", "annulus", "-p", "annulus", "--example", "multi_node"])
         .current_dir(env!("CARGO_MANIFEST_DIR"));

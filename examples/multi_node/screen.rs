@@ -1,4 +1,4 @@
-//! What a person sees.
+//! Terminal output.
 
 use std::io::{IsTerminal, Write};
 use std::sync::{Arc, Mutex};
@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-/// How it all ended. The JSON output is exactly this.
+/// The result of a run. `--output json` prints this structure.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Summary {
     pub nodes: usize,
@@ -17,14 +17,14 @@ pub struct Summary {
     pub cas_failed: u64,
     pub owners_changed_by_flip: u64,
     pub instances_lost: u64,
-    /// Whether both stores held the same on every node, before each of the swaps.
+    /// Whether both stores were equal on every node before each flip.
     pub parity_before_flip: bool,
-    /// The part of the ring, 0 to 1, that a swap would have given to others.
+    /// The fraction of the key space, from 0 to 1, whose owner a flip would have changed.
     pub ownership_delta: f64,
     pub flip_ms_max: u64,
-    /// From the change of the files until the last node read the old store again.
+    /// Time from the rollback request until the last node read the old store again.
     pub rollback_ms: u64,
-    /// The most keys that waited for the other store on one node.
+    /// The highest number of keys waiting to be mirrored on one node.
     pub outbox_max: u64,
     pub detect_ms: u64,
     pub actor_restarts: u64,
@@ -32,7 +32,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Whether everything that must be 0 is 0, and the migration reached its end.
+    /// Returns whether the migration finished with no failures or losses.
     pub fn all_well(&self) -> bool {
         let zeros =
             [self.lookups_failed, self.cas_failed, self.owners_changed_by_flip, self.instances_lost, self.lost_writes];
@@ -41,12 +41,12 @@ impl Summary {
     }
 }
 
-/// Good, or not. Coloured on a terminal.
+/// Returns a check mark or a cross. `Screen::tell` colours them on a terminal.
 pub const fn mark(good: bool) -> &'static str {
     if good { "✓" } else { "✗" }
 }
 
-/// The terminal. In JSON mode it stays silent until the end.
+/// Prints progress. In JSON mode it prints only the summary.
 #[derive(Clone)]
 pub struct Screen {
     inner: Arc<Mutex<Inner>>,
@@ -65,7 +65,7 @@ impl Screen {
         Self { inner: Arc::new(Mutex::new(Inner { json, tty, started: Instant::now(), status_shown: false })) }
     }
 
-    /// A new chapter.
+    /// Prints a heading.
     pub fn chapter(&self, title: &str) {
         self.line(|inner| {
             if inner.tty {
@@ -76,7 +76,7 @@ impl Screen {
         });
     }
 
-    /// Something that happened.
+    /// Prints a line with the elapsed time.
     pub fn tell(&self, text: &str) {
         self.line(|inner| {
             let line = format!("{:6.1}s  {text}", inner.started.elapsed().as_secs_f64());
@@ -88,7 +88,7 @@ impl Screen {
         });
     }
 
-    /// The line at the bottom: renewed in place on a terminal, one line a second elsewhere.
+    /// Prints the status line. On a terminal it replaces the previous one.
     pub fn status(&self, text: &str) {
         let Ok(mut inner) = self.inner.lock() else { return };
         if inner.json {
@@ -104,7 +104,7 @@ impl Screen {
         }
     }
 
-    /// The end.
+    /// Prints the summary.
     pub fn summary(&self, summary: &Summary) {
         let json = self.inner.lock().map(|inner| inner.json).unwrap_or(true);
         if json {
@@ -122,11 +122,11 @@ impl Screen {
             ("owners changed by the flip", must_be_zero(summary.owners_changed_by_flip)),
             ("instances lost", must_be_zero(summary.instances_lost)),
             ("acknowledged writes lost", must_be_zero(summary.lost_writes)),
-            ("both stores before the flip", if summary.parity_before_flip { "equal" } else { "NOT EQUAL" }.to_owned()),
-            ("ring that would have moved", format!("{:.2} %", 100.0 * summary.ownership_delta)),
-            ("slowest node to flip", format!("{} ms after the file changed", summary.flip_ms_max)),
-            ("half flipped, all back", format!("{} ms after the file changed", summary.rollback_ms)),
-            ("largest outbox of a node", format!("{} keys", summary.outbox_max)),
+            ("stores before the flip", if summary.parity_before_flip { "equal" } else { "NOT EQUAL" }.to_owned()),
+            ("ownership difference", format!("{:.2} %", 100.0 * summary.ownership_delta)),
+            ("slowest flip", format!("{} ms", summary.flip_ms_max)),
+            ("rollback", format!("{} ms", summary.rollback_ms)),
+            ("largest mirror outbox", format!("{} keys", summary.outbox_max)),
             ("killed node detected by all", format!("after {} ms", summary.detect_ms)),
             ("actors restarted", summary.actor_restarts.to_string()),
         ];
@@ -135,7 +135,7 @@ impl Screen {
         }
         println!(
             "\n{}",
-            if summary.all_well() { "All well: nothing was lost." } else { "NOT well: see the counts above." }
+            if summary.all_well() { "Success: nothing was lost." } else { "FAILED: see the counts above." }
         );
     }
 

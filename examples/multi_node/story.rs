@@ -1,4 +1,4 @@
-//! The walk: wire, mirror, flip half and go back, flip all, tear down, clean; then a kill and a panic.
+//! The scenario: wire, mirror, flip half and roll back, flip all, tear down and clean up. Then a kill and a panic.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,14 +18,15 @@ use crate::screen::{Screen, Summary};
 use crate::swap;
 use crate::workload::{Workload, sample_owners};
 
-/// Longest wait for any single condition.
+/// The timeout for any single condition.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<Summary> {
     let fleet = Arc::new(fleet);
     let mut summary = Summary { nodes: fleet.slots.len(), phase: "starting".to_owned(), ..Summary::default() };
 
-    screen.chapter(&format!("step 0: {} nodes, three zones, RF 3, the ring in {}", summary.nodes, fleet.old.name()));
+    let store = fleet.old.name();
+    screen.chapter(&format!("step 0: {} nodes, three zones, replication factor 3, ring in {store}", summary.nodes));
     for slot in &fleet.slots {
         fleet.start(slot, Wiring::Old).await?;
     }
@@ -33,23 +34,19 @@ pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<S
         complete_ring(slot, fleet.slots.len()).await?;
         slot.settled.store(true, Ordering::Release);
     }
-    screen.tell(&format!(
-        "each node has pages of its own, live; those of {} are at {}",
-        fleet.slots[0].id,
-        fleet.slots[0].page()
-    ));
-    screen.tell("every node sees the whole ring; the workload begins and does not stop until the end");
+    screen.tell(&format!("each node serves live status pages; {} is at {}", fleet.slots[0].id, fleet.slots[0].page()));
+    screen.tell("every node sees the whole ring; lookups and writes now run until the end");
     let mut workload = Workload::start(&fleet.slots);
     let ticker = tokio::spawn(show_status(fleet.clone(), workload.counts.clone(), screen.clone()));
     pause(&fleet).await;
 
-    screen.chapter("step 1: wire both stores (a rolling restart with `store: multi`)");
+    screen.chapter("step 1: configure both stores (a rolling restart with `store: multi`)");
     rollout(&fleet, Wiring::Both, &screen).await?;
     for slot in &fleet.slots {
         let members = fleet.slots.len();
         until(|| async { Ok(living_members(&*peer(slot)?).await? == members) }, "all members see each other").await?;
     }
-    screen.tell("gossip runs on every node, empty of rings; everything still reads and writes the old store");
+    screen.tell("gossip is running but holds no ring yet; all reads and writes still use the old store");
     checks::look(&fleet.slots, &screen, Needed::Members).await?;
     pause(&fleet).await;
 
@@ -59,18 +56,18 @@ pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<S
         by_file(&fleet, &workload, &screen, &mut summary).await?;
     }
 
-    screen.chapter("step 4: tear down (a rolling restart with `store: memberlist`)");
-    // The section stays until the last node is on gossip alone: one that crashes before and comes back with its old
-    // static configuration learns from it what to read. Those on gossip alone do not look at it.
+    screen.chapter("step 4: remove the old store (a rolling restart with `store: memberlist`)");
+    // Keep `multi_kv_config` until every node uses only gossip. A node that crashes and restarts with its old static
+    // configuration needs it to know which store to read. Gossip-only nodes ignore it.
     rollout(&fleet, Wiring::Gossip { teardown: true }, &screen).await?;
     for slot in &fleet.slots {
         anyhow::ensure!(migration(slot).await?.is_none(), "{} still has two stores", slot.id);
     }
-    screen.tell(&format!("nothing uses {} any more, so the section may go", fleet.old.name()));
-    rewrite(&fleet, &screen, &fleet.slots, "# multi_kv_config is gone\n")?;
+    screen.tell(&format!("no node uses {} any more, so multi_kv_config can be removed", fleet.old.name()));
+    rewrite(&fleet, &screen, &fleet.slots, "# multi_kv_config was removed\n")?;
     tokio::time::sleep(fleet.timings.reload * 2).await;
 
-    screen.chapter("step 5: clean (flags gone; takes effect with the next rollout, nothing to wait for)");
+    screen.chapter("step 5: clean up (a rolling restart without the teardown flag; any later rollout will do)");
     rollout(&fleet, Wiring::Gossip { teardown: false }, &screen).await?;
     pause(&fleet).await;
 
@@ -81,7 +78,7 @@ pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<S
 
     workload.stop().await;
     ticker.abort();
-    screen.chapter("looking for every acknowledged write");
+    screen.chapter("checking that every acknowledged write is still there");
     summary.lost_writes = workload.lost_writes(&fleet.living(), Duration::from_secs(20)).await?;
     for slot in fleet.living() {
         summary.actor_restarts += peer(&slot)?.restarts().await?;
@@ -103,7 +100,7 @@ pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<S
     summary.phase = "done".to_owned();
     screen.tell(&format!("{} writes were acknowledged, {} are missing", summary.cas, summary.lost_writes));
     if serve {
-        screen.tell(&format!("the fleet goes on until Ctrl-C: {}", fleet.slots[0].page()));
+        screen.tell(&format!("the nodes keep running until Ctrl-C; open {}", fleet.slots[0].page()));
         tokio::signal::ctrl_c().await?;
     }
     for slot in fleet.living() {
@@ -115,32 +112,32 @@ pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<S
     Ok(summary)
 }
 
-/// Steps 2 and 3 as an operator takes them, by changes to the runtime files.
+/// Runs steps 2 and 3 by editing the runtime files, as an operator would.
 async fn by_file(fleet: &Fleet, workload: &Workload, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
-    screen.chapter("step 2: mirror (no restart)");
+    screen.chapter("step 2: mirror writes to gossip (no restart)");
     rewrite(fleet, screen, &fleet.slots, "multi_kv_config: { mirror_enabled: true }\n")?;
     for slot in &fleet.slots {
         let mirrored = |view: &MigrationStatus| view.mirror_enabled && view.backfill.verified && view.outbox_len == 0;
         until(|| async { Ok(migration(slot).await?.as_ref().is_some_and(mirrored)) }, "the mirror is complete").await?;
     }
-    screen.tell("every key was brought to gossip and verified; every write now goes to both");
+    screen.tell("all keys were copied to gossip and verified; every write now goes to both stores");
     let compared = checks::look(&fleet.slots, screen, Needed::All).await?;
     (summary.parity_before_flip, summary.ownership_delta) = (compared.equal(), compared.ownership_delta);
 
-    screen.chapter("step 3, at first: half of the nodes flip, and go back (no restart)");
+    screen.chapter("step 3, rehearsal: flip half of the nodes to read gossip, then roll back (no restart)");
     swap::half_and_back(fleet, &workload.counts, screen, summary).await?;
     let compared = checks::look(&fleet.slots, screen, Needed::All).await?;
     summary.parity_before_flip &= compared.equal();
     summary.ownership_delta = summary.ownership_delta.max(compared.ownership_delta);
 
-    screen.chapter("step 3: all nodes flip (no restart)");
+    screen.chapter("step 3: flip all nodes to read gossip (no restart)");
     swap::all(fleet, screen, summary).await?;
     pause(fleet).await;
     checks::look(&fleet.slots, screen, Needed::All).await?;
     Ok(())
 }
 
-/// A node dies without a word.
+/// Kills a node without a graceful leave.
 async fn kill(fleet: &Fleet, workload: &Workload, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
     let victim = fleet.slots.last().context("no node to kill")?.clone();
     screen.chapter(&format!("{} is killed", victim.id));
@@ -158,13 +155,13 @@ async fn kill(fleet: &Fleet, workload: &Workload, screen: &Screen, summary: &mut
         let gone = || async {
             Ok(peer(&slot)?.members().await?.get(&victim.id).is_none_or(|state| *state == MemberState::Dead))
         };
-        until(gone, "the dead member is noticed").await?;
+        until(gone, "the dead member is detected").await?;
     }
     summary.detect_ms = killed.elapsed().as_millis() as u64;
-    screen.tell(&format!("all others know it after {} ms", summary.detect_ms));
-    // Gossip says that it is dead, and look-ups go by that.
+    screen.tell(&format!("all other nodes detected the failure after {} ms", summary.detect_ms));
+    // Lookups skip an instance as soon as gossip declares its member dead.
     until(|| async { Ok(owned_by(&witness, &victim.id).await? == 0) }, "its keys have other owners").await?;
-    anyhow::ensure!(owned_before > 0, "it owned nothing");
+    anyhow::ensure!(owned_before > 0, "the killed node owned none of the sampled keys");
     screen.tell(&format!(
         "its keys have new owners after {} ms ({owned_before} of the sampled keys moved)",
         killed.elapsed().as_millis()
@@ -179,13 +176,13 @@ async fn kill(fleet: &Fleet, workload: &Workload, screen: &Screen, summary: &mut
     }
 }
 
-/// What the others must copy now that one is gone, as each of them is told, and whether it is what could be known
-/// before.
+/// Sums the ranges that the surviving nodes are told to copy, and checks that they match the plan computed from the
+/// earlier ring.
 async fn ranges(living: &[Arc<Slot>], before: &Arc<Snapshot>, gone: &str, screen: &Screen) -> anyhow::Result<()> {
     let plan = Plan::of(before.desc(), before.options(), &[PlannedChange::Remove { id: gone.to_owned() }])?;
     let (mut ranges, mut keys) = (0, 0);
     for slot in living {
-        let ring = peer(slot)?.handle().context("this node runs elsewhere")?;
+        let ring = peer(slot)?.handle().context("the node runs in another process")?;
         let expected = plan.instances.iter().any(|one| *one.id == *slot.id && (one.gained > 0 || one.lost > 0));
         if expected {
             let mut changes = ring.ranges_since(before.clone(), Operation::WriteNoExtend);
@@ -195,11 +192,11 @@ async fn ranges(living: &[Arc<Slot>], before: &Arc<Snapshot>, gone: &str, screen
         }
     }
     screen.tell(&format!(
-        "they were told of {ranges} ranges of keys to copy, {:.1} % of all data; `annulus ring plan` had said {:.1} %",
+        "the survivors must copy {ranges} key ranges, {:.1} % of all data; `annulus ring plan` predicted {:.1} %",
         100.0 * plan.share_to_copy * keys as f64 / plan.keys_to_copy as f64,
         100.0 * plan.share_to_copy
     ));
-    anyhow::ensure!(keys == plan.keys_to_copy, "{keys} keys moved, and not {}", plan.keys_to_copy);
+    anyhow::ensure!(keys == plan.keys_to_copy, "{keys} keys moved, but the plan predicted {}", plan.keys_to_copy);
     Ok(())
 }
 
@@ -207,32 +204,32 @@ async fn owned_by(peer: &Peer, id: &str) -> anyhow::Result<usize> {
     Ok(sample_owners(peer).await?.iter().filter(|owners| owners.iter().any(|owner| owner == id)).count())
 }
 
-/// An actor panics in the middle of its work.
+/// Makes an actor panic under load.
 async fn panic(fleet: &Fleet, workload: &Workload, screen: &Screen) -> anyhow::Result<()> {
     let slot = &fleet.slots[1];
-    screen.chapter(&format!("the gossip store of {} panics", slot.id));
+    screen.chapter(&format!("the gossip store actor of {} panics", slot.id));
     let before = peer(slot)?.restarts().await?;
     let writes = workload.counts.cas.load(Ordering::Relaxed);
     peer(slot)?.panic("gossip").await?;
-    until(|| async { Ok(peer(slot)?.restarts().await? > before) }, "the actor is started again").await?;
-    until(|| async { Ok(workload.counts.cas.load(Ordering::Relaxed) > writes + 20) }, "writes go on").await?;
-    screen.tell("it was started again in place, with everything it had; writes and lookups went on");
+    until(|| async { Ok(peer(slot)?.restarts().await? > before) }, "the actor has restarted").await?;
+    until(|| async { Ok(workload.counts.cas.load(Ordering::Relaxed) > writes + 20) }, "writes continue").await?;
+    screen.tell("the actor restarted with its state intact; writes and lookups continued");
     Ok(())
 }
 
-/// `node-1, node-2`.
+/// Formats node ids as `node-1, node-2`.
 pub fn names(slots: &[Arc<Slot>]) -> String {
     slots.iter().map(|slot| slot.id.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Restarts every node with another static configuration, one after the other, as a rollout does.
+/// Restarts the nodes one at a time with a new static configuration.
 async fn rollout(fleet: &Fleet, wiring: Wiring, screen: &Screen) -> anyhow::Result<()> {
     for slot in fleet.living() {
         slot.settled.store(false, Ordering::Release);
         {
-            // No new work on this node, and what is in flight is finished: what a load balancer does in a rollout.
+            // Drain the node as a load balancer would: send no new work, and wait for operations in flight.
             let _drained = slot.working.write().await;
-            peer(&slot)?.leave().await.with_context(|| format!("{} did not leave in peace", slot.id))?;
+            peer(&slot)?.leave().await.with_context(|| format!("{} did not leave cleanly", slot.id))?;
             fleet.start(&slot, wiring).await?;
         }
         complete_ring(&slot, fleet.living().len()).await?;
@@ -249,7 +246,7 @@ async fn rollout(fleet: &Fleet, wiring: Wiring, screen: &Screen) -> anyhow::Resu
     Ok(())
 }
 
-/// Waits until a node sees as many healthy ACTIVE instances as there should be.
+/// Waits until a node sees at least this many healthy ACTIVE instances.
 pub async fn complete_ring(slot: &Slot, instances: usize) -> anyhow::Result<()> {
     let complete = || async {
         let ring = peer(slot)?.ring().await?;
@@ -283,7 +280,7 @@ where
 {
     let deadline = Instant::now() + PATIENCE;
     while !condition().await? {
-        anyhow::ensure!(Instant::now() < deadline, "waited {PATIENCE:?} in vain until {what}");
+        anyhow::ensure!(Instant::now() < deadline, "timed out after {PATIENCE:?} waiting until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(())
@@ -293,7 +290,7 @@ pub async fn pause(fleet: &Fleet) {
     tokio::time::sleep(fleet.timings.pause).await;
 }
 
-/// One line a second: phases, members, ring, rates, lag.
+/// Prints a status line every second: phases, members, ring size, rates and mirror lag.
 async fn show_status(fleet: Arc<Fleet>, counts: Arc<crate::workload::Counts>, screen: Screen) {
     let (mut lookups, mut cas) = (0, 0);
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
@@ -328,7 +325,7 @@ async fn show_status(fleet: Arc<Fleet>, counts: Arc<crate::workload::Counts>, sc
     }
 }
 
-/// `dual×3 wired×2`.
+/// Formats phases as `dual×3 wired×2`.
 fn grouped(phases: &[&'static str]) -> String {
     let mut groups: Vec<(&str, usize)> = Vec::new();
     for phase in phases {
@@ -340,7 +337,7 @@ fn grouped(phases: &[&'static str]) -> String {
     groups.iter().map(|(name, count)| format!("{name}×{count}")).collect::<Vec<_>>().join(" ")
 }
 
-/// `5`, or `4-5` while views differ.
+/// Formats counts as `5`, or as `4-5` while the nodes disagree.
 fn range(counts: &[usize]) -> String {
     match (counts.iter().min(), counts.iter().max()) {
         (Some(low), Some(high)) if low != high => format!("{low}-{high}"),

@@ -1,4 +1,4 @@
-//! Step 3, measured: when each node reads the other store, and whether any key changed its owners for it.
+//! Step 3: flips the nodes, and measures how long that takes and whether any key changes owners.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use crate::workload::{Counts, sample_owners};
 
 const GOSSIP: &str = "memberlist";
 
-/// Half of the nodes swap; then the operator thinks better of it.
+/// Flips half of the nodes, then rolls them back.
 pub async fn half_and_back(
     fleet: &Fleet,
     counts: &Counts,
@@ -29,36 +29,36 @@ pub async fn half_and_back(
     let lookups = counts.lookups.load(Ordering::Relaxed);
     let took = swap(fleet, screen, half, GOSSIP).await?;
     summary.flipped(&took);
-    screen.tell(&format!("{} read gossip, {} still read {old}; all write both", names(half), names(rest)));
+    screen.tell(&format!("{} read gossip, {} still read {old}; all write to both", names(half), names(rest)));
     summary.moved(&before, &owners(&fleet.slots).await?);
     pause(fleet).await;
     checks::look(half, screen, Needed::All).await?;
     let safe = checks::may_go_back(half).await?;
-    screen.tell(&format!("back    {} the way back is {}", mark(safe), if safe { "safe" } else { "stale" }));
+    screen.tell(&format!("rollback {} {old} is {}", mark(safe), if safe { "up to date" } else { "stale" }));
 
     let took = swap(fleet, screen, half, old).await?;
     summary.rollback_ms = slowest(&took);
     let moved = summary.moved(&before, &owners(&fleet.slots).await?);
-    screen.tell(&format!("back: all read {old} again after {} ms", summary.rollback_ms));
+    screen.tell(&format!("rolled back: all nodes read {old} again after {} ms", summary.rollback_ms));
     let (lookups, failed) =
         (counts.lookups.load(Ordering::Relaxed) - lookups, counts.lookups_failed.load(Ordering::Relaxed));
-    screen.tell(&format!("owners changed there and back: {moved}; of {lookups} lookups meanwhile {failed} failed"));
+    screen.tell(&format!("owners changed by flip and rollback: {moved}; {failed} of {lookups} lookups failed"));
     Ok(())
 }
 
-/// All nodes swap.
+/// Flips all nodes.
 pub async fn all(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
     let before = owners(&fleet.slots).await?;
     let took = swap(fleet, screen, &fleet.slots, GOSSIP).await?;
     summary.flipped(&took);
     let each: Vec<_> = took.iter().map(|took| took.as_millis().to_string()).collect();
-    screen.tell(&format!("all read gossip: {} ms after the file changed", each.join(", ")));
+    screen.tell(&format!("all nodes read gossip, {} ms after the file changed", each.join(", ")));
     let moved = summary.moved(&before, &owners(&fleet.slots).await?);
     screen.tell(&format!("owners changed by the flip: {moved}"));
     Ok(())
 }
 
-/// Has these nodes read that store. Says how long each of them took.
+/// Makes `store` the primary on these nodes, and returns how long each took to switch.
 async fn swap(fleet: &Fleet, screen: &Screen, slots: &[Arc<Slot>], store: &str) -> anyhow::Result<Vec<Duration>> {
     rewrite(fleet, screen, slots, &format!("multi_kv_config: {{ mirror_enabled: true, primary: {store} }}\n"))?;
     let changed = Instant::now();
@@ -66,7 +66,7 @@ async fn swap(fleet: &Fleet, screen: &Screen, slots: &[Arc<Slot>], store: &str) 
         let peer = peer(slot)?;
         while peer.migration().await?.is_none_or(|view| view.primary.as_str() != store) {
             if changed.elapsed() > PATIENCE {
-                bail!("{} does not read {store}", slot.id);
+                bail!("timed out waiting for {} to read from {store}", slot.id);
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -84,7 +84,7 @@ impl Summary {
         self.flip_ms_max = self.flip_ms_max.max(slowest(took));
     }
 
-    /// The most sampled keys with other owners on one node, which counts as changed by the flip.
+    /// Records and returns the highest number of sampled keys whose owners changed on any node.
     pub fn moved(&mut self, before: &[Vec<Vec<String>>], after: &[Vec<Vec<String>>]) -> u64 {
         let on_one = |(before, after): (&Vec<Vec<String>>, &Vec<Vec<String>>)| {
             before.iter().zip(after).filter(|(before, after)| before != after).count() as u64

@@ -1,4 +1,4 @@
-//! What goes on all the time, on every node: lookups, compare-and-swaps, and a watch on the ring.
+//! The workload that runs on every node throughout: lookups, compare-and-swaps and a check for missing instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,16 +10,16 @@ use annulus::{Operation, key_hash};
 use crate::fleet::Slot;
 use crate::peer::{Peer, RING};
 
-/// Counts of what was done and what went wrong.
+/// Counts of operations and failures.
 #[derive(Default)]
 pub struct Counts {
     pub lookups: AtomicU64,
     pub lookups_failed: AtomicU64,
     pub cas: AtomicU64,
     pub cas_failed: AtomicU64,
-    /// The most keys that waited for the other store on one node.
+    /// The highest number of keys waiting to be mirrored on one node.
     pub outbox_max: AtomicU64,
-    /// The first few failures, in words.
+    /// The messages of the first few failures.
     pub failures: Mutex<Vec<String>>,
 }
 
@@ -42,14 +42,14 @@ pub struct Workload {
     pub acknowledged: Acknowledged,
     /// Instances that must be in every settled ring.
     pub expected: Arc<Mutex<BTreeSet<String>>>,
-    /// (node, instance) pairs where one was missing.
+    /// Pairs of a node and an instance that was missing from its ring.
     pub lost_instances: Arc<Mutex<BTreeSet<(String, String)>>>,
     stop: Arc<AtomicBool>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl Workload {
-    /// Starts all of it on all nodes.
+    /// Starts the workload on all nodes.
     pub fn start(slots: &[Arc<Slot>]) -> Self {
         let mut workload = Self {
             counts: Arc::default(),
@@ -81,7 +81,7 @@ impl Workload {
         workload
     }
 
-    /// Ends it, and waits for operations in flight.
+    /// Stops the workload and waits for operations in flight.
     pub async fn stop(&mut self) {
         self.stop.store(true, Ordering::Release);
         for task in self.tasks.drain(..) {
@@ -89,8 +89,8 @@ impl Workload {
         }
     }
 
-    /// Looks for every acknowledged write on every node, until all are there or time is up. Returns how many are
-    /// missing on the node that misses most.
+    /// Waits until every node has every acknowledged write, or until the timeout. Returns the highest number of writes
+    /// missing on any node.
     pub async fn lost_writes(&self, slots: &[Arc<Slot>], patience: Duration) -> anyhow::Result<u64> {
         let acknowledged = self.acknowledged.lock().map(|acknowledged| acknowledged.clone()).unwrap_or_default();
         let deadline = Instant::now() + patience;
@@ -119,7 +119,7 @@ async fn missing(peer: &Peer, acknowledged: &BTreeMap<String, BTreeMap<String, u
     Ok(missing)
 }
 
-/// Lookups of changing keys: thousands a second in this process, as fast as HTTP goes with agents.
+/// Looks up varying keys: thousands per second in this process, or one HTTP request at a time on an agent.
 async fn look_up(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
     let mut number = 0_u64;
     while !stop.load(Ordering::Acquire) && !slot.killed.load(Ordering::Acquire) {
@@ -128,7 +128,7 @@ async fn look_up(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
         let Some(peer) = slot.peer.load_full().filter(|_| slot.settled.load(Ordering::Acquire)) else { continue };
         match &*peer {
             Peer::Local(node) => {
-                let ring = node.ring(RING).expect("it is configured");
+                let ring = node.ring(RING).expect("the ring is configured");
                 for _ in 0..100 {
                     number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                     let key = (number >> 32) as u32;
@@ -153,7 +153,7 @@ async fn look_up(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
     }
 }
 
-/// Compare-and-swaps on keys that all nodes share; a new key every second keeps values small.
+/// Runs compare-and-swaps on keys that all nodes share. A new key every second keeps the values small.
 async fn write(slot: Arc<Slot>, counts: Arc<Counts>, acknowledged: Acknowledged, stop: Arc<AtomicBool>) {
     let started = Instant::now();
     let mut number = 0_u64;
@@ -162,7 +162,7 @@ async fn write(slot: Arc<Slot>, counts: Arc<Counts>, acknowledged: Acknowledged,
         let _working = slot.working.read().await;
         let Some(peer) = slot.peer.load_full().filter(|_| slot.settled.load(Ordering::Acquire)) else { continue };
         number += 1;
-        // A shared Consul may hold the writes of an earlier run: every run has keys of its own.
+        // Each run uses its own keys, because a shared Consul may hold writes from an earlier run.
         let key = format!("{}/writes-{:04}", slot.run, started.elapsed().as_secs());
         let entry = format!("{}-{number}", slot.id);
         match peer.write(&key, &entry, number).await {
@@ -178,7 +178,7 @@ async fn write(slot: Arc<Slot>, counts: Arc<Counts>, acknowledged: Acknowledged,
     }
 }
 
-/// A settled node's ring must hold every expected instance, all the time.
+/// Checks that a settled node's ring always contains every expected instance.
 async fn watch_ring(
     slot: Arc<Slot>,
     expected: Arc<Mutex<BTreeSet<String>>>,
@@ -192,7 +192,7 @@ async fn watch_ring(
         let wanted = expected.lock().map(|expected| expected.clone()).unwrap_or_default();
         let Ok(ring) = peer.ring().await else { continue };
         let present: BTreeSet<_> = ring.into_iter().map(|instance| instance.id).collect();
-        // An instance that was taken off the list while we looked is not lost.
+        // An instance that stopped being expected during the read is not lost.
         let still = expected.lock().map(|expected| expected.clone()).unwrap_or_default();
         if let Ok(mut lost) = lost.lock() {
             lost.extend(
@@ -202,7 +202,7 @@ async fn watch_ring(
     }
 }
 
-/// How much waits for the other store, while there are two.
+/// Tracks the largest mirror outbox.
 async fn watch_outbox(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Acquire) && !slot.killed.load(Ordering::Acquire) {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -213,7 +213,7 @@ async fn watch_outbox(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool
     }
 }
 
-/// The owners of a fixed sample of keys as a node sees them.
+/// Returns the owners of a fixed sample of keys as one node sees them.
 pub async fn sample_owners(peer: &Peer) -> anyhow::Result<Vec<Vec<String>>> {
     let size = match peer {
         Peer::Local(_) => 4096,

@@ -1,5 +1,5 @@
-//! An actix-web server that embeds a node: whichever instance is asked for a key, the one that owns it answers. The
-//! pages of the node are below `/annulus/`.
+//! An actix-web server that embeds a node. Any instance accepts a request and routes it to the owner of its key. The
+//! node's status pages are under `/annulus/`.
 //!
 //! ```text
 //! cargo run -p embed_actix_web -- a 9001 7001 &
@@ -37,11 +37,11 @@ async fn main() -> anyhow::Result<()> {
     let shared = web::Data::new(node.clone());
     let pages = move || web::scope("/annulus").service(annulus::http::actix::scope(&shared));
     let data = web::Data::new(node.clone());
-    // What has no key is served wherever it arrives.
+    // Requests without a key are served locally.
     let key = |request: &Parts| request.uri.path().strip_prefix("/items/").map(key_hash);
-    let route = RouteLayer::new(node.ring("items").expect("it is configured"), key);
+    let route = RouteLayer::new(node.ring("items").expect("the ring is configured"), key);
     let app = move || App::new().app_data(data.clone()).service((item, pages())).wrap(route.clone());
     HttpServer::new(app).workers(2).bind(&address)?.run().await?;
-    node.leave().await; // Ctrl-C ended the server: sign off from the ring.
+    node.leave().await; // Ctrl-C stopped the server, so leave the ring.
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! An axum server that embeds a node: whichever instance is asked for a key, the one that owns it answers. The pages of
-//! the node are below `/annulus/`.
+//! An axum server that embeds a node. Any instance accepts a request and routes it to the owner of its key. The node's
+//! status pages are under `/annulus/`.
 //!
 //! ```text
 //! cargo run -p embed_axum -- a 9001 7001 &
@@ -35,14 +35,14 @@ async fn main() -> anyhow::Result<()> {
         .build()?;
     let node = Node::builder(config).start().await?;
 
-    // What has no key is served wherever it arrives.
+    // Requests without a key are served locally.
     let key = |request: &Parts| request.uri.path().strip_prefix("/items/").map(key_hash);
-    let route = RouteLayer::new(node.ring("items").expect("it is configured"), key);
+    let route = RouteLayer::new(node.ring("items").expect("the ring is configured"), key);
     let app = Router::new().route("/items/{key}", get(item)).layer(route).with_state(node.clone());
     let app = app.nest_service("/annulus", annulus::http::axum::router(&node));
     let listener = tokio::net::TcpListener::bind(&address).await?;
     let stopped = async { drop(tokio::signal::ctrl_c().await) };
     axum::serve(listener, app).with_graceful_shutdown(stopped).await?;
-    node.leave().await; // Signs off from the ring.
+    node.leave().await; // Ctrl-C stopped the server, so leave the ring.
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A test of a service's own: what becomes of its work when an instance dies. Whole nodes, and minutes that take
-//! milliseconds.
+//! An example of a service's own test: checks that a job moves when its instance dies. It runs real nodes in virtual
+//! time, so it takes milliseconds.
 //!
 //! ```text
 //! cargo test -p embed_axum
@@ -11,7 +11,7 @@ use std::time::Duration;
 use annulus::testing::{Cluster, RING};
 use annulus::{Node, Operation, key_hash};
 
-/// What the service does: the instance that this names takes the job.
+/// The service's logic: returns the id of the instance that should run a job.
 fn worker(node: &Node, job: &str) -> Option<String> {
     Some(node.ring(RING)?.owner(key_hash(job), Operation::Write)?.id.to_string())
 }
@@ -19,14 +19,14 @@ fn worker(node: &Node, job: &str) -> Option<String> {
 #[test]
 fn a_job_has_another_worker_when_its_own_dies() {
     let mut cluster = Cluster::new(3);
-    let first = worker(cluster.node(0), "job-7").expect("somebody is there");
-    let dead = (0..3).find(|number| cluster.node(*number).id() == first).expect("it is one of them");
+    let first = worker(cluster.node(0), "job-7").expect("the ring has instances");
+    let dead = (0..3).find(|number| cluster.node(*number).id() == first).expect("the worker is one of the nodes");
     cluster.kill(dead);
     let asked = cluster.node((dead + 1) % 3);
-    assert_eq!(worker(asked, "job-7"), Some(first.clone()), "nobody knows yet");
-    // Its heartbeats count for a minute.
+    assert_eq!(worker(asked, "job-7"), Some(first.clone()), "the failure is not detected yet");
+    // Longer than the heartbeat timeout of one minute.
     cluster.advance(Duration::from_secs(90));
     let second = worker(cluster.node((dead + 1) % 3), "job-7").expect("two are left");
     assert_ne!(second, first);
-    assert_eq!(worker(cluster.node((dead + 2) % 3), "job-7"), Some(second), "both say the same");
+    assert_eq!(worker(cluster.node((dead + 2) % 3), "job-7"), Some(second), "both survivors agree");
 }

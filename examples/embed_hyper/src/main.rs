@@ -1,4 +1,4 @@
-//! A plain hyper server with a `tower` service: whichever instance is asked for a key, the one that owns it answers.
+//! A hyper server that embeds a node. Any instance accepts a request and routes it to the owner of its key.
 //!
 //! ```text
 //! cargo run -p embed_hyper -- a 9001 7001 &
@@ -35,7 +35,7 @@ async fn main() -> anyhow::Result<()> {
     let node = Node::builder(config).start().await?;
 
     let key = |request: &Parts| request.uri.path().strip_prefix("/items/").map(key_hash);
-    let route = RouteLayer::new(node.ring("items").expect("it is configured"), key);
+    let route = RouteLayer::new(node.ring("items").expect("the ring is configured"), key);
     let id = id.clone();
     let item = service_fn(move |request: Request<Incoming>| {
         let text = format!("{} lives on {id}\n", request.uri().path().trim_start_matches("/items/"));
@@ -51,6 +51,6 @@ async fn main() -> anyhow::Result<()> {
         };
         tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
     }
-    node.leave().await; // Signs off from the ring.
+    node.leave().await; // Ctrl-C stopped the server, so leave the ring.
     Ok(())
 }
