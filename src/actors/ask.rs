@@ -1,7 +1,7 @@
-//! How one actor asks another, and how an answer may come later.
+//! Request/response helpers for actors, including deferred responses.
 //!
-//! An actor that dies over a question is started again, and the question is lost with it. Whoever asked learns of it,
-//! and asks again where that is safe.
+//! If an actor crashes while handling a request, it is restarted and the request is lost. The caller gets an error and
+//! retries where that is safe.
 
 use std::collections::HashMap;
 
@@ -12,16 +12,16 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::task;
 
-/// Why there is no answer.
+/// The reason why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unanswered {
-    /// The actor died over the question, each time that it was asked. What was asked for may be done or not.
+    /// The actor crashed on every attempt. The request may or may not have taken effect.
     Died,
-    /// The actor is gone for good, as the node has ended.
+    /// The actor has stopped permanently because the node has ended.
     Closed,
 }
 
-/// Asks once.
+/// Sends a request without retrying.
 pub(crate) async fn ask_once<M>(to: impl Into<Recipient<M>>, question: M) -> Result<M::Result, Unanswered>
 where
     M: Message + Send + 'static,
@@ -31,8 +31,8 @@ where
     to.send(question).await.map_err(|_| if to.connected() { Unanswered::Died } else { Unanswered::Closed })
 }
 
-/// Asks until there is an answer, so many times at most. For questions that are safe to repeat: each waits in the
-/// mailbox until the successor of a dead actor is there.
+/// Sends a request up to `attempts` times, retrying if the actor crashes. The request must be safe to repeat. A retry
+/// waits in the mailbox until the actor has restarted.
 pub(crate) async fn ask<M>(
     to: impl Into<Recipient<M>>,
     attempts: u32,
@@ -52,20 +52,20 @@ where
     Err(Unanswered::Died)
 }
 
-/// An answer that an actor gives later, through the sender that [`later`] returns with it.
+/// A deferred response, which the actor completes through the sender returned by [`later`].
 ///
-/// When the actor dies before, whoever asked gets the same error as if it had died over the message. When nobody waits
-/// for the answer any more, the sender is closed.
+/// If the actor crashes first, the caller gets the same error as for a crash in the handler. If the caller stops
+/// waiting, the sender is closed.
 pub(crate) struct Later<T>(oneshot::Receiver<T>);
 
-/// An answer that is not known yet, and the way to give it.
+/// Creates a deferred response and the sender that completes it.
 pub(crate) fn later<T>() -> (oneshot::Sender<T>, Later<T>) {
     let (sender, receiver) = oneshot::channel();
     (sender, Later(receiver))
 }
 
 impl<T> Later<T> {
-    /// An answer that is known already.
+    /// Creates a response that is already complete.
     pub(crate) fn ready(answer: T) -> Self {
         let (sender, later) = later();
         let _ = sender.send(answer);
@@ -82,7 +82,7 @@ impl<A: Actor, M: Message> MessageResponse<A, M> for Later<M::Result> {
             Err(TryRecvError::Empty) => drop(task::spawn_local(async move {
                 tokio::select! {
                     biased;
-                    // Without an answer the sender was dropped, and so is whoever waits for it.
+                    // If the sender was dropped without a response, dropping `asker` fails the request.
                     answer = answer => drop(answer.map(|answer| asker.send(answer))),
                     () = asker.closed() => {}
                 }
@@ -91,7 +91,7 @@ impl<A: Actor, M: Message> MessageResponse<A, M> for Later<M::Result> {
     }
 }
 
-/// Who waits for answers of a core, by the numbers that their questions have there.
+/// Callers waiting for a core's responses, keyed by the request id given to the core.
 pub(crate) struct Askers<T> {
     next: u64,
     waiting: HashMap<u64, oneshot::Sender<T>>,
@@ -104,7 +104,7 @@ impl<T> Default for Askers<T> {
 }
 
 impl<T> Askers<T> {
-    /// The number of a new question, and its answer.
+    /// Registers a request and returns its id and its deferred response.
     pub(crate) fn enter(&mut self) -> (u64, Later<T>) {
         let (id, (answer, later)) = (self.next, later());
         self.next += 1;
@@ -112,19 +112,19 @@ impl<T> Askers<T> {
         (id, later)
     }
 
-    /// The core has answered. Does nothing when nobody asked.
+    /// Completes the request `id`. Does nothing if the id is unknown.
     pub(crate) fn answer(&mut self, id: u64, answer: T) {
         if let Some(asker) = self.waiting.remove(&id) {
             let _ = asker.send(answer);
         }
     }
 
-    /// How many questions are not answered yet.
+    /// Returns the number of pending requests.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Forgets the questions whose answers nobody waits for any more.
+    /// Removes the requests whose callers have stopped waiting.
     pub(crate) fn forget_gone(&mut self) {
         self.waiting.retain(|_, asker| !asker.is_closed());
     }
@@ -138,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    /// Keeps its askers waiting, but for the last one.
+    /// Holds requests until three are pending, then answers the first and drops the others.
     #[derive(Default)]
     struct Slow(Vec<oneshot::Sender<u32>>);
 

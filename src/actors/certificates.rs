@@ -1,8 +1,8 @@
-//! Looks after this node's certificate: reads its files again, and says in time when it ends.
+//! Reloads this node's TLS certificate files and warns before a certificate expires.
 //!
-//! What cannot be used is told, and the last good files stay. A node whose certificate has ended is refused by the
-//! others, but its ring and its look-ups go on, and all certificates of a fleet may end at once. So that is a warning,
-//! and does not make it unready.
+//! Unusable files are reported, and the last good ones stay in use. Peers reject a node with an expired certificate,
+//! but its ring and lookups keep working, and all certificates of a fleet may expire at once. Expiry is therefore a
+//! warning and does not affect readiness.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -17,20 +17,21 @@ use crate::config::{MemberlistConfig, format_duration};
 use crate::env::Reread;
 use crate::tls::{MemberTls, Span};
 
-/// How often the files are read.
+/// Interval between reloads of the files.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Readings that fail before that is told. Files that belong together are seldom replaced in one moment.
+/// Consecutive failed reloads before a problem is raised. The certificate and key are rarely replaced at the same
+/// instant.
 const PATIENCE: u32 = 2;
 
-/// How long somebody is let in who was let in before.
+/// Interval at which TLS sessions are discarded, so that peers are verified again.
 const SESSION: Duration = Duration::from_secs(3600);
 
-/// How early the end of a certificate is told: when a tenth of its time is left, but not earlier than this. Whoever
-/// renews certificates by a program does it when a third is left.
+/// Upper bound on how early expiry is reported. The warning starts when a tenth of the validity period is left;
+/// automated renewal happens when a third is left.
 const EARLY: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// The certificate of a node, and where it came from.
+/// A node's certificate and the configuration that it was loaded from.
 pub(crate) struct Certificates {
     pub(crate) tls: Arc<MemberTls>,
     pub(crate) config: MemberlistConfig,
@@ -39,7 +40,7 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Looks after them until the node ends.
+    /// Reloads the files and checks expiry until the node ends.
     pub(crate) async fn look_after(self, mut exit: watch::Receiver<Option<Exit>>) {
         let env = self.events.env().clone();
         let work = async {
@@ -48,7 +49,7 @@ impl Certificates {
                 self.report_ends(env.now().unix);
                 tokio::time::sleep(LOOK).await;
                 let tls = self.tls.clone();
-                // A network file system may hang, and the end of a certificate is told all the same.
+                // A network file system may hang. Expiry must still be reported then.
                 self.report_files(&mut failed, reading.run(move || tls.renew()).await.unwrap_or_else(Err));
                 if env.instant().saturating_duration_since(judged) >= SESSION {
                     self.tls.forget_sessions();
@@ -102,7 +103,7 @@ impl Certificates {
                 Some(Span { until, .. }) => {
                     let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + until);
                     let when = match until.checked_sub(now) {
-                        // Whole hours are enough to know, and say the same for a while.
+                        // Round up to whole hours, so that the text does not change on every check.
                         Some(left) => {
                             let hours = Duration::from_secs((left.as_secs() / 3600 + 1) * 3600);
                             format!("expires within {}, at {at}", format_duration(hours))
@@ -119,7 +120,7 @@ impl Certificates {
     }
 }
 
-/// Whether a certificate should have been renewed by now.
+/// Returns whether the certificate is overdue for renewal.
 fn is_late(span: Span, now: Duration) -> bool {
     let tenth = span.until.saturating_sub(span.from) / 10;
     now + tenth.min(EARLY) >= span.until

@@ -1,7 +1,7 @@
-//! The config watcher: reads the runtime files again and again, and hands on what changed.
+//! The config watcher actor: polls the runtime config files and forwards changes.
 //!
-//! Polling by content, not by inode or modification time, survives the symlink swap of a Kubernetes ConfigMap. A file
-//! that cannot be used changes nothing: the last good configuration stays.
+//! Changes are detected by content rather than by inode or modification time, which handles the symlink swap of a
+//! Kubernetes ConfigMap. If a file is unusable, the last good configuration stays in effect.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,47 +25,48 @@ use crate::config::runtime::{
 };
 use crate::env::Env;
 
-/// The runtime configuration as it stands.
+/// The current state of the runtime configuration.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct RuntimeView {
-    /// The last good one.
+    /// The last configuration that loaded successfully.
     pub config: RuntimeConfig,
-    /// SHA-256 of its sources; empty before the first was read.
+    /// SHA-256 of the source files. Empty before the first successful load, and `cached` while the node uses the copy
+    /// saved by an earlier run.
     pub hash: String,
-    /// Whether the last reading succeeded.
+    /// Whether the last load succeeded.
     pub healthy: bool,
-    /// Why it did not.
+    /// The error of the last load, if it failed.
     pub last_error: Option<String>,
-    /// Successful readings that changed something.
+    /// Number of successful loads that changed the configuration.
     pub reloads: u64,
-    /// What is wrong with it although it could be read: this node started without the section that named its primary
-    /// before. Gone with the next change.
+    /// Set if the node started with a configuration that names no primary, although an earlier one named a store other
+    /// than the static primary. Cleared by the next change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
-/// What outlives the actor.
+/// State that survives restarts of the actor.
 pub(crate) struct ConfigShared {
     pub(crate) env: Env,
     pub(crate) period: Duration,
     pub(crate) loader: Mutex<RuntimeLoader>,
     pub(crate) view: ArcSwap<RuntimeView>,
     pub(crate) events: EventHub,
-    /// Goes by it, where there are two stores.
+    /// Receives the runtime configuration, if the node has two stores.
     pub(crate) mirror: Option<Recipient<Runtime>>,
-    /// The primary of the static configuration, where there are two stores.
+    /// The primary in the static configuration, if the node has two stores.
     pub(crate) static_primary: Option<StoreKind>,
-    /// Where the last good configuration is kept for the next start.
+    /// Directory in which the last good configuration is saved for the next start.
     pub(crate) cache: Option<PathBuf>,
-    /// The last good configuration is not there yet; every reading tries to save it.
+    /// Whether the last good configuration still has to be saved. Every poll retries the save.
     pub(crate) unsaved: AtomicBool,
-    /// Counts the readings, under the lock of the loader.
+    /// Sequence number of polls. Incremented under the loader's lock.
     pub(crate) readings: AtomicU64,
 }
 
 pub(crate) struct ConfigWatcher {
     shared: Arc<ConfigShared>,
-    /// The newest reading that was taken over: one that was asked for meanwhile may come in after a later one.
+    /// Sequence number of the newest applied poll. Periodic and requested polls may complete out of order.
     applied: u64,
 }
 
@@ -122,8 +123,8 @@ impl ConfigWatcher {
                     view.hash = "cached".to_owned();
                 }
             }
-            // By hash, not by what this reading found changed: an actor that died over a reading, or a second reading
-            // at the same time, took that news away.
+            // Compare hashes instead of trusting `poll`: the change may have been consumed by a concurrent poll, or by
+            // one during which the actor crashed.
             (_, Some(config)) if view.hash != hash => {
                 self.shared.events.clear("runtime_primary_gone", "");
                 self.shared.events.publish(NodeEvent::RuntimeConfigChanged { hash: hash.clone() });
@@ -148,8 +149,8 @@ impl ConfigWatcher {
         self.update_mirror();
     }
 
-    /// The first configuration of this run names no primary. Reports what is wrong with that when an earlier one named
-    /// another than the static configuration does.
+    /// Called when the first configuration of this run names no primary. Raises a problem and returns its text if an
+    /// earlier configuration named a store other than the static primary.
     fn primary_gone(&self, named: Option<StoreKind>) -> Option<String> {
         let (last, primary) = (named?, self.shared.static_primary?);
         if last == primary {
@@ -167,7 +168,8 @@ impl ConfigWatcher {
         Some(warning)
     }
 
-    /// A flip under a mistyped name is one that does not happen, and the file may have whatever names others give it.
+    /// Reports sections that look like a misspelled `multi_kv_config`. Unknown sections are allowed because other
+    /// programs share the file, so a typo would otherwise prevent a flip silently.
     fn report_misnamed(&self, places: &[String]) {
         if places.is_empty() {
             return self.shared.events.clear("runtime_section_misnamed", "");
@@ -180,8 +182,8 @@ impl ConfigWatcher {
         self.shared.events.raise("runtime_section_misnamed", "", Severity::Warning, text);
     }
 
-    /// The last good configuration of an earlier run: a node that starts during a migration with an unreadable file
-    /// goes on with what it last knew, and says so.
+    /// Returns the configuration cached by an earlier run, and raises a problem. This lets a node that starts with an
+    /// unreadable file during a migration continue with its last known settings.
     fn cached(&self, kept: Result<Kept, CacheError>) -> Option<RuntimeConfig> {
         let (config, text) = match kept {
             Ok(Kept { config, written }) => {
@@ -207,36 +209,36 @@ impl ConfigWatcher {
         config
     }
 
-    /// The mirror is given the current state after each reading, changed or not, so nothing is ever missed.
+    /// Sends the current state to the mirror after every poll, changed or not, so that it cannot miss a change.
     fn update_mirror(&self) {
         let Some(mirror) = &self.shared.mirror else { return };
         let view = self.shared.view.load();
-        // The last good one stays in force whatever happened to the file since.
+        // The last good configuration stays in effect even if the file has since become unusable.
         if !view.hash.is_empty() {
             mirror.do_send(Runtime(Ok(runtime_multi(&view.config))));
         }
     }
 }
 
-/// What one look at the files gave.
+/// The result of one poll of the files.
 struct ConfigReading {
     number: u64,
     poll: Poll,
-    /// The last good configuration, this one or an earlier one, and the hash of its sources.
+    /// The last good configuration, from this poll or an earlier one. `hash` is the hash of its sources.
     good: Option<RuntimeConfig>,
     hash: String,
-    /// The copy of an earlier run, where there is one and the files cannot be used before any was in force.
+    /// The copy cached by an earlier run. Loaded only if the files are unusable and no configuration is in effect yet.
     kept: Option<Result<Kept, CacheError>>,
-    /// The primary that was named last, as it was cached before this reading.
+    /// The last named primary, as cached before this poll.
     named: Option<StoreKind>,
-    /// What seems to be meant for us and is not read.
+    /// Ignored sections that look as if they were meant for this node.
     misnamed: Vec<String>,
 }
 
 /// The last good configuration of an earlier run.
 struct Kept {
     config: RuntimeConfig,
-    /// Since the Unix epoch.
+    /// Modification time, since the Unix epoch.
     written: Option<Duration>,
 }
 
@@ -250,8 +252,8 @@ impl Kept {
     }
 }
 
-/// Reads the files on a thread of its own: a network file system may hang, and that must not stop heartbeats. `None`
-/// when the node is ending.
+/// Reads the files on a blocking thread, so that a hanging network file system cannot stop heartbeats. Returns `None`
+/// if the node is shutting down.
 async fn look(shared: Arc<ConfigShared>) -> Option<ConfigReading> {
     let env = shared.env.clone();
     let reading = env.spawn_blocking(move || {
@@ -259,10 +261,10 @@ async fn look(shared: Arc<ConfigShared>) -> Option<ConfigReading> {
         let poll = loader.poll();
         let cache = shared.cache.as_deref().filter(|_| shared.view.load().hash.is_empty());
         let kept = cache.filter(|_| matches!(poll, Poll::Failed(_))).and_then(Kept::load);
-        // After the copy, or it could miss what the copy says. One that cannot be believed says nothing here; whoever
-        // needs it reports why.
+        // Read this after the cached copy, or it could miss the primary that the copy names. A corrupt copy is ignored
+        // here and reported by the code that needs it.
         let named = cache.and_then(|directory| last_named_primary(directory).ok().flatten());
-        // Before it is in force: a copy that cannot be replaced is put aside first.
+        // Save before the configuration takes effect, so that a copy that cannot be replaced is moved aside first.
         if matches!(poll, Poll::Changed(_)) || shared.unsaved.load(Ordering::Relaxed) {
             save(&shared, loader.last_good());
         }
@@ -273,7 +275,7 @@ async fn look(shared: Arc<ConfigShared>) -> Option<ConfigReading> {
     reading.await.ok()
 }
 
-/// Keeps the last good configuration for the next start. What cannot be saved is tried again with every reading.
+/// Saves the last good configuration for the next start. A failed save is retried on every poll.
 fn save(shared: &ConfigShared, good: Option<&RuntimeConfig>) {
     let (Some(directory), Some(config)) = (&shared.cache, good) else { return };
     let file = directory.join(CACHE_FILE).display().to_string();
@@ -293,7 +295,7 @@ fn save(shared: &ConfigShared, good: Option<&RuntimeConfig>) {
     }
 }
 
-/// What the runtime configuration says to the multi store.
+/// Extracts the multi store's settings from the runtime configuration.
 pub(crate) fn runtime_multi(config: &RuntimeConfig) -> RuntimeMulti {
     let MultiKvConfig { primary, mirror_enabled } = config.multi_kv_config;
     RuntimeMulti { primary, mirror_enabled }
@@ -308,7 +310,7 @@ impl Actor for ConfigWatcher {
 }
 
 impl Supervised for ConfigWatcher {
-    // The loader with its last good configuration outlives it; `started` reads again at once.
+    // The loader and its last good configuration survive the restart; `started` polls again immediately.
     fn restarting(&mut self, _: &mut Self::Context) {}
 }
 

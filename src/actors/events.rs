@@ -1,4 +1,4 @@
-//! What happens on a node, as a stream for its host, its logs and its pages.
+//! Node events, published to the application, the log and the status pages.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -14,149 +14,149 @@ use super::guard::Death;
 use super::problems::{Noted, Problem, ProblemBoard, Severity};
 use crate::env::Env;
 
-/// Something worth telling.
+/// An event on a node.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum NodeEvent {
-    /// A member joined, or came back from the dead.
+    /// A member joined, or rejoined after being declared dead.
     MemberJoined {
-        /// Its name.
+        /// The member's name.
         name: String,
     },
-    /// A member changed its meta.
+    /// A member changed its metadata.
     MemberUpdated {
-        /// Its name.
+        /// The member's name.
         name: String,
     },
-    /// A member did not answer probes and has time to refute.
+    /// A member failed to answer probes. It is declared dead unless it refutes the suspicion in time.
     MemberSuspected {
-        /// Its name.
+        /// The member's name.
         name: String,
     },
-    /// A suspicion was refuted.
+    /// A suspected member refuted the suspicion.
     MemberRecovered {
-        /// Its name.
+        /// The member's name.
         name: String,
     },
-    /// A member is declared dead.
+    /// A member was declared dead.
     MemberFailed {
-        /// Its name.
+        /// The member's name.
         name: String,
     },
-    /// A member left.
+    /// A member left the cluster.
     MemberLeft {
-        /// Its name.
+        /// The member's name.
         name: String,
     },
-    /// Two members claim one name; the first is kept. Reported once a minute for each name, and for at most 64 names;
-    /// how often it happens is in `annulus_packets_refused_total{reason="alive_conflict"}`.
+    /// Two members claim the same name; the first one is kept. Reported once a minute per name, for at most 64 names.
+    /// `annulus_packets_refused_total{reason="alive_conflict"}` counts all occurrences.
     MemberConflict {
         /// The contested name.
         name: String,
-        /// Address of the one that was refused.
+        /// The address of the rejected member.
         other: String,
     },
     /// The set of instances, their tokens or their states changed.
     RingChanged {
-        /// Which ring.
+        /// The ring's name.
         ring: String,
-        /// Instances in it now.
+        /// Number of instances after the change.
         instances: usize,
     },
-    /// A ring of partitions changed: partitions, their states, or their owners.
+    /// A partition ring's partitions, their states or their owners changed.
     PartitionRingChanged {
-        /// Which ring.
+        /// The ring's name.
         ring: String,
-        /// Partitions in it now.
+        /// Number of partitions after the change.
         partitions: usize,
     },
     /// This node's own instance changed its state.
     InstanceState {
-        /// Which ring.
+        /// The ring's name.
         ring: String,
-        /// Before.
+        /// The previous state.
         from: InstanceState,
-        /// Now.
+        /// The new state.
         to: InstanceState,
     },
-    /// Entries that other nodes sent were refused because of their dates: a clock is wrong, or a node that was cut off
-    /// remembers instances that were removed. Reported once a minute at most.
+    /// Entries from other nodes were rejected because of their timestamps. Either a clock is wrong, or a node that was
+    /// cut off still holds instances that have been removed. Reported at most once a minute.
     EntriesRefused {
-        /// The key of the latest.
+        /// The key of the most recently rejected entry.
         key: String,
-        /// How many since the last time, and why.
+        /// Number of rejected entries since the last event, by reason.
         refused: annulus_core::kv::Refused,
     },
     /// The runtime configuration changed.
     RuntimeConfigChanged {
-        /// SHA-256 of the new one.
+        /// SHA-256 of the new configuration.
         hash: String,
     },
-    /// The runtime configuration could not be used; the last good one stays.
+    /// The runtime configuration was rejected. The last good one stays in effect.
     RuntimeConfigRefused {
-        /// Why.
+        /// Why it was rejected.
         reason: String,
     },
-    /// This node has just started, and its runtime configuration names no primary, although an earlier one named
-    /// another than the static configuration does: the section went away before the static configuration was changed.
-    /// The node reads and writes the store of the static configuration, apart from those that kept the other one.
+    /// The node started with a runtime configuration that names no primary, although an earlier one named a store other
+    /// than the static primary. This means that `multi_kv_config` was removed before the static configuration was
+    /// updated. The node reads and writes the static primary, while other nodes may still use the other store.
     RuntimePrimaryGone {
-        /// The store that was named last.
+        /// The primary that the runtime configuration last named.
         last: String,
         /// The store that is primary on this node.
         primary: String,
     },
     /// A step of a migration.
     Migration {
-        /// Its name, as the field `step` of the log has it: `mirror_enabled`, `phase`, `gate_closed` and so on, listed
-        /// in `docs/operations.md`. What it is about is in words only.
+        /// The step's name, such as `mirror_enabled`, `phase` or `gate_closed`. It matches the log field `step`; the
+        /// names are listed in `docs/operations.md`. Details are available only as text, in `what`.
         step: &'static str,
-        /// What happened, in words.
+        /// A human-readable description.
         what: String,
     },
-    /// A store flip was carried out on this node.
+    /// This node flipped: it switched its primary to the other store.
     Flipped {
-        /// The store that was primary.
+        /// The previous primary.
         from: annulus_core::kv::StoreKind,
-        /// The store that is primary now.
+        /// The new primary.
         to: annulus_core::kv::StoreKind,
-        /// From the decision to the swap.
+        /// Time from the decision to the switch.
         took: Duration,
     },
-    /// Something began to be wrong; see [`Node::problems`](crate::Node::problems).
+    /// A problem was raised; see [`Node::problems`](crate::Node::problems).
     ProblemBegan {
-        /// Its kind.
+        /// The problem code.
         code: &'static str,
-        /// What it is about.
+        /// The affected member, ring, key, file or setting.
         subject: String,
         /// What is wrong, and what to do.
         text: String,
     },
-    /// It is over.
+    /// A problem was resolved.
     ProblemEnded {
-        /// Its kind.
+        /// The problem code.
         code: &'static str,
-        /// What it was about.
+        /// The affected member, ring, key, file or setting.
         subject: String,
     },
-    /// The node has ended. The last event of every stream of events.
+    /// The node has ended. This is the last event of every event stream.
     Ended {
-        /// How.
+        /// How the node ended.
         exit: Exit,
     },
-    /// An actor died and was started again.
+    /// An actor crashed or stopped, and was restarted.
     ActorRestarted {
-        /// Which one.
+        /// The actor's name.
         actor: String,
-        /// How it died.
+        /// The cause of the restart.
         death: Death,
     },
 }
 
-/// Where events go in and come out. A reader that is too slow misses the oldest ones and learns how many.
+/// Publishes events and tracks problems. A slow subscriber misses the oldest events and learns how many it missed.
 ///
-/// The room for events that wait (100 KB) is taken when somebody first wants to read them.
+/// The event buffer (100 KB) is allocated on the first subscription.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EventHub(Arc<Hub>);
 
@@ -168,7 +168,7 @@ struct Hub {
     problems: ProblemBoard,
 }
 
-/// How many events wait for a reader.
+/// Number of events buffered for a subscriber.
 const WAITING: usize = 1024;
 
 impl EventHub {
@@ -176,19 +176,20 @@ impl EventHub {
         Self(Arc::new(Hub { env, ..Hub::default() }))
     }
 
-    /// By which time events and problems are dated.
+    /// Returns the environment whose clock timestamps events and problems.
     pub(crate) fn env(&self) -> &Env {
         &self.0.env
     }
 
-    /// Something is wrong until [`EventHub::clear`] says that it is over. Raise it as often as it is noticed: the log
-    /// is logged when it begins and once a minute. `code` is for alerts and listed in `docs/operations.md`; `text` says
-    /// what is wrong, why it matters, and what to do.
+    /// Raises a problem that lasts until [`EventHub::clear`] is called. Call this every time the condition is detected:
+    /// the problem is logged when it begins and then once a minute. `code` is used by alerts and listed in
+    /// `docs/operations.md`. `text` states what is wrong, why it matters and what to do.
     pub(crate) fn raise(&self, code: &'static str, subject: &str, severity: Severity, text: impl Into<String>) {
         self.note(code, subject, severity, text.into(), None);
     }
 
-    /// As [`EventHub::raise`], for what nobody can see the end of: it is over when it was not raised again for `lasts`.
+    /// Like [`EventHub::raise`], for conditions whose end cannot be observed. The problem expires if it is not raised
+    /// again within `lasts`.
     pub(crate) fn raise_for(
         &self,
         lasts: Duration,
@@ -213,20 +214,20 @@ impl EventHub {
         }
     }
 
-    /// A problem is over. Does nothing if there was none.
+    /// Clears a problem. Does nothing if it is not active.
     pub(crate) fn clear(&self, code: &'static str, subject: &str) {
         if self.0.problems.end(code, subject) {
             self.ended(code, subject.to_owned());
         }
     }
 
-    /// What is wrong now.
+    /// Returns the problem board, after removing expired problems.
     pub(crate) fn problems(&self) -> &ProblemBoard {
         self.expire(self.0.env.instant());
         &self.0.problems
     }
 
-    /// All that is wrong now, by code and subject.
+    /// Returns all active problems, ordered by code and subject.
     pub(crate) fn current_problems(&self) -> Vec<Problem> {
         self.problems().list(self.0.env.instant())
     }
@@ -255,10 +256,10 @@ impl EventHub {
         self.pass_on(event);
     }
 
-    /// For readers, without a line in the log: it has one already.
+    /// Publishes an event without logging it, for callers that have logged it already.
     pub(crate) fn pass_on(&self, event: NodeEvent) {
         if let Some(readers) = self.0.readers.get() {
-            // That they are all gone is fine.
+            // Sending fails only if there are no subscribers.
             let _ = readers.send(event);
         }
     }
@@ -268,13 +269,13 @@ impl EventHub {
     }
 }
 
-/// How many lines about members may be written. Others decide how often a member comes and goes, or is suspected and
-/// recovers: where gossip is not encrypted, anybody does, by packets that are quickly forged.
+/// Rate limits for logging member events. Peers control how often these occur, and without gossip encryption anyone can
+/// trigger them with forged packets.
 #[derive(Debug)]
 struct LogLimits {
-    /// Who comes and goes: a large cluster that starts, or is cut in two, is logged whole.
+    /// Joins, failures and leaves. The burst is large enough to log the start or partition of a large cluster in full.
     coming: LogLimit,
-    /// Everything else about members.
+    /// All other member events.
     other: LogLimit,
 }
 
@@ -286,7 +287,7 @@ impl Default for LogLimits {
 }
 
 impl LogLimits {
-    /// The limit for this event, if there is one.
+    /// Returns the limit that applies to `event`, if any.
     fn of(&mut self, event: &NodeEvent) -> Option<&mut LogLimit> {
         match event {
             NodeEvent::MemberJoined { .. } | NodeEvent::MemberFailed { .. } | NodeEvent::MemberLeft { .. } => {
@@ -301,12 +302,12 @@ impl LogLimits {
     }
 }
 
-/// How often lines of one kind may be written, and how many were not.
+/// A rate limit for one kind of log line.
 #[derive(Debug)]
 struct LogLimit {
     rate: Rate,
     bucket: TokenBucket,
-    /// Lines left out since the last one.
+    /// Lines suppressed since the last one was written.
     unlogged: u64,
 }
 
@@ -315,7 +316,7 @@ impl LogLimit {
         Self { rate, bucket: TokenBucket::default(), unlogged: 0 }
     }
 
-    /// Whether a line may be written now, and how many were left out before it.
+    /// Returns the number of lines suppressed before this one, or `None` if this one must be suppressed too.
     fn line(&mut self, now: Instant) -> Option<u64> {
         if !self.bucket.try_acquire(now, self.rate) {
             self.unlogged += 1;
@@ -344,7 +345,7 @@ mod tests {
         assert_eq!(written, 100);
         assert_eq!(line(suspected(), 50), None);
         assert_eq!(line(recovered(), 150), Some(1_901), "and how many were left out");
-        // Neither who comes and goes nor what this node does itself has to wait for that.
+        // Joins, leaves and local events are not affected by that limit.
         assert_eq!(line(NodeEvent::MemberFailed { name: "n".into() }, 150), Some(0));
         assert_eq!(line(NodeEvent::RingChanged { ring: "r".into(), instances: 1 }, 150), Some(0));
         let joined = (0..20_000).filter(|_| line(NodeEvent::MemberJoined { name: "n".into() }, 150).is_some()).count();

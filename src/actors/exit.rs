@@ -6,13 +6,13 @@ use tokio::sync::watch;
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Exit {
-    /// It left the cluster or was stopped, as asked.
+    /// The node left the cluster or was stopped on request.
     Stopped,
-    /// One of its actors could not be kept alive, or what keeps them alive ended itself.
+    /// An actor could not keep running, or its supervision failed.
     Failed {
-        /// Which one; `node` when the node's own thread ended.
+        /// The actor's name, or `node` if the node's own thread ended.
         actor: String,
-        /// How it died last.
+        /// The cause of the last failure.
         cause: String,
     },
 }
@@ -30,7 +30,7 @@ impl std::fmt::Display for Exit {
 
 impl std::error::Error for Exit {}
 
-/// Waits until the node has ended, and says how.
+/// Waits until the node has ended and returns how it ended.
 pub(crate) async fn ended(exit: &mut watch::Receiver<Option<Exit>>) -> Exit {
     let ended = exit.wait_for(Option::is_some).await;
     ended.ok().and_then(|exit| exit.clone()).unwrap_or(Exit::Stopped)

@@ -1,4 +1,5 @@
-//! dskit's framing for the transport over TCP alone: the transport knows no protocol, and `wire` knows no sockets.
+//! dskit's framing for the TCP-only transport. It lives here because the transport is independent of the protocol and
+//! `wire` does no I/O.
 
 use std::net::SocketAddr;
 
@@ -30,7 +31,7 @@ impl Framing for GrafanaFraming {
     }
 
     fn frame(&self, from: SocketAddr, packet: &[u8]) -> Vec<u8> {
-        // Only a longer text than any address can be refused.
+        // Encoding fails only for a sender string longer than any socket address.
         encode_packet(&from.to_string(), packet).unwrap_or_default()
     }
 
@@ -39,7 +40,7 @@ impl Framing for GrafanaFraming {
             WireError::DigestMismatch => FramingError::Damaged,
             other => FramingError::Malformed(other.to_string()),
         })?;
-        // Every member of Grafana's says an IP address and a port; to anything else no answer could be sent.
+        // Grafana members always send an IP address and a port. No reply could be sent to anything else.
         let from = frame.from.parse().map_err(|_| {
             FramingError::Malformed(format!("the sender `{}` is not an IP address and port", frame.from))
         })?;

@@ -1,4 +1,4 @@
-//! The gossip store actor: the shell around the `kv` gossip core.
+//! The gossip store actor, which drives the `kv` gossip core.
 
 pub(crate) mod client;
 pub(crate) mod confirmations;
@@ -23,8 +23,7 @@ use super::timer::CoreTimer;
 /// Batches of updates that may wait in the mailbox before new ones are dropped (and repaired by push/pull).
 const MAILBOX: usize = 1024;
 
-/// Takes what other members send, and looks after what expires. Writes of this node do without it: see
-/// [`GossipShared`].
+/// Merges data from other members and expires old entries. Local writes bypass the actor; see [`GossipShared`].
 pub(crate) struct Gossip {
     shared: Arc<GossipShared>,
     timer: CoreTimer,
@@ -36,7 +35,7 @@ impl Gossip {
         Self { shared, timer: CoreTimer::default(), backlog: Backlog::default() }
     }
 
-    /// Publishes and sends what the last input led to, and sets the timer.
+    /// Publishes and sends the core's pending outputs, and arms the timer.
     fn pump(&mut self, ctx: &mut Context<Self>) {
         let (broadcasts, deadline) = {
             let mut store = self.shared.store();
@@ -44,7 +43,7 @@ impl Gossip {
         };
         if !broadcasts.is_empty() {
             let shared = self.shared.clone();
-            // What goes wrong is told by it.
+            // `send` reports its own failures.
             ctx.spawn(async move { drop(sending::send(&shared, broadcasts).await) }.into_actor(self));
         }
         self.timer.arm(deadline, ctx, |this, ctx| {
@@ -59,13 +58,13 @@ impl Gossip {
         });
     }
 
-    /// Works for one slice of time, and goes on when others had their turn.
+    /// Processes the backlog for one time slice, then yields to other tasks before continuing.
     fn work(&mut self, ctx: &mut Context<Self>) {
         let goes_on = self.backlog.work(&self.shared);
         self.pump(ctx);
         if goes_on {
             let turn = tokio::task::yield_now().into_actor(self);
-            // Nothing else reaches this actor until then, so the order stays.
+            // `wait` blocks the mailbox in the meantime, which preserves message order.
             ctx.wait(turn.map(|(), this, ctx| this.work(ctx)));
         }
     }

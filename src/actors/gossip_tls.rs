@@ -1,7 +1,7 @@
-//! TLS around the connections between members: who is let in, and what is said of those who are not.
+//! TLS for connections between members: admits peers and explains failures.
 //!
-//! dskit marks each connection by its first byte, 1 or 2; TLS begins with 22. So a listener can take both, which is how
-//! a running cluster changes over (`memberlist.tls_mode`).
+//! dskit starts each connection with the byte 1 or 2, while TLS starts with 22. A listener can therefore accept both,
+//! which lets a running cluster switch to TLS (`memberlist.tls_mode`).
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -20,18 +20,18 @@ use crate::tls::{BadCertificate, Fault, MemberTls};
 use crate::transport::secure::{Dialed, Refusal, Secure};
 use crate::transport::{BoxFuture, Stream};
 
-/// The first byte of a TLS connection: a record of the handshake.
+/// The first byte of a TLS connection: the handshake record type.
 const HANDSHAKE: u8 = 22;
 
-/// Makes the connections of the transport secure.
+/// Adds TLS to the transport's connections.
 pub(crate) struct GossipTls(Arc<Rules>);
 
 struct Rules {
     tls: Arc<MemberTls>,
     mode: TlsMode,
-    /// Who has to sign, in a sentence.
+    /// A description of the trusted CAs, for error messages.
     authorities: String,
-    /// What stands in all certificates, if there is such a name.
+    /// The server name expected in all certificates, if configured.
     name: Option<String>,
     handshakes: Arc<Handshakes>,
 }
@@ -59,7 +59,8 @@ impl Secure for GossipTls {
             let stream = rules.by(deadline, Direction::Out, to, rules.tls.connect(to, stream)).await?;
             let (_, session) = stream.get_ref();
             rules.handshakes.done(Direction::Out, kind(session.handshake_kind()));
-            // Before TLS 1.3 the handshake ends with the verdict. Since then only who has passed is given tickets.
+            // Before TLS 1.3, a completed handshake means that the server accepted the client. With TLS 1.3, only a
+            // session ticket shows that.
             let settled =
                 session.protocol_version() != Some(ProtocolVersion::TLSv1_3) || session.tls13_tickets_received() > 0;
             let stream = Heeded { stream, with: to, direction: Direction::Out, rules: rules.clone() };
@@ -96,7 +97,7 @@ fn kind(kind: Option<HandshakeKind>) -> &'static str {
 }
 
 impl Rules {
-    /// A handshake that may take until a deadline.
+    /// Runs a handshake with a deadline.
     async fn by<T>(
         &self,
         deadline: Instant,
@@ -113,27 +114,27 @@ impl Rules {
         }
     }
 
-    /// Somebody sent something else than TLS.
+    /// Counts and explains an inbound connection that does not use TLS.
     fn without_tls(&self, from: SocketAddr, first: u8) -> io::Error {
         let text = "the peer sends gossip without TLS, which this node rejects. Set memberlist.tls_enabled on the \
                     peer. To switch a running cluster to TLS, use memberlist.tls_mode (see docs/security.md)";
         if Connection::by(first).is_ok() {
             self.handshakes.refused(Direction::In, "no_tls", from, text);
         } else {
-            // A browser, or somebody who looks for open ports.
+            // Not gossip either: probably a browser or a port scanner.
             self.handshakes.failed(Direction::In, "no_tls");
         }
         Refusal(text.to_owned()).into()
     }
 
-    /// Counts what went wrong and says it in words that help.
+    /// Counts a failed handshake and returns an error that explains it.
     fn failed(&self, direction: Direction, with: SocketAddr, error: io::Error) -> io::Error {
         let Some(fault) = Fault::of(&error) else {
             self.handshakes.failed(direction, "closed");
             if direction == Direction::In {
                 return error;
             }
-            // Members that have no TLS do so. So does one that dies, which is nobody's mistake.
+            // A member without TLS closes the connection, but so does one that crashes, so no problem is raised.
             let text = format!(
                 "the peer closed the connection during the TLS handshake ({error}); it may not have TLS enabled. \
                  Compare memberlist.tls_enabled on both nodes, and memberlist.tls_mode if the cluster is switching to \
@@ -143,14 +144,14 @@ impl Rules {
         };
         let (reason, text) = self.explain(with, &fault);
         match fault {
-            // From those who dial us it may be anything.
+            // Inbound connections can come from any program, so these are only counted.
             Fault::NoTls | Fault::Other(_) if direction == Direction::In => self.handshakes.failed(direction, reason),
             _ => self.handshakes.refused(direction, reason, with, &text),
         }
         Refusal(text).into()
     }
 
-    /// The reason for the metrics, and what is wrong with what to do.
+    /// Returns the `reason` metric label and a message with advice.
     fn explain(&self, with: SocketAddr, fault: &Fault) -> (&'static str, String) {
         match fault {
             Fault::Certificate(bad) => {
@@ -206,7 +207,7 @@ impl Rules {
     }
 }
 
-/// A connection with TLS, whose errors are counted and explained.
+/// A TLS stream whose errors are counted and explained.
 struct Heeded<S> {
     stream: S,
     with: SocketAddr,
@@ -217,7 +218,7 @@ struct Heeded<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for Heeded<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(match ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
-            // Closed without TLS's word for it. What members send says itself where it ends, or has a digest.
+            // Closed without `close_notify`. This is safe: gossip messages are self-delimiting or carry a digest.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
             Err(error) if Fault::of(&error).is_some() => Err(self.rules.failed(self.direction, self.with, error)),
             read => read,
@@ -243,7 +244,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Heeded<S> {
 }
 
 impl<S: AsyncRead + Unpin> Heeded<S> {
-    /// Who hangs up while we write may have said why before.
+    /// Returns the peer's TLS alert if it sent one before closing the connection, and `error` otherwise.
     fn last_words(&mut self, cx: &mut Context<'_>, error: io::Error) -> io::Error {
         let mut byte = [0];
         match Pin::new(self).poll_read(cx, &mut ReadBuf::new(&mut byte)) {

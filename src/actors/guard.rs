@@ -1,9 +1,9 @@
-//! The guard around every actor: it survives panics and stops, which `actix::Supervisor` does not.
+//! The guard that restarts an actor after a panic or stop. `actix::Supervisor` does not survive panics.
 //!
 //! A guard owns the actor's context future and polls it under `catch_unwind`. The mailbox lives inside that future, so
-//! a restart *in place* keeps the address and every queued message: only the message that was being handled is lost,
-//! and its sender gets an error (`MailboxError::Closed`). Restarts back off exponentially with jitter; when an actor
-//! dies too often, its guard asks the parent what to do.
+//! a restart *in place* keeps the address and all queued messages. Only the message being handled is lost, and its
+//! sender gets `MailboxError::Closed`. Restarts back off exponentially with jitter. If an actor dies too often, the
+//! guard escalates to its parent.
 //!
 //! Every actor rebuilds itself in [`actix::Supervised::restarting`] from state that outlives it.
 
@@ -26,14 +26,14 @@ use tokio::sync::{mpsc, oneshot};
 use crate::env::Env;
 use crate::task;
 
-/// How often an actor may die, and how long to wait before it is started again.
+/// Limits and backoff for restarts of an actor.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RestartPolicy {
-    /// Deaths within `window` after which the parent decides.
+    /// Maximum restarts within `window` before the guard escalates to the parent.
     pub(crate) max_restarts: usize,
     /// The window in which deaths are counted.
     pub(crate) window: Duration,
-    /// Pauses before a restart; they grow with each death in the window.
+    /// Backoff before a restart. It grows with each death in the window.
     pub(crate) backoff: Backoff,
 }
 
@@ -48,26 +48,26 @@ impl Default for RestartPolicy {
 }
 
 impl RestartPolicy {
-    /// The pause before the restart after `deaths` deaths in the window, with up to 25 % jitter.
+    /// Returns the backoff after `deaths` deaths in the window, with up to 25 % jitter.
     fn pause(&self, deaths: usize, env: &Env) -> Duration {
         let deaths = u32::try_from(deaths).unwrap_or(u32::MAX);
         self.backoff.pause_after(deaths).mul_f64(env.rng().random_range(1.0..1.25))
     }
 }
 
-/// What an actor is doing, as its guard sees it.
+/// The supervision state of an actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ActorState {
     /// Handling messages.
     Running,
-    /// Died; waits out its back-off. Messages queue up meanwhile.
+    /// Waiting for its restart backoff to elapse. Messages are queued in the meantime.
     Restarting,
-    /// Died too often; its parent is deciding.
+    /// Died too often and is waiting for the supervisor's decision.
     Escalated,
-    /// Ended because the node ends.
+    /// Stopped because the node is shutting down.
     Stopped,
-    /// Given up.
+    /// Failed permanently and will not be restarted.
     Failed,
 }
 
@@ -79,16 +79,16 @@ impl ActorState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", content = "message", rename_all = "lowercase")]
 pub enum Death {
-    /// It panicked; with the panic's message.
+    /// The actor panicked. Contains the panic message.
     Panic(String),
-    /// It stopped itself although the node goes on.
+    /// The actor stopped itself while the node was still running.
     Stop,
-    /// Its parent restarted it together with a sibling.
+    /// The supervisor restarted the actor because a sibling died too often.
     Sibling,
 }
 
 impl Death {
-    /// The label value in `annulus_actor_restarts_total`.
+    /// Returns the label value used in `annulus_actor_restarts_total`.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -99,7 +99,7 @@ impl Death {
     }
 }
 
-/// What everybody may know about one actor. Outlives it.
+/// The shared status of one actor. Survives restarts.
 #[derive(Debug)]
 pub(crate) struct ChildStatus {
     /// The actor's name, for example `heartbeat/ingester`.
@@ -132,7 +132,7 @@ impl ChildStatus {
         self.state.store(state as u8, Ordering::Relaxed);
     }
 
-    /// Restarts so far, by reason.
+    /// Returns the number of restarts so far, by reason.
     pub(crate) fn restarts(&self) -> [(&'static str, u64); 3] {
         [
             ("panic", self.panics.load(Ordering::Relaxed)),
@@ -156,19 +156,19 @@ impl ChildStatus {
     }
 }
 
-/// What a parent sends to a guard.
+/// A command from a parent to a guard.
 #[derive(Debug)]
 pub(crate) enum Control {
-    /// Restart the actor in place, because a sibling died for good.
+    /// Restart the actor in place, because a sibling died too often.
     Restart,
-    /// The node ends: stop the actor and do not start it again.
+    /// Stop the actor permanently, because the node is shutting down.
     Stop,
 }
 
-/// What a guard reports to its parent.
+/// A report from a guard to its parent.
 #[derive(Debug)]
 pub(crate) enum ChildEvent {
-    /// The actor died and was started again.
+    /// The actor died and was restarted.
     Restarted { status: Arc<ChildStatus>, death: Death },
     /// The actor died too often. The guard waits for the decision.
     Escalated { status: Arc<ChildStatus>, death: Death, decision: oneshot::Sender<Decision> },
@@ -177,13 +177,13 @@ pub(crate) enum ChildEvent {
 /// A parent's answer to an escalation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Start it again; its count of deaths begins anew.
+    /// Restart the actor and reset its death count.
     Restart,
-    /// Let it be.
+    /// Do not restart the actor.
     GiveUp,
 }
 
-/// The parent's ends of a guard.
+/// The parent's handle to a guard.
 pub(crate) struct Guarded {
     pub(crate) status: Arc<ChildStatus>,
     pub(crate) control: mpsc::UnboundedSender<Control>,
@@ -192,7 +192,7 @@ pub(crate) struct Guarded {
 
 /// Starts an actor under a guard on the current thread's `LocalSet`.
 ///
-/// `events` receives what happens to it; a parent that is gone counts as one that says [`Decision::GiveUp`].
+/// The guard reports to `events`. If the receiver is gone, an escalation is treated as [`Decision::GiveUp`].
 pub(crate) fn spawn<A>(
     env: &Env,
     status: Arc<ChildStatus>,
@@ -213,7 +213,7 @@ where
     (address, Guarded { status, control, done })
 }
 
-/// More than any actor spawns when it starts.
+/// Upper bound on the number of futures that any actor spawns at startup.
 const FIRST_NUMBERS: usize = 64;
 
 struct Guard<A: Actor<Context = Context<A>> + Supervised> {
@@ -247,14 +247,15 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
                 return self.finish(ActorState::Failed);
             }
             if !self.restart() {
-                // Every address is gone, so nobody can ever talk to it again.
+                // All addresses were dropped, so the actor can never receive another message.
                 return self.finish(ActorState::Stopped);
             }
             let _ = self.events.send(ChildEvent::Restarted { status: self.status.clone(), death });
         }
     }
 
-    /// Counts the death, then waits out the back-off, or asks the parent when the actor died too often.
+    /// Records the death and waits for the backoff, escalating first if the actor died too often. Returns whether to
+    /// restart.
     async fn allowed_to_restart(&mut self, death: &Death) -> bool {
         let now = self.env.instant();
         self.deaths.push_back(now);
@@ -272,7 +273,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
         let pause = self.policy.pause(self.deaths.len().max(1), &self.env);
         tokio::select! {
             () = tokio::time::sleep(pause) => true,
-            // A stop during the back-off ends the wait; a restart request is what we are doing anyway.
+            // A stop cancels the restart. A restart request only shortens the wait.
             control = self.controls.recv() => matches!(control, Some(Control::Restart)),
         }
     }
@@ -284,7 +285,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
             if self.events.send(question).is_err() {
                 return Decision::GiveUp;
             }
-            // The parent is an actor too: one that died over the question is asked again.
+            // The parent is an actor too. If it crashes before deciding, escalate again.
             if let Ok(decision) = decided.await {
                 return decision;
             }
@@ -296,8 +297,8 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
         let spawned = future.ctx().spawn(actix::fut::ready(())).into_usize();
         // `restarting` rebuilds the actor; should that panic, the next poll panics too and is counted as a death.
         let connected = catch_unwind(AssertUnwindSafe(|| future.restart())).unwrap_or(true);
-        // actix numbers what an actor spawns from 1 again, and still cancels by number what its predecessor cancelled
-        // last: that was a timer, and would be one that the successor begins with. So its numbers begin behind those.
+        // After a restart, actix numbers spawn handles from 1 again but still applies the cancellations pending from
+        // before the crash. These could cancel one of the new instance's first timers, so skip the old handle numbers.
         if spawned <= FIRST_NUMBERS {
             for _ in 0..spawned {
                 self.future.ctx().spawn(actix::fut::ready(()));
@@ -332,8 +333,8 @@ where
     .await
 }
 
-/// Writes to the log. The host decides who writes it, and that may panic, for one on a full disk: whoever guards others
-/// must not die of it.
+/// Runs a logging call and ignores any panic. The application chooses the log subscriber, which may panic (on a full
+/// disk, for example), and that must not take down a guard or the supervisor.
 pub(super) fn unharmed(log: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(log));
 }

@@ -4,7 +4,7 @@ use actix::{Handler, Message};
 
 use super::*;
 
-/// Counts what it handled since its last start; dies on request.
+/// Counts the messages handled since its last start, and dies on request.
 struct Counter {
     handled: u32,
     starts: Arc<AtomicU64>,
@@ -144,7 +144,7 @@ fn a_stopped_guard_ends_and_closes_the_address() {
     });
 }
 
-/// A log that cannot be written, of a host that panics over it.
+/// A log subscriber that panics on every write.
 struct Unwritable;
 
 impl tracing::Subscriber for Unwritable {

@@ -1,8 +1,8 @@
-//! The guide actor: the shell around the `guide` core. It follows the decisions of a guided migration, answers them,
-//! and takes the next ones where this node leads.
+//! The guide actor, which coordinates guided migrations by driving the `guide` core. It follows and acknowledges
+//! decisions, and issues the next ones if this node is the leader.
 //!
-//! It stands between the runtime file and the mirror: while a move is guided, decisions say which store is read, and
-//! the file is told of when it says something else.
+//! It sits between the runtime file and the mirror. During a guided migration, decisions select the primary store, and
+//! a conflicting runtime file is reported as a problem.
 
 mod company;
 mod lead;
@@ -29,15 +29,15 @@ use super::ask::{Later, later};
 use super::problems::Severity;
 use super::protocol::{Aim, Runtime, drillable};
 
-/// How often it is looked for answers of nodes that are gone for good.
+/// Interval between cleanups of acknowledgements left by nodes that are gone.
 const TIDY: Duration = Duration::from_secs(60);
 
-/// How long a start waits for the stores to say what was decided. The first join may take as long as a dead seed does.
+/// Timeout for reading the decisions from the stores at startup. A dead seed can delay the first join this long.
 const FIRST_LOOK: Duration = Duration::from_secs(15);
 
 pub(crate) struct Guide {
     shared: Arc<GuideShared>,
-    /// Whether this node is taking a decision now.
+    /// Whether a leader step is in progress.
     leading: bool,
 }
 
@@ -46,7 +46,7 @@ impl Guide {
         Self { shared, leading: false }
     }
 
-    /// Decisions came from one of the stores.
+    /// Handles a chain of decisions received from either store.
     fn see(&mut self, chain: &Chain, ctx: &mut Context<Self>) {
         let Some((id, epoch)) = chain.latest() else { return };
         let (memory, back) = {
@@ -56,14 +56,14 @@ impl Guide {
             if !state.follower.see(id, epoch) {
                 return;
             }
-            // The others went back before they were released. This one may have missed it, and the file may say
-            // nothing.
+            // The fleet rolled back before it was released. This node may have missed that step, and the runtime file
+            // may not name a primary, so apply the final stage explicitly.
             let back = epoch.stage.runtime(epoch.from, epoch.to);
             (state.follower.memory().cloned(), Some(back).filter(|_| was_guided && epoch.is_released()))
         };
         tracing::info!(target: "annulus::migration", epoch = id.number, stage = %epoch.stage, goal = %epoch.goal,
             issuer = %epoch.issuer, reason = %epoch.reason, "new migration decision");
-        // On the disk before anybody can count on it.
+        // Persist the decision before acting on it or acknowledging it.
         let shared = self.shared.clone();
         let saved = self.shared.env.spawn_blocking(move || shared.save(memory.as_ref()));
         ctx.wait(saved.into_actor(self).map(move |_, this, ctx| {
@@ -75,11 +75,11 @@ impl Guide {
         }));
     }
 
-    /// Tells the mirror what to do: what was decided, or else what the file says. Again and again, so that a mirror
-    /// that died over it hears it as well.
+    /// Sends the mirror its settings: those of the current decision, or else those of the runtime file. Called
+    /// repeatedly, so that a restarted mirror receives them too.
     fn apply(&self) {
         let state = self.shared.state.lock();
-        // The disk may remember what does not count any more.
+        // Wait for the stores: the decision saved on disk may be obsolete.
         if !state.looked {
             return;
         }
@@ -121,7 +121,7 @@ impl Guide {
         self.shared.events.raise("runtime_file_overruled", "", Severity::Warning, text);
     }
 
-    /// Says where this node is, if that is news, and goes on with leading.
+    /// Publishes this node's acknowledgement if it changed, and runs the next leader step if this node leads.
     fn turn(&mut self, ctx: &mut Context<Self>) {
         let now = self.shared.env.instant();
         self.shared.state.lock().company.look(&self.shared.members.load().list, now);
@@ -142,7 +142,8 @@ impl Guide {
         }
     }
 
-    /// Notes what this node has to say. Whether that is news: figures in the reasons change all the time, and are not.
+    /// Updates this node's acknowledgement and returns whether it changed. Figures inside blockers change constantly
+    /// and are ignored.
     fn has_news(&self) -> bool {
         let mut state = self.shared.state.lock();
         let status = self.shared.mirror.status.load();
@@ -182,11 +183,11 @@ impl Actor for Guide {
         let shared = self.shared.clone();
         let look = async move { shared.look(FIRST_LOOK).await };
         ctx.spawn(look.into_actor(self).map(|found, this, ctx| {
-            // What nobody has answered by now, the watches will say.
+            // If a store has not responded yet, its watch delivers the decisions later.
             this.shared.state.lock().looked = true;
             found.into_iter().for_each(|chain| this.see(&chain, ctx));
             this.apply();
-            // What only disks remember is known to all again.
+            // Republish decisions that may survive only on disk.
             let shared = this.shared.clone();
             ctx.spawn(async move { shared.remind().await }.into_actor(this));
         }));
@@ -209,7 +210,7 @@ drillable!(Guide);
 impl StreamHandler<KeyChange> for Guide {
     fn handle(&mut self, change: KeyChange, ctx: &mut Self::Context) {
         if change.entry.is_none() && *change.key != *self.shared.key {
-            // Somebody took this node for gone, and removed its answer. It is said again at the next turn.
+            // Another node considered this one gone and deleted its acknowledgement. The next turn rewrites it.
             self.shared.state.lock().said = None;
         }
         if let Some(chain) = change.entry.as_ref().and_then(|entry| entry.value.downcast_ref::<Chain>()) {
@@ -223,7 +224,7 @@ impl StreamHandler<KeyChange> for Guide {
     }
 }
 
-/// What the runtime file says.
+/// Receives the settings from the runtime file.
 impl Handler<Runtime> for Guide {
     type Result = ();
 

@@ -1,7 +1,6 @@
-//! What became of the TLS handshakes with other members: counted for the metrics, and reported where somebody has to
-//! mend something.
+//! Counts the outcomes of TLS handshakes with other members, and raises problems for failures that need an operator.
 //!
-//! Nothing of rustls is here, so a program without TLS has the same metrics, and they are empty.
+//! This module does not depend on rustls, so a build without TLS has the same metrics, with no samples.
 
 #![cfg_attr(not(feature = "tls"), allow(dead_code, reason = "there are no handshakes"))]
 
@@ -15,15 +14,15 @@ use super::events::EventHub;
 use super::heard::{Heard, LASTS};
 use super::problems::Severity;
 
-/// Counts by direction and by what became of a handshake.
+/// Counts by direction and outcome.
 type Counts = BTreeMap<[&'static str; 2], u64>;
 
-/// Who dialled.
+/// The side that opened the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
-    /// The other side.
+    /// The peer.
     In,
-    /// We.
+    /// This node.
     Out,
 }
 
@@ -34,7 +33,7 @@ pub(crate) struct Handshakes {
     done: Mutex<Counts>,
     failed: Mutex<Counts>,
     heard: Mutex<Heard<&'static str>>,
-    /// When certificates end, since the Unix epoch, by what they are.
+    /// Expiry time of each certificate (`own`, `authority`), since the Unix epoch.
     ends: Mutex<Vec<(&'static str, Duration)>>,
 }
 
@@ -53,17 +52,18 @@ impl Handshakes {
         Self { events, done, failed, heard, ends }
     }
 
-    /// A connection can be used.
+    /// Counts an established connection.
     pub(crate) fn done(&self, direction: Direction, kind: &'static str) {
         *self.done.lock().entry([direction.as_str(), kind]).or_default() += 1;
     }
 
-    /// A connection cannot be used.
+    /// Counts a failed connection.
     pub(crate) fn failed(&self, direction: Direction, reason: &'static str) {
         *self.failed.lock().entry([direction.as_str(), reason]).or_default() += 1;
     }
 
-    /// As [`failed`](Self::failed), for a reason that lasts until somebody does what `text` says.
+    /// Like [`failed`](Self::failed), but also raises a problem. For failures that persist until an operator follows
+    /// the advice in `text`.
     pub(crate) fn refused(&self, direction: Direction, reason: &'static str, with: SocketAddr, text: &str) {
         self.failed(direction, reason);
         let ip = with.ip().to_canonical();
@@ -74,22 +74,22 @@ impl Handshakes {
         self.events.raise_for(LASTS, "tls_failed", &ip.to_string(), Severity::Warning, text);
     }
 
-    /// Says when certificates end.
+    /// Records the certificates' expiry times.
     pub(crate) fn set_ends(&self, ends: Vec<(&'static str, Duration)>) {
         *self.ends.lock() = ends;
     }
 
-    /// Connections that could be used: `full` and `resumed` handshakes, and `plain` ones without any.
+    /// Returns the counts of established connections: `full` and `resumed` handshakes, and `plain` for no TLS.
     pub(crate) fn all_done(&self) -> Vec<([String; 2], u64)> {
         all(&self.done)
     }
 
-    /// Those that could not, by reason.
+    /// Returns the counts of failed connections, by reason.
     pub(crate) fn all_failed(&self) -> Vec<([String; 2], u64)> {
         all(&self.failed)
     }
 
-    /// When certificates end, in seconds since the Unix epoch.
+    /// Returns the certificates' expiry times, in seconds since the Unix epoch.
     pub(crate) fn ends(&self) -> Vec<(&'static str, u64)> {
         self.ends.lock().iter().map(|(what, at)| (*what, at.as_secs())).collect()
     }

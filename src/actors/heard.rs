@@ -1,20 +1,20 @@
-//! Addresses that problems are reported about, because of what comes from them. Anybody can send, and under any
-//! address, so they are few, and each is reported now and then only.
+//! Limits the problems raised about remote addresses. Anyone can send packets from any source address, so both the
+//! number of addresses and the rate of reports are bounded.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// Most addresses that are reported at a time.
+/// Maximum addresses reported at a time.
 pub(super) const MOST: usize = 16;
 
-/// How long an address is reported after it was last heard.
+/// How long an address stays reported after its last fault.
 pub(super) const LASTS: Duration = Duration::from_secs(90);
 
-/// How often the list of problems hears of an address that goes on.
+/// Minimum interval between reports of the same fault from one address.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// Addresses heard lately, each with what was last wrong.
+/// Recently seen addresses, each with its latest fault.
 #[derive(Debug)]
 pub(super) struct Heard<T>(BTreeMap<IpAddr, One<T>>);
 
@@ -32,7 +32,7 @@ impl<T> Default for Heard<T> {
 }
 
 impl<T: PartialEq> Heard<T> {
-    /// Notes what is wrong with an address, and says whether that should be reported now.
+    /// Records a fault for an address and returns whether to report it now.
     pub(super) fn is_news(&mut self, now: Instant, ip: IpAddr, what: T) -> bool {
         if let Some(known) = self.0.get_mut(&ip) {
             let is_news = known.what != what || now.saturating_duration_since(known.reported) >= AGAIN;
@@ -49,7 +49,7 @@ impl<T: PartialEq> Heard<T> {
         room
     }
 
-    /// What was last wrong with an address.
+    /// Returns the latest fault of an address.
     pub(super) fn of(&self, ip: IpAddr) -> Option<&T> {
         self.0.get(&ip).map(|known| &known.what)
     }

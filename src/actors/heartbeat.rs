@@ -1,4 +1,5 @@
-//! The heartbeat actor: keeps this node's instance in a ring, from registration to goodbye. One for each ring joined.
+//! The heartbeat actor: maintains this node's instance in a ring, from registration until it leaves. There is one per
+//! joined ring.
 
 pub(crate) mod hand_over;
 pub(crate) mod range_change;
@@ -25,7 +26,7 @@ use super::protocol::{Judge, Observed, SetReadOnly, Shutdown, drillable};
 use super::timer::CoreTimer;
 use super::tokens_file;
 
-/// The pauses after tokens could not be saved.
+/// Backoff after a failure to save the tokens.
 const SAVE_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 pub(crate) struct Heartbeat {
@@ -34,19 +35,19 @@ pub(crate) struct Heartbeat {
     timer: CoreTimer,
     heartbeats: u64,
     last_error: Option<String>,
-    /// The pauses before tokens are saved again; `None` while nobody saves them.
+    /// Backoff for saving the tokens; `None` while no save is in progress.
     saving: Option<Backoff>,
-    /// The members that the core was given last.
+    /// The member list last passed to the core.
     members: Arc<[Arc<Member>]>,
-    /// When the write began that is not answered yet.
+    /// Start time of the pending write.
     writing: Option<Instant>,
-    /// Since when the store does not take what we write, though it is in reach.
+    /// Since when the store has been rejecting this node's writes.
     refused: Option<Instant>,
-    /// When what we write was last held back in this node, as it was not known yet into which store it belongs.
+    /// The last time that a write was held back because the primary store was not known yet.
     held: Option<Instant>,
-    /// Whether time stood still for it when we looked last.
+    /// Whether the health clock was suspended at the last check.
     stopped: bool,
-    /// Since when the application gives its data away, for good.
+    /// Start time of the final hand-over, while the instance is leaving.
     giving_away: Option<Instant>,
 }
 
@@ -119,7 +120,7 @@ impl Heartbeat {
         self.set_timer(ctx);
     }
 
-    /// The application has given its data away, or had no more time for it.
+    /// Records the duration of the final hand-over. `is_done` is false if it did not complete.
     fn gave_away(&mut self, is_done: bool) {
         if let Some(begun) = self.giving_away.take() {
             let took = self.shared.env.instant().saturating_duration_since(begun);
@@ -161,7 +162,7 @@ impl Heartbeat {
         }));
     }
 
-    /// A write was taken, or not: heartbeats are judged by a time that knows it.
+    /// Records whether the store accepted a write, and informs the health clock.
     fn written(&mut self, taken: bool) {
         let now = self.shared.env.now();
         self.shared.view.health_clock().own_heartbeat(taken, now);
@@ -172,13 +173,13 @@ impl Heartbeat {
         }
     }
 
-    /// Looks whether the store takes our heartbeats, and reports where it does not.
+    /// Checks whether the store accepts this node's heartbeats, and raises or clears the problem.
     fn look_at_writes(&mut self) {
         let (timeout, now) = (self.shared.config.heartbeat_timeout, self.shared.env.now());
         let lasts = |since: Option<Instant>, longer: Duration| {
             since.is_some_and(|since| now.mono.saturating_duration_since(since) > longer)
         };
-        // One that hangs says nothing either.
+        // A hanging write counts as rejected.
         if lasts(self.writing, timeout / 3) {
             self.written(false);
         }
@@ -196,7 +197,7 @@ impl Heartbeat {
         }
         let status = self.shared.mirror.as_ref().map(|mirror| mirror.status.load_full());
         if let Some(status) = status.filter(|status| status.waiting_for_runtime) {
-            // No store was asked yet, so none has refused anything.
+            // The write has not reached a store yet, so no store has rejected it.
             self.held = Some(now.mono);
             return reports::writes_held(&self.shared, &status);
         }
@@ -208,7 +209,7 @@ impl Heartbeat {
         reports::writes_refused(&self.shared, answer, stopped_for);
     }
 
-    /// Saves the tokens, as often as it takes.
+    /// Saves the tokens, retrying until it succeeds.
     fn save_tokens(&mut self, ctx: &mut Context<Self>) {
         let tokens = self.shared.unsaved.lock().clone();
         let (Some(path), Some(tokens), None) = (self.shared.tokens_file.clone(), tokens, self.saving) else { return };
@@ -228,7 +229,7 @@ impl Heartbeat {
             }
             let rest = unsaved.clone();
             drop(unsaved);
-            // Others by now, or these once more.
+            // Retry with the latest tokens, which may have changed in the meantime.
             let (Some(rest), Some(backoff)) = (rest, &mut this.saving) else {
                 this.saving = None;
                 return;
@@ -237,7 +238,7 @@ impl Heartbeat {
         }));
     }
 
-    /// What gossip knows of its members, if that has changed.
+    /// Passes the live and departed gossip members to the core for auto-forget, if they changed.
     fn look_at_members(&mut self) {
         let Some(members) = &self.shared.members else { return };
         let list = members.load().list.clone();
@@ -265,7 +266,7 @@ impl Actor for Heartbeat {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // Readiness and heartbeat errors change with time alone.
+        // Readiness and heartbeat errors can change through the passage of time alone.
         ctx.run_interval(Duration::from_secs(1), |this, ctx| {
             this.look_at_members();
             this.look_at_writes();

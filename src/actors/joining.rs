@@ -1,4 +1,4 @@
-//! Joining: the first attempts, and following the seeds' names for ever after.
+//! Joins the cluster at startup, then keeps resolving the seed names.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,19 +14,20 @@ use super::protocol::{JoinSeeds, SetSeeds};
 use super::seed_book::JoinPhase;
 use super::seeds::Seeds;
 
-/// Quick attempts to join before writes are let through (the slower ones follow, and seeds are tried again for ever in
-/// the background). Several, so that instances that start together find each other before they register.
+/// Quick join attempts made before writes are allowed. There are several so that instances that start together find
+/// each other before they register. Slower attempts follow, and seeds are retried in the background indefinitely.
 const QUICK_ATTEMPTS: u32 = 4;
 const QUICK_RETRY: Duration = Duration::from_millis(250);
 
-/// Attempts of a node that ends if they join too few: some ten seconds, as DNS and the first pods take their time.
+/// Attempts before a node that must join a minimum number of seeds aborts. They take roughly ten seconds, because DNS
+/// and the first pods need time.
 const FAST_ATTEMPTS: u32 = 10;
 const FAST_RETRY: Duration = Duration::from_secs(2);
 
-/// How often names are resolved where regular rejoining is off.
+/// Interval between resolutions of the seed names if periodic rejoining is off.
 const RESOLVE_ALONE: Duration = Duration::from_secs(30);
 
-/// Brings a node into its cluster, and keeps the membership actor informed of where the seeds are.
+/// Joins the cluster and keeps the membership actor's seed addresses current.
 pub(super) struct Joining {
     shared: Arc<MembershipShared>,
     join: Recipient<JoinSeeds>,
@@ -34,24 +35,24 @@ pub(super) struct Joining {
     seeds: Seeds,
 }
 
-/// What became of an attempt.
+/// The result of a join attempt.
 struct Attempt {
-    /// How many seeds answered.
+    /// Number of seeds that responded.
     joined: u32,
-    /// Whether this node is one of them.
+    /// Whether this node is itself a seed.
     ourselves: bool,
-    /// What went wrong with the others.
+    /// Errors for the other seeds.
     problems: Vec<String>,
 }
 
 impl Attempt {
-    /// Whether nobody but ourselves is among the seeds, and that is all of them.
+    /// Returns whether all seeds resolved and this node is the only one.
     fn is_alone(&self) -> bool {
         self.joined == 0 && self.problems.is_empty()
     }
 
-    /// Whether so many seeds were joined. This node counts as one, as in dskit; but where others are silent it would
-    /// hide the very thing that the number is there for.
+    /// Returns whether at least `least` seeds were joined. This node counts as one, as in dskit, unless all other seeds
+    /// failed: that would hide the very failure that the minimum is meant to detect.
     fn reaches(&self, least: u32) -> bool {
         (self.joined > 0 || self.problems.is_empty()) && self.joined + u32::from(self.ourselves) >= least
     }
@@ -67,7 +68,7 @@ impl Joining {
         Self { shared, join, set_seeds, seeds }
     }
 
-    /// Joins, then resolves the names of the seeds again and again: behind a name there are other addresses tomorrow.
+    /// Joins, then resolves the seed names periodically, because their addresses can change.
     pub(super) async fn follow_seeds(mut self) {
         let later = self.shared.rejoin_members.clone();
         if self.shared.join_members.is_empty() {
@@ -83,7 +84,7 @@ impl Joining {
             self.seeds = Seeds::new(later, self.shared.dns_server);
         }
         let regular = match self.shared.join.resolve_every {
-            // Who does not rejoin regularly still looks for others when it is alone.
+            // Even without periodic rejoining, an isolated node looks for peers.
             Duration::ZERO => RESOLVE_ALONE,
             regular => regular.max(Duration::from_secs(1)),
         };
@@ -100,7 +101,7 @@ impl Joining {
         }
     }
 
-    /// Tries to join: quickly at first, then with back-off, until a member answers or the attempts are used up.
+    /// Tries to join, quickly at first and then with backoff, until a member responds or the attempts run out.
     async fn first_join(&mut self) {
         let policy = self.shared.join;
         let (mut backoff, mut fast_backoff) = (policy.backoff, Backoff::new(QUICK_RETRY, FAST_RETRY));
@@ -118,7 +119,7 @@ impl Joining {
                 tokio::time::sleep(fast_backoff.next_pause()).await;
                 continue;
             }
-            // Behind a name there may be others in a moment: those that start together with us are not in DNS yet.
+            // Nodes that start at the same time as this one may not be in DNS yet.
             let others_may_come = tried.is_alone() && self.seeds.may_change() && attempt < QUICK_ATTEMPTS;
             if (tried.joined > 0 || tried.is_alone()) && !others_may_come {
                 if tried.is_alone() {
@@ -159,13 +160,13 @@ impl Joining {
         self.enter(JoinPhase::Over);
     }
 
-    /// The first join is in another phase: readiness may depend on it.
+    /// Sets the join phase and updates the problems, because readiness may depend on the phase.
     fn enter(&self, phase: JoinPhase) {
         self.shared.book.set_phase(phase);
         self.shared.report_seeds();
     }
 
-    /// One attempt.
+    /// Makes one join attempt.
     async fn try_join(&mut self) -> Attempt {
         let (seeds, mut problems) = self.resolve_seeds().await;
         let ourselves = seeds.contains(&self.shared.local.addr);
@@ -185,11 +186,11 @@ impl Joining {
         Attempt { joined, ourselves, problems }
     }
 
-    /// The addresses of all seeds now, and what could not be resolved.
+    /// Resolves the seeds and returns their addresses and the resolution errors.
     async fn resolve_seeds(&mut self) -> (Vec<SocketAddr>, Vec<String>) {
         let (seeds, errors) = self.seeds.resolve().await;
         for error in &errors {
-            // The list of problems reports it at `warn`, once a minute.
+            // The `seed_unresolved` problem logs this at `warn` once a minute.
             tracing::debug!(%error, "a seed could not be resolved");
         }
         self.shared.book.resolved(self.seeds.named());

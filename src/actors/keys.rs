@@ -1,8 +1,7 @@
-//! How packets and streams are wrapped on the wire: label, keys and compression of a running node.
+//! The label, keys and compression that a running node applies to packets and streams.
 //!
-//! [`PacketOptions`] are shared by the transport actor, which reads streams, and the membership actor, whose core does
-//! everything else. Only the membership actor changes them, so changes come one after the other, and a restarted actor
-//! finds the keys as they were last.
+//! The transport actor, which reads streams, shares the [`PacketOptions`] with the membership actor, whose core handles
+//! everything else. Only the membership actor changes them, so changes are serialized. They survive actor restarts.
 
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use annulus_core::wire::{KeyError, Keyring, Label, PacketOptions};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-/// How packets and streams are wrapped now, and what came under other labels.
+/// The current wire options, and counts of streams received with foreign labels.
 #[derive(Debug)]
 pub(crate) struct WireOptions {
     options: ArcSwap<PacketOptions>,
@@ -23,17 +22,17 @@ impl WireOptions {
         Arc::new(Self { options: ArcSwap::from_pointee(options), foreign_streams: Mutex::default() })
     }
 
-    /// The options in force.
+    /// Returns the current options.
     pub(crate) fn options(&self) -> Arc<PacketOptions> {
         self.options.load_full()
     }
 
-    /// Counts a stream that came under a foreign label.
+    /// Counts a stream received with a foreign label.
     pub(crate) fn foreign_stream(&self, label: &Label) {
         self.foreign_streams.lock().count(label);
     }
 
-    /// How many streams came under foreign labels.
+    /// Returns the counts of streams received with foreign labels.
     pub(crate) fn foreign_streams(&self) -> ForeignLabels {
         self.foreign_streams.lock().clone()
     }
@@ -43,35 +42,35 @@ impl WireOptions {
     }
 }
 
-/// Why the keys of a running node were not changed.
+/// The error returned when the gossip keys of a running node cannot be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyChangeError {
     /// The node does not gossip.
     #[error("this node does not use the memberlist store, so it has no gossip keys")]
     NoGossip,
-    /// The node has no key. With its first key it would fall silent for everybody who has none.
+    /// The node has no keys. Installing a first key at runtime would cut it off from all peers that have none.
     #[error(
         "this node does not encrypt gossip. Enable encryption in the configuration, in three rolling restarts \
          (memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing; see docs/security.md)"
     )]
     NotEncrypted,
-    /// The keyring does not allow it.
+    /// The keyring rejected the change.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// The node has ended.
     #[error("the node has ended")]
     Closed,
-    /// The membership actor died over the change, and was started again. The change may be made or not.
+    /// The membership actor crashed during the change and was restarted. The change may or may not have been applied.
     #[error("the membership actor restarted during the key change; list the keys, and retry if the change is missing")]
     Interrupted,
 }
 
-/// Who would accept a label.
+/// The result of checking which members accept a label.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LabelCheck {
-    /// Members that answered under the label.
+    /// Members that answered a ping with the label.
     pub(crate) accept: Vec<String>,
-    /// Members that did not: they refuse the label, or cannot be reached.
+    /// Members that did not answer, because they reject the label or are unreachable.
     pub(crate) silent: Vec<String>,
 }

@@ -1,8 +1,7 @@
-//! Finds a node whose ring has another key than everybody else's: a mistyped `kv.prefix` or `rings[].key`.
+//! Detects a node whose ring key differs from that of all other nodes, due to a typo in `kv.prefix` or `rings[].key`.
 //!
-//! Such a node is a member like any other, and owns the whole of a ring that only it knows. The others' ring reaches it
-//! all the same, under a key that it has no use for, and that distinguishes the two from a ring that has just
-//! begun.
+//! Such a node is a normal gossip member, but is the only instance of its own ring. It still receives the other nodes'
+//! ring, under a key that it does not use. That distinguishes it from the first node of a new ring.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +18,10 @@ use super::members::Members;
 use super::problems::Severity;
 use super::ring_watcher::shared::RingShared;
 
-/// How often the rings are looked at.
+/// Interval between checks.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Most keys that one text names.
+/// Maximum keys listed in the problem text.
 const NAMED: usize = 8;
 
 const CODE: &str = "unknown_ring";
@@ -30,11 +29,11 @@ const CODE: &str = "unknown_ring";
 /// A ring that this node has joined.
 pub(super) struct JoinedRing {
     pub(super) shared: Arc<RingShared>,
-    /// For how long it may hold nobody else: until the others' heartbeats have come.
+    /// How long the ring may contain only this node while the other instances' heartbeats arrive.
     pub(super) patience: Duration,
 }
 
-/// Looks after the rings that this node has joined, until the node ends. `name` is its own among the members.
+/// Checks the joined rings until the node ends. `name` is this node's member name.
 pub(super) async fn look_after(
     rings: Vec<JoinedRing>,
     name: NodeName,
@@ -73,9 +72,8 @@ pub(super) async fn look_after(
     }
 }
 
-/// What is wrong with a ring that stands apart; `None` when it does not. `company` says whether it holds anybody but
-/// this node, `others` how many other members are live, `foreign` which rings they gossip that no ring here has the key
-/// of.
+/// Returns the problem text if the ring appears isolated. `company` is whether the ring has other instances, `others`
+/// is the number of other live members, and `foreign` lists gossiped ring keys that this node does not use.
 fn apart(key: &str, company: bool, others: usize, foreign: &[Arc<str>]) -> Option<String> {
     if company || others == 0 || foreign.is_empty() {
         return None;

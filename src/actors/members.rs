@@ -1,4 +1,4 @@
-//! The members of the gossip cluster, as a node shows them.
+//! A node's view of the gossip cluster's members.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,54 +10,54 @@ use annulus_core::wire::Label;
 use annulus_core::wire::message::{MemberState, NodeName};
 use serde::{Deserialize, Serialize};
 
-/// A zone, as its members announce it for zone-aware routing.
+/// A zone that members advertise for zone-aware routing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZoneStatus {
-    /// Its name.
+    /// The zone's name.
     pub zone: String,
-    /// Its live members, bridges included; the suspected are none.
+    /// Number of live members, including bridges and excluding suspected members.
     pub members: usize,
-    /// Its live bridges. Without one all of its members talk to other zones.
+    /// Number of live bridges. If there is none, all members of the zone gossip directly with other zones.
     pub bridges: usize,
 }
 
-/// The members as this node sees them: an immutable snapshot.
+/// An immutable snapshot of the members known to this node.
 #[derive(Clone, Debug, Default)]
 pub struct Members {
-    /// Every member known, the suspected, the dead and those that left included, in the order of their names.
+    /// All known members, sorted by name. Includes members that are suspected, dead or have left.
     pub list: Arc<[Arc<Member>]>,
     /// Lifeguard's local health score: 0 is healthy, higher means that this node itself is slow.
     pub health_score: u32,
-    /// Messages that wait to be gossiped.
+    /// Number of messages queued for gossip.
     pub queued_broadcasts: usize,
-    /// Those of them that are about keys of the store.
+    /// The queued messages that are store updates.
     pub(crate) queued_updates: QueuedUpdates,
-    /// Messages that were given up before they were gossiped: too large, or pushed out of a full queue.
+    /// Messages dropped before being gossiped, because they were too large or the queue was full.
     pub(crate) broadcasts_dropped: u64,
-    /// Packets, and messages inside packets, that were refused, by reason: `label_mismatch` means a foreign cluster.
+    /// Counts of rejected packets and messages, by reason. `label_mismatch` indicates traffic from another cluster.
     pub refused: BTreeMap<&'static str, u64>,
-    /// Which label each address sent last. See [`Members::label_of`].
+    /// The label last received from each address. See [`Members::label_of`].
     pub heard_labels: Arc<HeardLabels>,
-    /// Packets and answers under labels that this node does not accept.
+    /// Counts of packets and responses with labels that this node does not accept.
     pub foreign_labels: ForeignLabels,
-    /// Incarnations of members that grew as none does by itself: somebody may be forging them.
+    /// Number of implausibly large increases in a member's incarnation number. These may indicate forged messages.
     pub incarnation_jumps: u64,
-    /// Members forgotten before their time because the table was full.
+    /// Number of members evicted early because the member table was full.
     pub evicted: u64,
-    /// Live members that answered the last probe by a detour only: by a stream, or through other members.
+    /// Live members that answered their last probe only by a fallback: over TCP, or indirectly through other members.
     pub detours: Arc<BTreeMap<NodeName, Detour>>,
-    /// Probes that only a stream answered, since the node started or its membership actor was restarted.
+    /// Number of probes answered only over TCP. Reset when the membership actor restarts.
     pub probes_tcp_only: u64,
-    /// Probes that were answered through other members only, as above.
+    /// Number of probes answered only through other members. Reset when the membership actor restarts.
     pub probes_indirect_only: u64,
-    /// How often members to gossip or exchange state with were chosen by their zones, as above.
+    /// Number of zone-aware selections of peers for gossip or push/pull. Reset when the membership actor restarts.
     pub zone_choices: u64,
-    /// How often some zone had no live bridge then.
+    /// Number of those selections during which some zone had no live bridge.
     pub zone_choices_without_bridge: u64,
 }
 
 impl Members {
-    /// What is known of the member with an instance's id.
+    /// Returns the liveness of the member whose name is the instance id `id`.
     pub(crate) fn verdict(&self, id: &str) -> MemberVerdict {
         let found = self.list.binary_search_by(|member| member.name.as_str().cmp(id));
         found.map_or(MemberVerdict::Unknown, |at| match self.list[at].is_live() {
@@ -66,7 +66,7 @@ impl Members {
         })
     }
 
-    /// The zones in which live members say that they are, by name; of more than 16 the largest.
+    /// Returns the zones advertised by live members, sorted by name. Only the 16 largest are returned.
     #[must_use]
     pub fn zones(&self) -> Vec<ZoneStatus> {
         let mut zones = BTreeMap::<&str, ZoneStatus>::new();
@@ -86,8 +86,8 @@ impl Members {
         all
     }
 
-    /// The label that a live member sent last; `None` when it sent no packet yet, for this node itself and for the
-    /// dead.
+    /// Returns the label last received from a live member. Returns `None` for dead members, for this node itself, and
+    /// if no packet has been received from the member yet.
     #[must_use]
     pub fn label_of(&self, member: &Member) -> Option<&Label> {
         self.heard_labels.of(member.socket_addr().filter(|_| member.is_live())?)

@@ -1,4 +1,4 @@
-//! The membership actor: the shell around the `swim` core.
+//! The membership actor, which drives the `swim` core.
 
 mod addresses;
 mod detours;
@@ -35,13 +35,13 @@ use super::protocol::{EncodeState, JoinOutcome, OpenStream, RebroadcastOwn, Remo
 use super::timer::CoreTimer;
 use crate::transport::InboundPacket;
 
-/// Packets handled before timers get their turn.
+/// Maximum packets handled before timers can run.
 const BATCH: usize = 64;
 
-/// How long our name counts as taken after that was noticed.
+/// Lifetime of the `name_taken` problem.
 const NAME_TAKEN: Duration = Duration::from_secs(150);
 
-/// Exchanges that peers began have the top bit set, so that they never meet the ids of our own.
+/// Set in the ids of inbound exchanges, so that they never collide with those of outbound ones.
 const INBOUND: u64 = 1 << 63;
 
 pub(crate) struct Membership {
@@ -49,20 +49,20 @@ pub(crate) struct Membership {
     swim: Swim,
     publisher: Publisher,
     timer: CoreTimer,
-    /// Streams of peers that wait for an answer.
+    /// Inbound streams waiting for a response.
     inbound: Askers<Option<Bytes>>,
     joins: Askers<JoinOutcome>,
     checks: Askers<Result<LabelCheck, String>>,
     leaving: Vec<oneshot::Sender<bool>>,
-    /// Packets that the network took, and streams that were begun.
+    /// Number of packets accepted by the transport plus one-way streams opened.
     handed_over: u64,
-    /// Why the network did not take the last packet that it did not take.
+    /// The last error from sending a packet.
     refusal: Option<String>,
-    /// Whose packets do not get through.
+    /// Problems about members that answer probes only by a fallback.
     detours: DetourReports,
-    /// Who says to be where nobody can dial.
+    /// Problems about unreachable advertised addresses.
     addresses: AddressReports,
-    /// Which zones have no bridge.
+    /// Problems about zones without a bridge.
     zones: ZoneReports,
 }
 
@@ -70,7 +70,7 @@ impl Membership {
     pub(crate) fn new(shared: Arc<MembershipShared>) -> Self {
         let packet = PacketOptions::clone(&shared.wire.options());
         let (config, local) = (SwimConfig { packet, ..shared.config.clone() }, shared.local.clone());
-        // Each core has nonces of its own: one that takes over after a crash must not repeat those of the one before.
+        // Each core gets its own nonce generator: after a crash, the new core must not repeat the old one's nonces.
         let (rng, nonces) = (SmallRng::from_rng(&mut shared.env.rng()), shared.env.rng());
         let had_left = *shared.had_left.lock();
         let seeds = shared.seeds.lock().clone();
@@ -107,10 +107,10 @@ impl Membership {
         self.pump(ctx);
     }
 
-    /// Publishes what changed, carries out what the core wants, and sets the timer.
+    /// Publishes changes, executes the core's outputs and arms the timer.
     ///
-    /// In this order: who hears of an event finds it in the snapshot, and a core that takes over after a crash never
-    /// has an incarnation below one that was sent.
+    /// The order matters. Subscribers to an event must find the change in the snapshot, and a core restored after a
+    /// crash must never have a lower incarnation than one already sent.
     fn pump(&mut self, ctx: &mut Context<Self>) {
         self.publish_changes();
         self.report_detours();
@@ -118,7 +118,7 @@ impl Membership {
         let mut updates = Vec::new();
         while let Some(output) = self.swim.poll_output() {
             match output {
-                // What the socket does not take now is dropped and counted, as on any network.
+                // A packet that the socket cannot accept now is dropped and counted, like any other packet loss.
                 Output::SendPacket { to, bytes } => match self.shared.network.try_send_packet(to, &bytes) {
                     Ok(()) => self.handed_over += 1,
                     Err(error) => {
@@ -142,7 +142,7 @@ impl Membership {
             let (count, mut permit) = (updates.len() as u64, self.shared.states.permit());
             let room = permit.try_grow(updates.iter().map(Bytes::len).sum());
             if !room || store.updates.try_send(UserMessages { messages: updates, permit }).is_err() {
-                // The store is far behind. The next push/pull brings them again.
+                // The store is overloaded. The next push/pull delivers these updates again.
                 self.publisher.updates_dropped += count;
             }
         }
@@ -153,7 +153,7 @@ impl Membership {
         match output {
             Output::OpenStream { exchange, to, bytes, expect_reply, timeout } => {
                 let Some(streams) = self.shared.streams.get() else { return };
-                // Those with an answer are probes and push/pulls, whose fate is not known yet.
+                // Streams that expect a reply are probes and push/pulls, whose outcome is not known yet.
                 self.handed_over += u64::from(!expect_reply);
                 let request = streams.send(OpenStream { to, bytes, expect_reply, timeout });
                 ctx.spawn(request.into_actor(self).map(move |answer, this, ctx| {
@@ -166,7 +166,7 @@ impl Membership {
                 let Some(store) = self.shared.store.get() else { return };
                 ctx.spawn(store.local_state.send(EncodeState { room, ours }).into_actor(self).map(
                     move |state, this, ctx| {
-                        // Without the store's state the exchange goes on with the members alone.
+                        // If the store's state is unavailable, exchange only the member list.
                         let bytes = state.unwrap_or_default();
                         this.input(Input::UserState { exchange, bytes }, ctx);
                     },
@@ -178,7 +178,8 @@ impl Membership {
                 if permit.try_grow(bytes.len()) {
                     store.remote_states.do_send(RemoteState { bytes, join, permit });
                 } else {
-                    // The stream that it came on counts it no more. The next push/pull brings it again.
+                    // The store's memory budget is exhausted, and the stream's budget no longer covers this state. The
+                    // next push/pull delivers it again.
                     self.publisher.states_dropped += 1;
                 }
             }
@@ -192,7 +193,7 @@ impl Membership {
             }
             Output::JoinDone { id, joined, errors } => self.joins.answer(id, JoinOutcome { joined, errors }),
             Output::LabelChecked { id, accept, silent } => {
-                // Whoever asked looks next at which labels the members send: the answers have just shown them.
+                // Publish first: the caller next reads the members' labels, which these responses have just updated.
                 self.publisher.publish(&self.swim);
                 let names = |members: Vec<NodeName>| members.iter().map(NodeName::to_string).collect();
                 self.checks.answer(id, Ok(LabelCheck { accept: names(accept), silent: names(silent) }));
@@ -213,7 +214,8 @@ impl Membership {
         }
     }
 
-    /// Whose packets do not get through: reported with each probe that shows it, as only that is logged again.
+    /// Reports members that answer probes only by a fallback. Raised on every such probe, because a problem is logged
+    /// again only when it is raised.
     fn report_detours(&mut self) {
         let stats = self.swim.stats();
         let (probes, detours) = (stats.probes_saved_by_stream + stats.probes_saved_by_helpers, self.swim.detours());
@@ -224,7 +226,7 @@ impl Membership {
         self.detours.look(&self.shared.events, own, self.publisher.others(), probe_interval, detours);
     }
 
-    /// Looks at what depends on who the members are.
+    /// Updates the problems that depend on the member list.
     fn report_members(&mut self) {
         self.shared.report_seeds();
         let seeds = self.shared.seeds.lock().clone();
@@ -237,7 +239,7 @@ impl Membership {
         }
     }
 
-    /// Somebody gossips under our own name. The core reports that once a minute.
+    /// Reports that another node gossips under this node's name. The core emits this once a minute.
     fn report_name_taken(&self, other: &Alive) {
         let theirs =
             other.addr.to_ip().map_or_else(|| "?".to_owned(), |ip| SocketAddr::new(ip, other.port).to_string());
@@ -278,7 +280,7 @@ impl Actor for Membership {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.publisher.publish(&self.swim);
         self.pump(ctx);
-        // Packets come one batch at a time: the next is taken when the last one is handled, so timers get their turn.
+        // Take the next batch of packets only after the previous one has been handled, so that timers can run.
         ctx.add_stream(stream::unfold(self.shared.queue.clone(), |queue| async move {
             tokio::task::yield_now().await;
             let batch = queue.pop_batch(BATCH).await;
@@ -292,7 +294,7 @@ impl Actor for Membership {
 impl Supervised for Membership {
     fn restarting(&mut self, _: &mut Self::Context) {
         *self = Self::new(self.shared.clone());
-        // What was queued died with the core.
+        // The broadcast queue was lost with the old core.
         if let Some(store) = self.shared.store.get() {
             store.rebroadcast.do_send(RebroadcastOwn);
         }
@@ -301,7 +303,7 @@ impl Supervised for Membership {
 
 drillable!(Membership);
 
-/// Packets from the network.
+/// Handles packets from the network.
 impl StreamHandler<Vec<InboundPacket>> for Membership {
     fn handle(&mut self, packets: Vec<InboundPacket>, ctx: &mut Self::Context) {
         let now = self.shared.env.now();

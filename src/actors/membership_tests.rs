@@ -25,7 +25,7 @@ use crate::actors::system::goodbye::leave;
 use crate::env::Env;
 use crate::transport::{BoxFuture, ByteBudget, Counters, MemoryNetwork, MemoryTransport, Stream, Transport};
 
-/// A transport that shows each packet together with the members that were published when it was sent.
+/// A transport that records each packet with the member list that was published when it was sent.
 struct Spy {
     inner: MemoryTransport,
     members: Arc<ArcSwap<Members>>,
@@ -71,7 +71,7 @@ fn addr(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 7946))
 }
 
-/// A node "me" at host 1 that does nothing by itself.
+/// Returns an idle node named "me" at host 1.
 fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Members>)>) {
     let zero = Duration::ZERO;
     let config = SwimConfig {
@@ -123,7 +123,7 @@ fn alive(name: &str, host: u8, incarnation: u32) -> Message {
     Message::Alive(Alive { incarnation, node: name.into(), addr, port: 7946, meta: Bytes::new(), vsn: Some(VSN) })
 }
 
-/// One packet of these messages, from host 2.
+/// Builds one packet with these messages from host 2.
 fn packet(messages: &[Message]) -> InboundPacket {
     let messages: Vec<_> = messages.iter().map(encode_message).collect();
     let mut nonces: rand::rngs::StdRng = rand::make_rng();
@@ -148,7 +148,7 @@ fn what_is_sent_and_told_is_in_the_snapshot_before() {
             Message::Suspect(Suspect { incarnation: 7, node: "me".into(), from: "n".into() }),
             Message::Ping(Ping { seq_no: 5, node: "me".into(), source }),
         ]));
-        // The ack takes our refutation along.
+        // The refutation is piggybacked on the ack.
         let (ack, shown) = packets.recv().await.unwrap();
         let ack = decode_packet(&ack, &PacketOptions::default()).unwrap().messages;
         let refutation = |message: &Message| matches!(message, Message::Alive(own) if own.incarnation == 8);
@@ -191,7 +191,7 @@ fn a_goodbye_over_which_the_actor_dies_is_said_again_and_not_reported_before() {
         queue.push(packet(&[alive("n", 2, 1), Message::Ping(Ping { seq_no: 5, node: "me".into(), source })]));
         packets.recv().await.unwrap();
 
-        // The goodbye waits until it was sent often enough, and the actor dies in between.
+        // Leaving waits until the message was sent often enough, and the actor crashes in the meantime.
         let (left, died) = futures_util::join!(address.send(LeaveCluster), address.send(Drill(Fault::Panic)));
         assert!(left.is_err() && died.is_err(), "{left:?}");
         assert!(!leave(&address).await, "its successor says it; nothing is gossiped here, and nobody hears it in time");
@@ -209,7 +209,7 @@ fn the_labels_that_a_check_heard_are_published_with_its_result() {
         let (queue, members) = (shared.queue.clone(), shared.members.clone());
         let address = Membership::new(shared).start();
         let source = Some(Source { addr: WireIp::from(addr(2).ip()), port: 7946, node: "third".into() });
-        // Host 2 tells of a member at host 3, which has not sent anything yet.
+        // Host 2 announces a member at host 3, which has not sent anything yet.
         queue.push(packet(&[alive("n", 3, 1), Message::Ping(Ping { seq_no: 5, node: "me".into(), source })]));
         packets.recv().await.unwrap();
         let answer = async {

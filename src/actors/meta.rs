@@ -1,24 +1,24 @@
-//! Why a node says about itself what it said before.
+//! Errors from updating a node's gossip metadata.
 
 use annulus_core::swim::MAX_APPLICATION_META;
 
-/// Why this node's meta was not changed.
+/// The error returned when this node's gossip metadata cannot be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetaError {
     /// The node does not gossip.
     #[error("this node does not use the memberlist store, so it cannot gossip metadata")]
     NoGossip,
-    /// It is longer than what the protocol carries.
+    /// The metadata exceeds the protocol's size limit.
     #[error("the metadata is {len} bytes long; the limit is {MAX_APPLICATION_META} bytes")]
     TooLong {
-        /// Its length in bytes.
+        /// The length of the metadata, in bytes.
         len: usize,
     },
     /// The node is leaving, or has ended.
     #[error("the node has left or has ended")]
     Closed,
-    /// The membership actor died over it each time that it was asked. It may be done or not; ask again.
+    /// The membership actor crashed on every attempt. The change may or may not have been applied; retry it.
     #[error("the membership actor restarted during the metadata update; try again")]
     Interrupted,
 }

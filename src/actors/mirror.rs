@@ -1,8 +1,8 @@
-//! The mirror actor: the shell around the `migration` core, one for each multi store.
+//! The mirror actor, which drives the `migration` core. There is one per multi store.
 //!
-//! The core decides which store an operation runs on, what is mirrored, and when a flip may happen. This actor keeps
-//! the callbacks (those of users are asked, and decide in their callers' tasks), runs the operations, and publishes the
-//! view that readers follow.
+//! The core decides which store an operation runs on, which writes are mirrored, and when a flip may happen. This actor
+//! holds the CAS callbacks, runs the operations and publishes the view that readers follow. Application callbacks
+//! execute in their callers' tasks.
 
 pub(crate) mod history;
 mod join;
@@ -40,32 +40,32 @@ struct Pending {
     request: UserWrite,
     reply: oneshot::Sender<Result<CasOutcome, StoreError>>,
     last: Option<Result<CasOutcome, StoreError>>,
-    /// The run in progress. A new run replaces it: the old one is dropped and never reported.
+    /// The run in progress. A new run replaces it; the old one is cancelled and its result never reported.
     run: Option<SpawnHandle>,
 }
 
 pub(crate) struct Mirror {
     shared: Arc<MirrorShared>,
     core: MultiCore,
-    /// How many registrations of codecs the core knows of.
+    /// Number of codec registrations that the core has been informed of.
     codecs_registered: u64,
     pending: HashMap<OpId, Pending>,
     timer: CoreTimer,
-    /// When the status was published last.
+    /// The time at which the status was last published.
     status_at: Option<Instant>,
-    /// Who waits for a thorough comparison.
+    /// Callers waiting for a full comparison of the stores.
     parity: Askers<ParityResult>,
-    /// Live members, as last given to the core.
+    /// The number of live members last passed to the core.
     members_alive: Option<usize>,
-    /// What was reported as wrong.
+    /// The problems that are currently raised.
     troubles: BTreeSet<(&'static str, String)>,
     log: Log,
 }
 
-/// How often the status is published when nothing happens: its ages and lags grow by themselves.
+/// Interval between status publications when idle. Ages and lags in the status grow with time.
 const STATUS_PERIOD: Duration = Duration::from_millis(500);
 
-/// Time between two publications while much happens. Events are published at once.
+/// Minimum interval between status publications under load. Events are published immediately.
 const STATUS_AT_MOST: Duration = Duration::from_millis(50);
 
 impl Mirror {
@@ -123,9 +123,10 @@ impl Mirror {
                 }
             }
         }
-        // Saved before anybody can see an effect of what was just decided: everything above only queued work.
+        // Save the state before any effect of these decisions becomes visible; the code above only queued work.
         *self.shared.durable.lock() = Some(self.core.durable());
-        // Deliveries come by the thousand, and the status counts and compares: what is left out here follows in time.
+        // Computing the status is expensive and deliveries arrive by the thousand, so throttle it. The periodic
+        // publication catches up.
         let now = self.shared.env.instant();
         if self.status_at.is_none_or(|at| now.saturating_duration_since(at) >= STATUS_AT_MOST) {
             self.publish_status();
@@ -133,7 +134,7 @@ impl Mirror {
         self.set_timer(ctx);
     }
 
-    /// Gives the core the prefixes that came, before anything that could be about their keys.
+    /// Passes newly registered prefixes to the core. Must run before any input that could concern their keys.
     fn look_at_codecs(&mut self) {
         let registered = self.shared.codecs.registered();
         if std::mem::replace(&mut self.codecs_registered, registered) != registered {
@@ -159,7 +160,7 @@ impl Mirror {
         self.report_troubles();
     }
 
-    /// Reports what is wrong with the move, and what is so no more.
+    /// Raises the core's current migration problems and clears resolved ones.
     fn report_troubles(&mut self) {
         let mut now = BTreeSet::new();
         for trouble in self.core.troubles(self.shared.env.now()) {
@@ -172,12 +173,12 @@ impl Mirror {
         self.troubles = now;
     }
 
-    /// Runs an operation on a side, or, with no side, its callback on the last value that was delivered: that yields δ
-    /// for the other store when the primary cannot even be read.
+    /// Runs an operation on `side`. With no side, runs its callback on the last delivered value instead, which yields a
+    /// delta for the other store when the primary cannot be read.
     fn run(&mut self, id: OpId, side: Option<Side>, base: Option<Value>, ctx: &mut Context<Self>) {
-        // A callback that decided for a caller who is gone must not decide once more: meanwhile that caller may have
-        // written something newer, which the new decision would be dated after. (A first run is another matter: with a
-        // primary that hangs, the other store hears of a heartbeat only because that outlives its caller.)
+        // Never rerun the callback of a caller that is gone: the caller may have written a newer value since, and the
+        // rerun would get a later timestamp. A first run is allowed to outlive its caller, because that is how
+        // heartbeats reach the other store while the primary hangs.
         let outlived = |pending: &Pending| side.is_some() && pending.run.is_some() && pending.reply.is_closed();
         let Some(pending) = self.pending.get(&id).filter(|pending| !outlived(pending)) else {
             if let Some(run) = self.pending.remove(&id).and_then(|pending| pending.run) {
@@ -200,7 +201,7 @@ impl Mirror {
         self.runs(id, run, ctx);
     }
 
-    /// This is the run of the operation now.
+    /// Makes `run` the operation's current run and cancels the previous one.
     fn runs(&mut self, id: OpId, run: SpawnHandle, ctx: &mut Context<Self>) {
         if let Some(pending) = self.pending.get_mut(&id)
             && let Some(replaced) = pending.run.replace(run)
@@ -209,7 +210,7 @@ impl Mirror {
         }
     }
 
-    /// Says what an operation would change in the last value that was delivered.
+    /// Computes the delta that an operation would apply to the last delivered value, and passes it to the core.
     fn run_on_last(&mut self, id: OpId, request: UserWrite, base: Option<Value>, ctx: &mut Context<Self>) {
         let now = self.shared.env.now();
         let delta = match request {
@@ -221,7 +222,7 @@ impl Mirror {
         self.core.handle(now, Input::OpOnLastDone { id, delta });
     }
 
-    /// Asks a callback elsewhere about the last value that was delivered.
+    /// Like `run_on_last`, for an asynchronous callback.
     fn decide_on_last(&mut self, id: OpId, decide: &SharedDecide, base: Option<Value>, ctx: &mut Context<Self>) {
         let deciding = (decide.lock())(base.clone());
         let run = ctx.spawn(deciding.into_actor(self).map(move |action, this, ctx| {
@@ -277,7 +278,7 @@ impl Actor for Mirror {
                 let arrival = propagation.arrival(this.shared.env.now());
                 this.input(Input::Arrival(arrival), ctx);
             }
-            // Also when nothing else happens: codecs come, and what was reported changes with time.
+            // Tick even when idle: codecs may have been registered, and the status changes with time.
             this.input(Input::Tick, ctx);
             this.publish_status();
         });
@@ -287,7 +288,7 @@ impl Actor for Mirror {
 
 impl Supervised for Mirror {
     fn restarting(&mut self, _: &mut Self::Context) {
-        // Dropping the pending operations answers their callers, who ask again.
+        // Dropping the pending operations fails their requests, and the callers retry.
         let troubles = std::mem::take(&mut self.troubles);
         *self = Self { troubles, ..Self::new(self.shared.clone()) };
     }

@@ -1,4 +1,4 @@
-//! The shell around the core: what it does with callers that are gone, and with its own death.
+//! Tests of how the mirror actor handles cancelled callers and its own restarts.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::atomic::AtomicBool;
@@ -23,13 +23,13 @@ use crate::stores::memory::Memory;
 
 type Flags = LwwMap<u32>;
 
-/// A store that never answers a compare-and-swap by itself: it hands out the question.
+/// A store that passes each compare-and-swap to the test instead of completing it.
 struct Stuck {
     inner: SharedStore,
     asked: mpsc::UnboundedSender<Asked>,
 }
 
-/// A compare-and-swap that waits for its answer.
+/// A pending compare-and-swap.
 struct Asked {
     f: CasFn,
     answer: oneshot::Sender<Result<CasOutcome, StoreError>>,
@@ -91,14 +91,14 @@ impl Store for Stuck {
     }
 }
 
-/// A multi store over a stuck Consul and a memory for gossip.
+/// A multi store over a stuck Consul, with an in-memory store in place of gossip.
 struct Bench {
     shared: Arc<MirrorShared>,
     mirror: Addr<Mirror>,
     multi: Arc<MultiStore>,
-    /// What Consul is asked.
+    /// The requests sent to Consul.
     asked: mpsc::UnboundedReceiver<Asked>,
-    /// What Consul holds.
+    /// Consul's contents.
     consul: SharedStore,
     /// The other store.
     gossip: SharedStore,
@@ -138,7 +138,7 @@ impl Bench {
         self.shared.views.subscribe().wait_for(|view| view.primary_kind == to).await.unwrap();
     }
 
-    /// Begins a compare-and-swap that Consul is asked to do, and whose caller goes away then.
+    /// Starts a compare-and-swap and cancels its caller once the request has reached Consul.
     async fn abandoned(&mut self, key: &str, f: CasFn) -> Asked {
         tokio::select! {
             result = self.multi.cas(key, f) => panic!("{result:?}"),
@@ -157,7 +157,7 @@ impl Bench {
     }
 }
 
-/// A callback that sets a flag to what it is at this time.
+/// Returns a callback that sets a flag with the current timestamp.
 fn sets(name: &'static str, value: u32) -> CasFn {
     Box::new(move |current| {
         let mut flags = current.and_then(|value| value.downcast_ref::<Flags>()).cloned().unwrap_or_default();
@@ -176,7 +176,7 @@ fn a_write_whose_caller_is_gone_does_not_run_again_after_a_flip_and_so_not_over_
     run(|| async {
         let mut bench = Bench::start(false);
         let (ran, mut active) = (Arc::new(AtomicBool::new(false)), sets("state", 1));
-        // Told when the callback is dropped: then nothing can run it any more.
+        // Signals when the callback is dropped, after which it cannot run again.
         let (held, dropped) = oneshot::channel::<()>();
         let callback = {
             let ran = ran.clone();
@@ -234,7 +234,7 @@ fn a_callback_that_still_runs_when_its_actor_has_died_says_nothing_of_later_oper
         bench.kill().await;
         let after = bench.abandoned("flags/after", sets("after", 1)).await;
         let mut mirrored = bench.gossip.watch_key("flags/after");
-        // It was waiting in the mailbox of a store.
+        // The callback was queued in a store's mailbox.
         (before.f)(None);
         let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".to_owned() };
         after.answer.send(Err(down)).unwrap();

@@ -1,30 +1,31 @@
-//! The running system: one file an actor, and what they share.
+//! The runtime of a node: one module per actor, plus shared helpers.
 //!
-//! Every actor is a thin shell: a mailbox, timers and I/O around one pure core, or around one snapshot that it
-//! publishes. What an actor must not lose when it dies lives in its `…Shared`, which its successor is built from.
+//! Each actor is a thin shell that adds a mailbox, timers and I/O to a pure core or to a published snapshot. State that
+//! must survive a crash lives in the actor's `…Shared` struct, from which the actor is rebuilt.
 //!
-//! Three things are done in one way everywhere. Actors know each other by the messages of [`protocol`] alone, and hold
-//! a `Recipient` of each that they send. Whoever wants an answer of an actor that may die over the question uses `ask`.
-//! What arrives as a stream is handled by a `StreamHandler`, and the stream is opened anew by the successor.
+//! All actors follow three conventions. They interact only through the messages in [`protocol`], holding a `Recipient`
+//! for each message that they send. Requests to an actor that may crash go through `ask`. Streams are consumed by a
+//! `StreamHandler` and reopened after a restart.
 //!
 //! # Layout
 //!
-//! * [`protocol`]: every message; `ask`: asking, and answers that come later; `timer`: a core's deadlines.
-//! * [`guard`]: survives panics and stops, restarts in place; [`supervisor`]: owns the tree; `exit`: how a node ended.
-//! * `transport` (with `streams` and `framing`), [`membership`], `gossip`: packets, members, and the store that they
-//!   carry.
-//! * `gossip_tls`, `handshakes`, `certificates`: TLS between members, what became of it, and this node's certificate.
-//! * `joining`, `seeds`, `srv`, [`seed_book`]: coming into the cluster; [`keys`], [`meta`]: keys, labels and metadata
-//!   of a running node; `strangers`, `news`: who is refused, and by which way news come.
-//! * `mirror`: the multi store; `multi`: how its users see it; [`guide`]: a move of the whole fleet, led by one node.
-//! * `ring_watcher`, [`heartbeat`]: a ring as this node sees it, and this node's place in it; [`shadow`]: the ring as
-//!   the other store of a migration has it.
-//! * `partition_ring`: a ring of partitions as this node sees it, and the partitions that it owns.
-//! * `propagation`: how long gossip takes to arrive; `lone_ring`: rings that only this node knows; [`config_watcher`]:
-//!   the runtime configuration.
-//! * `system`: builds all of it, and takes it down; `own_files`: what belongs to one node alone.
-//! * [`events`], [`problems`]: what happens, and what is wrong; `servers`, `user_code`: which servers of a store fail,
-//!   and what the application's own code did wrong.
+//! * [`protocol`]: all messages; `ask`: requests and deferred responses; `timer`: a core's deadlines.
+//! * [`guard`]: restarts an actor in place after a panic or stop; [`supervisor`]: owns the tree; `exit`: how a node
+//!   ended.
+//! * `transport` (with `streams` and `framing`), [`membership`], `gossip`: packets, members and the gossip store.
+//! * `gossip_tls`, `handshakes`, `certificates`: TLS between members, handshake outcomes and this node's certificate.
+//! * `joining`, `seeds`, `srv`, [`seed_book`]: joining the cluster; [`keys`], [`meta`]: keys, labels and metadata of a
+//!   running node; `strangers`: rejected peers; `news`: detection of lost broadcasts.
+//! * `mirror`: the multi store's actor; `multi`: its `Store` implementation; [`guide`]: coordination of a fleet-wide
+//!   migration.
+//! * `ring_watcher`, [`heartbeat`]: the local view of a ring, and this node's instance in it; [`shadow`]: the same ring
+//!   in the secondary store.
+//! * `partition_ring`: the local view of a partition ring, and the partitions that this node owns.
+//! * `propagation`: gossip delay measurement; `lone_ring`: detection of mistyped ring keys; [`config_watcher`]: the
+//!   runtime configuration.
+//! * `system`: startup and shutdown; `own_files`: locks on the node's files.
+//! * [`events`], [`problems`]: node events and active problems; `servers`: failed servers of a store; `user_code`:
+//!   panics in application code.
 
 pub(crate) mod ask;
 #[cfg(feature = "tls")]

@@ -1,4 +1,4 @@
-//! The multi store as its users see it: one store, whichever of the two is primary.
+//! The `Store` implementation of the multi store, which presents two stores as one.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::ask::ask;
 use super::mirror::shared::MirrorShared;
 use super::protocol::{CompleteRead, Delivered, Operate, UserWrite};
 
-/// How often the mirror actor is asked when it dies over the question.
+/// Maximum attempts of a request if the mirror actor crashes while handling it.
 const ATTEMPTS: u32 = 5;
 
 pub(crate) struct MultiStore {
@@ -34,15 +34,15 @@ impl MultiStore {
         Arc::new(Self { shared, operations, reads, deliveries: mirror.clone().recipient() })
     }
 
-    /// Has an operation carried out. It is safe to repeat when the actor dies over it: joins are idempotent, and a
-    /// callback decides anew on the current value.
+    /// Runs an operation through the mirror actor. Retrying after a crash is safe, because joins are idempotent and
+    /// callbacks run again on the current value.
     async fn operate(&self, key: Arc<str>, request: UserWrite) -> Result<CasOutcome, StoreError> {
         let operation = || Operate { key: key.clone(), request: request.clone() };
         let answer = ask(self.operations.clone(), ATTEMPTS, operation).await;
         answer.unwrap_or(Err(StoreError::Closed(StoreKind::Multi)))
     }
 
-    /// What to hand to a reader of a key of which a store holds this.
+    /// Merges the value `found` in a store with the values already returned to readers.
     async fn joined_with_known(
         &self,
         key: &Arc<str>,
@@ -50,11 +50,11 @@ impl MultiStore {
         found: Option<Value>,
     ) -> Result<Option<Value>, StoreError> {
         let read = || CompleteRead { key: key.clone(), side, found: found.clone() };
-        // Without an answer, what was found may be older than what this node has handed out already.
+        // Fail rather than return `found`, which may be older than a value that this node has already returned.
         ask(self.reads.clone(), ATTEMPTS, read).await.map_err(|_| StoreError::Closed(StoreKind::Multi))
     }
 
-    /// The store that is not primary, for watches alone: they follow it over a flip.
+    /// Returns a watch-only handle to the secondary store. Its watches switch sides on a flip.
     pub(crate) fn shadow(self: &Arc<Self>) -> Arc<Shadow> {
         Arc::new(Shadow(self.clone()))
     }
@@ -78,7 +78,7 @@ impl MultiStore {
     }
 }
 
-/// How a watch is opened on a store.
+/// A function that opens a watch on a store.
 type Open = dyn Fn(&dyn Store) -> Watch + Send + Sync;
 
 /// A watch that follows the primary.
@@ -87,14 +87,14 @@ pub(super) struct Homed {
     deliveries: Recipient<Delivered>,
     open: Arc<Open>,
     views: watch::Receiver<View>,
-    /// Which store is watched, and what was handed out: a reader never sees less after a flip.
+    /// Tracks the watched store and the delivered values, so that a reader never sees older data after a flip.
     join: WatchJoin,
-    /// Opened at the first poll, and not before it is known which store is primary.
+    /// Opened on the first poll after the primary is known.
     inner: Option<Watch>,
 }
 
 impl Homed {
-    /// Of how many keys it is known what was handed out.
+    /// Returns the number of keys whose delivered values are tracked.
     #[cfg(test)]
     pub(super) fn remembered(&self) -> usize {
         self.join.remembered()
@@ -118,7 +118,7 @@ impl Homed {
         }
     }
 
-    /// After a flip the watch is opened anew on the new primary, which delivers its current value at once.
+    /// Closes the watch after a flip. It is reopened on the new primary, which immediately delivers its current value.
     fn follow(&mut self) {
         let view = *self.views.borrow_and_update();
         if self.join.follow(view) {
@@ -141,7 +141,7 @@ impl Homed {
     }
 }
 
-/// The next item of a watch that may not be open yet.
+/// Returns the next change, or stays pending if the watch is not open.
 async fn next_of(inner: &mut Option<Watch>) -> Option<KeyChange> {
     match inner {
         Some(watch) => watch.next().await,
@@ -160,14 +160,14 @@ impl Store for MultiStore {
             loop {
                 let (side, generation) = self.current().await?;
                 let result = self.shared.side(side).get(&key).await;
-                // A read that failed because the primary was on its way out is asked again at the new one.
+                // If the read failed during a flip, retry it on the new primary.
                 if result.is_err() && self.current().await?.1 != generation {
                     continue;
                 }
                 let found = result?;
                 let version = found.as_ref().map_or(0, |entry| entry.version);
                 let value = found.map(|entry| entry.value);
-                // Right after a flip the new primary may lag behind what was already read: the core joins that.
+                // Right after a flip, the new primary may lag behind earlier reads. The core merges those in.
                 let value = self.joined_with_known(&key, side, value).await?;
                 return Ok(value.map(|value| Entry { value, version }));
             }
@@ -225,7 +225,7 @@ impl Store for MultiStore {
         self.watch(move |store| store.watch_prefix(&prefix))
     }
 
-    /// Which keys fit both stores is for the core to say, when they are written.
+    /// The core checks at write time whether a key is valid in both stores.
     fn refuses_key(&self, _: &str) -> Option<String> {
         None
     }
@@ -234,7 +234,7 @@ impl Store for MultiStore {
         false
     }
 
-    /// In the store that has less room for it.
+    /// Returns the size in the store where the value is closest to the limit.
     fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
         let sizes = [Side::A, Side::B].into_iter().filter_map(|side| self.shared.side(side).size_of(key, value));
         sizes.min_by_key(|size| size.limit.saturating_sub(size.size))
@@ -242,7 +242,7 @@ impl Store for MultiStore {
 }
 
 impl MultiStore {
-    /// The primary and its generation, once it is known which store that is.
+    /// Waits until the primary is known and returns it with its generation.
     async fn current(&self) -> Result<(Side, u64), StoreError> {
         let mut views = self.shared.views.subscribe();
         let known = views.wait_for(|view| !view.waiting_for_runtime).await;
@@ -250,8 +250,7 @@ impl MultiStore {
     }
 }
 
-/// The side that is not primary. Whoever watches through it hears what that store says and nothing else: a flip begins
-/// it anew on the other side.
+/// The secondary store. Its watches deliver that store's values unmerged, and restart on the other side after a flip.
 pub(crate) struct Shadow(Arc<MultiStore>);
 
 impl Shadow {

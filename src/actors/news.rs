@@ -1,7 +1,7 @@
-//! By which way news of others comes: broadcasts, as it should, or push/pull, which repairs what broadcasts miss.
+//! Detects lost broadcasts by tracking whether updates arrive by broadcast or only by push/pull.
 //!
-//! Where large packets are lost and small ones are not (a smaller MTU on the way, a firewall that drops fragments),
-//! probes succeed and no broadcast arrives. Push/pull hides that: everything comes, half a minute late.
+//! If large packets are lost but small ones are not (a smaller path MTU, or a firewall that drops fragments), probes
+//! succeed but no broadcast arrives. Push/pull masks this by delivering everything half a minute late.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,21 +9,21 @@ use std::time::Duration;
 use super::events::EventHub;
 use super::problems::Severity;
 
-/// So many push/pulls in a row that brought news, with no broadcast in between that did, are no accident.
+/// Consecutive push/pulls with updates, without an update by broadcast in between, before the problem is raised.
 const ENOUGH: u32 = 4;
 
-/// A broadcast that brings news ends it; so does this time without a push/pull that does.
+/// Lifetime of the problem. An update by broadcast clears it earlier.
 const LASTS: Duration = Duration::from_secs(300);
 
 const CODE: &str = "broadcasts_lost";
 
-/// What came by which way.
+/// Counts updates by the path on which they arrived.
 #[derive(Debug)]
 pub(crate) struct News {
     own: String,
     broadcasts: AtomicU64,
     push_pulls: AtomicU64,
-    /// Push/pulls that brought news since a broadcast last did.
+    /// Push/pulls that brought updates since the last broadcast that did.
     in_a_row: AtomicU32,
 }
 
@@ -37,7 +37,7 @@ impl News {
         }
     }
 
-    /// Broadcasts of others changed something here.
+    /// Records that a peer's broadcast changed a local value.
     pub(super) fn by_broadcast(&self, events: &EventHub) {
         self.broadcasts.fetch_add(1, Ordering::Relaxed);
         if self.in_a_row.swap(0, Ordering::Relaxed) >= ENOUGH {
@@ -45,7 +45,7 @@ impl News {
         }
     }
 
-    /// A peer's state changed something here; one that came with a join always does.
+    /// Records that a push/pull changed a local value. That is expected for a join, so joins never raise the problem.
     pub(super) fn by_push_pull(&self, join: bool, events: &EventHub) {
         self.push_pulls.fetch_add(1, Ordering::Relaxed);
         if join || self.in_a_row.fetch_add(1, Ordering::Relaxed).saturating_add(1) < ENOUGH {
@@ -58,7 +58,7 @@ impl News {
         events.raise_for(LASTS, CODE, &self.own, Severity::Warning, text);
     }
 
-    /// How often something of others changed this node's values, by broadcast and by push/pull.
+    /// Returns how often remote updates changed local values, by broadcast and by push/pull.
     pub(crate) fn counts(&self) -> [(&'static str, u64); 2] {
         [("broadcast", self.broadcasts.load(Ordering::Relaxed)), ("push_pull", self.push_pulls.load(Ordering::Relaxed))]
     }

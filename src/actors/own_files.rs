@@ -1,8 +1,8 @@
-//! Files that belong to one node alone, held by a lock for as long as it runs.
+//! Locks a node's data directory and tokens files while it runs.
 //!
-//! Two processes with one `node.data_dir`, or one tokens file, would overwrite what the other remembers, and each would
-//! come back from a restart as the other. That happens where a unit file or a manifest was copied; so the second is
-//! refused.
+//! Two processes that share a `node.data_dir` or a tokens file would overwrite each other's state, and each could
+//! restart with the other's identity. This happens when a unit file or manifest is copied, so the second process
+//! refuses to start.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use super::events::EventHub;
 use super::problems::Severity;
 use crate::config::{Config, ConfigProblem};
 
-/// How often a start tries to lock a file, and the pause in between, which make two seconds: a node of this process
-/// that was dropped a moment ago may still hold it.
+/// Number of lock attempts and the interval between them: two seconds in total. A node of this process that was just
+/// dropped may still hold the lock.
 const ATTEMPTS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -24,14 +24,14 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct OwnFiles(Mutex<Vec<File>>);
 
 impl OwnFiles {
-    /// Makes `node.data_dir`, and takes the locks of all files that the configuration names. What cannot be locked,
-    /// because the file system has no locks or the file cannot be written, is reported, and gone without.
+    /// Creates `node.data_dir` and locks all configured files. If a lock is impossible, because the file system has no
+    /// locks or the file is not writable, raises a problem and continues without it.
     ///
     /// # Errors
-    /// When a node that runs has one of them.
+    /// Fails if another running node holds one of the locks.
     pub(crate) fn take(config: &Config, events: &EventHub) -> Result<Self, ConfigProblem> {
         if !config.node.data_dir.is_empty() {
-            // What keeps it from being made is told with its lock.
+            // A failure here is reported when locking fails below.
             let _ = std::fs::create_dir_all(&config.node.data_dir);
         }
         let mut held = Vec::new();
@@ -59,13 +59,13 @@ impl OwnFiles {
         Ok(Self(Mutex::new(held)))
     }
 
-    /// Lets go of all of them: the node has ended.
+    /// Releases all locks when the node ends.
     pub(crate) fn release(&self) {
         self.0.lock().clear();
     }
 }
 
-/// The lock files, each with the setting that it stands for.
+/// Returns the lock files, each with the name of its setting.
 fn wanted(config: &Config) -> Vec<(String, PathBuf)> {
     let mut wanted = Vec::new();
     if !config.node.data_dir.is_empty() {

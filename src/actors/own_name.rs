@@ -1,7 +1,7 @@
-//! Looks whether the host name at which others are to reach this node still means the address that they were told.
+//! Checks that the host name in `memberlist.advertise_addr` still resolves to the advertised address.
 //!
-//! A member keeps its address for its life. When the name leads elsewhere, what was dialled through it leads there,
-//! too, and the old address may be dead or somebody else's: this node sees the members, and they lose it.
+//! A member keeps its address for the lifetime of the process. If the name changes, the old address may be unreachable
+//! or belong to another host. This node then still sees the other members, but they lose contact with it.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use super::events::EventHub;
 use super::exit::Exit;
 use super::problems::Severity;
 
-/// How often it is looked up.
+/// Interval between DNS lookups.
 const LOOK: Duration = Duration::from_secs(60);
 
 const CODE: &str = "advertised_name_moved";
 
-/// Looks after `memberlist.advertise_addr` until the node ends.
+/// Checks `name` against the advertised address `told` until the node ends.
 pub(super) async fn look_after(name: String, told: IpAddr, events: EventHub, mut exit: watch::Receiver<Option<Exit>>) {
     let work = async {
         loop {
             tokio::time::sleep(LOOK).await;
-            // Without an answer nothing is known.
+            // A failed lookup proves nothing either way.
             let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await else { continue };
             let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
             match moved(&name, told, &found) {

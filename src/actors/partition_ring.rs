@@ -1,5 +1,5 @@
-//! The partition ring actor: follows a ring of partitions, publishes it for look-ups, and keeps the partitions that
-//! this node owns in it. One for each ring.
+//! The partition ring actor: watches a partition ring, publishes it for lookups and maintains this node's partitions in
+//! it. There is one per ring.
 
 pub(crate) mod shared;
 
@@ -18,25 +18,26 @@ use super::events::NodeEvent;
 use super::problems::Severity;
 use super::protocol::{Shutdown, drillable};
 
-/// How often the ring is looked at for what has become due, though it did not change.
+/// Interval between reconciliations while the ring does not change, for time-based transitions.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Time between two writes, at least.
+/// Minimum interval between writes.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The code of a ring that cannot be read.
+/// Problem code: the ring cannot be read.
 const STORE_LOST: &str = "store_lost";
 
-/// The code of partitions that cannot be written.
+/// Problem code: the partitions cannot be written.
 const NOT_WRITTEN: &str = "partitions_not_written";
 
 pub(crate) struct PartitionRing {
     shared: Arc<PartitionRingShared>,
-    /// Whether the store has said what the ring is, since this actor began.
+    /// Whether the store has delivered the ring since this actor started.
     seen: bool,
-    /// Whether a write has not been answered yet.
+    /// Whether a write is in progress.
     writing: bool,
-    /// Whether the last one was a moment ago: two nodes with one id would write without a pause, each after the other.
+    /// Whether the pause after a write is still running. Without it, two nodes with the same id would overwrite each
+    /// other in a tight loop.
     resting: bool,
     leaving: bool,
 }
@@ -46,7 +47,7 @@ impl PartitionRing {
         Self { shared, seen: false, writing: false, resting: false, leaving: false }
     }
 
-    /// Works out the tokens of our partitions, which can take a second.
+    /// Computes the tokens of this node's partitions on a blocking thread, as that can take a second.
     fn prepare(&self, ctx: &mut Context<Self>) {
         let (Some(config), None) = (self.shared.own.clone(), self.shared.keeper.get()) else { return };
         let keeper = self.shared.env.spawn_blocking(move || PartitionKeeper::new(config));
@@ -62,7 +63,7 @@ impl PartitionRing {
         }));
     }
 
-    /// Brings the ring to what it should be, as far as that is ours.
+    /// Reconciles this node's partitions in the ring with their desired state.
     fn look(&mut self, ctx: &mut Context<Self>) {
         if self.writing || self.resting || self.leaving || !self.seen {
             return;
@@ -86,7 +87,7 @@ impl PartitionRing {
                 this.resting = false;
                 this.look(ctx);
             });
-            // What was written comes back by the watch.
+            // A successful write comes back through the watch.
             if let Err(error) = written {
                 this.shared.reconciles_failed.fetch_add(1, Ordering::Relaxed);
                 let text = format!(
@@ -114,7 +115,7 @@ impl Actor for PartitionRing {
 
 impl Supervised for PartitionRing {
     fn restarting(&mut self, _: &mut Self::Context) {
-        // The ring stays published; `started` watches again and is handed the current value.
+        // The ring stays published; `started` reopens the watch, which delivers the current value.
         *self = Self { leaving: self.leaving, ..Self::new(self.shared.clone()) };
     }
 }
@@ -155,7 +156,7 @@ impl StreamHandler<KeyChange> for PartitionRing {
         self.look(ctx);
     }
 
-    /// That happens when what feeds the watch died.
+    /// The watch ends if the task that feeds it has crashed.
     fn finished(&mut self, ctx: &mut Self::Context) {
         tracing::error!(ring = %self.shared.name, "the watch on the partition ring ended; restarting its actor");
         ctx.stop();
@@ -172,10 +173,10 @@ impl Handler<Shutdown> for PartitionRing {
 }
 
 impl PartitionRing {
-    /// The node leaves: it stays an owner for its return, unless it is told otherwise.
+    /// Handles shutdown. The node stays an owner of its partitions unless `remove_owner_on_shutdown` is set.
     fn leave(&mut self, ctx: &mut Context<Self>) {
         if self.writing {
-            // It could undo this one.
+            // The pending write could undo the removal, so wait for it.
             ctx.run_later(Duration::from_millis(50), Self::leave);
             return;
         }

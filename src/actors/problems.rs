@@ -1,9 +1,8 @@
-//! What is wrong on a node right now, in one place: for the log, the metrics, `/ready`, and whoever has to mend it.
+//! The registry of a node's active problems, used by the log, the metrics, `/ready` and operators.
 //!
-//! Whatever notices that something is not as it should be, although the node goes on, raises a problem here, under a
-//! code that alerts can name and a subject (a member, a key, a file), and clears it when it is over. The log has a line
-//! when it begins, one a minute while it lasts, and one when it is over; so nothing that is wrong can look healthy, and
-//! nothing that is wrong many times a second can fill a disk.
+//! Code that detects a non-fatal fault raises a problem and clears it when the fault is resolved. A problem is
+//! identified by a code, which alerts can match, and a subject such as a member, key or file. It is logged when it
+//! begins, once a minute while it lasts, and when it ends. Faults thus stay visible without flooding the log.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,24 +11,24 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// How often the log has a line about a problem that lasts.
+/// Interval between log lines for a persisting problem.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Most problems that are kept apart. Others decide how many subjects there are; what is above is counted only.
+/// Maximum active problems. Peers control the number of subjects, so any further problems are only counted.
 const MOST: usize = 256;
 
-/// What a problem means for the node's readiness.
+/// The effect of a problem on the node's readiness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// The node serves; somebody should look.
+    /// The node keeps serving, but an operator should investigate.
     Warning,
-    /// The node must not be given work: `/ready` answers 503 while the problem lasts.
+    /// The node must not receive traffic: `/ready` returns 503 while the problem lasts.
     NotReady,
 }
 
 impl Severity {
-    /// The name in status pages.
+    /// Returns the name shown on status pages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -39,27 +38,27 @@ impl Severity {
     }
 }
 
-/// Something that is wrong now.
+/// An active problem on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// Its kind, for alerts: the label of `annulus_problems`, listed in `docs/operations.md`.
+    /// The problem code. It is a label of the `annulus_problems` metric; the codes are listed in `docs/operations.md`.
     pub code: Cow<'static, str>,
-    /// What it is about: the name of a member, ring, key, file, setting.
+    /// The affected member, ring, key, file or setting. May be empty.
     pub subject: String,
     /// What is wrong, why it matters, and what to do.
     pub text: String,
-    /// What it means for readiness.
+    /// The effect on readiness.
     pub severity: Severity,
-    /// For how long it has lasted, in milliseconds.
+    /// Time since the problem began, in milliseconds.
     pub for_ms: u64,
-    /// How often it was noticed.
+    /// Number of times that the problem has been raised since it began.
     pub times: u64,
 }
 
 impl Problem {
-    /// Where to read on, if its code is not one of the application's own: the runbook of its alert, or else its row in
-    /// `docs/operations.md`.
+    /// Returns the URL of the problem's documentation: the runbook of its alert, or else its entry in
+    /// `docs/operations.md`. Codes defined by the application have no such entry.
     #[must_use]
     pub fn url(&self) -> String {
         const DOCS: &str = "https://docs.rs/annulus/latest/annulus";
@@ -90,16 +89,16 @@ impl std::fmt::Display for Problem {
     }
 }
 
-/// The problems of one node. Shared by all of its shared.
+/// The problems of one node, shared by all of its actors.
 #[derive(Debug, Default)]
 pub(crate) struct ProblemBoard(Mutex<Board>);
 
 #[derive(Debug, Default)]
 struct Board {
     current: BTreeMap<(&'static str, String), Current>,
-    /// How often a problem began, by code.
+    /// Number of times that a problem began, by code.
     begun: BTreeMap<&'static str, u64>,
-    /// Problems for which there was no room.
+    /// Number of problems dropped because the board was full.
     unlisted: u64,
 }
 
@@ -109,24 +108,25 @@ struct Current {
     severity: Severity,
     since: Instant,
     logged: Instant,
-    /// It is over by itself at this time, unless it is raised again.
+    /// The time at which the problem expires unless it is raised again.
     until: Option<Instant>,
     times: u64,
 }
 
-/// What of a problem that was noted others should hear.
+/// Indicates whether a raised problem should be logged.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Noted {
-    /// A problem began.
+    /// The problem is new.
     Begun,
-    /// It lasts, and the log has not heard of it for a while.
+    /// The problem persists and is due to be logged again.
     Lasts,
-    /// Nothing new.
+    /// Nothing to log.
     Nothing,
 }
 
 impl ProblemBoard {
-    /// Notes a problem that lasts until it is cleared; with `lasts`, until it was not raised again for that long.
+    /// Records a problem. It stays active until it is cleared or, if `lasts` is set, until it has not been raised for
+    /// that long.
     pub(super) fn note(
         &self,
         now: Instant,
@@ -156,13 +156,13 @@ impl ProblemBoard {
         Noted::Begun
     }
 
-    /// Ends a problem. Whether there was one.
+    /// Ends a problem and returns whether it was active.
     pub(super) fn end(&self, code: &'static str, subject: &str) -> bool {
         let mut board = self.0.lock();
         board.current.remove(&(code, subject.to_owned())).is_some()
     }
 
-    /// Ends what was not raised again in its time; returns what that was.
+    /// Removes and returns the expired problems.
     pub(super) fn expire(&self, now: Instant) -> Vec<(&'static str, String)> {
         let mut board = self.0.lock();
         let over: Vec<_> = board
@@ -177,7 +177,7 @@ impl ProblemBoard {
         over
     }
 
-    /// All that is wrong, by code and subject.
+    /// Returns all active problems, ordered by code and subject.
     pub(crate) fn list(&self, now: Instant) -> Vec<Problem> {
         let board = self.0.lock();
         let lasting = |current: &Current| current.until.is_none_or(|until| until > now);
@@ -197,7 +197,7 @@ impl ProblemBoard {
             .collect()
     }
 
-    /// How often a problem began, by code, and how many found no room here.
+    /// Returns how often a problem began, by code, and the number of problems dropped because the board was full.
     pub(crate) fn begun(&self) -> (BTreeMap<&'static str, u64>, u64) {
         let board = self.0.lock();
         (board.begun.clone(), board.unlisted)

@@ -1,4 +1,4 @@
-//! Measures how long gossip takes to arrive, by beacons that dskit's nodes write and read as well.
+//! Measures the gossip propagation delay with beacons that are compatible with dskit's.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,17 +17,17 @@ use crate::config::PropagationTrackerConfig;
 use crate::env::Env;
 use crate::histogram::{Histogram, REQUESTS};
 
-/// What a node knows of the way of gossip.
+/// A node's propagation delay measurements.
 pub(crate) struct Propagation {
     env: Env,
     own: String,
     config: PropagationTrackerConfig,
-    /// Time between two beacons; `None` while there are none.
+    /// Interval between beacons; `None` while they are disabled.
     interval: watch::Sender<Option<Duration>>,
     tracker: Mutex<BeaconTracker>,
-    /// How long beacons of others took to arrive.
+    /// Propagation delays of other nodes' beacons.
     pub(crate) delays: Histogram,
-    /// Beacons that this node wrote.
+    /// Number of beacons that this node wrote.
     pub(crate) published: AtomicU64,
 }
 
@@ -40,14 +40,14 @@ impl Propagation {
         Arc::new(Self { env, own, config, interval, tracker, delays, published: AtomicU64::new(0) })
     }
 
-    /// How gossip arrives here, while that is measured.
+    /// Returns the current measurements, or `None` while beacons are disabled.
     pub(crate) fn arrival(&self, now: Now) -> Option<Arrival> {
         let is_measured = self.interval.borrow().is_some();
         is_measured.then(|| self.tracker.lock().arrival(now))
     }
 
-    /// A guided move wants a beacon so often, or none any more. Other programs may not know beacons: beside them there
-    /// are none unless the configuration asks for them.
+    /// Sets the beacon interval that a guided migration needs, or resets it with `None`. Other programs may not support
+    /// beacons, so if any are members (`beside_others`), beacons are written only if the configuration enables them.
     pub(crate) fn hurry(&self, wanted: Option<Duration>, beside_others: bool) {
         let configured = self.config.enabled.then_some(self.config.beacon_interval);
         let interval = wanted.filter(|_| self.config.enabled || !beside_others).into_iter().chain(configured).min();
@@ -60,7 +60,7 @@ impl Propagation {
         self.interval.send_replace(interval);
     }
 
-    /// Writes beacons and looks at those of others until the node ends.
+    /// Writes beacons and measures those of other nodes until the node ends.
     pub(crate) async fn track(self: Arc<Self>, store: SharedStore, mut exit: watch::Receiver<Option<Exit>>) {
         let write = async {
             let mut intervals = self.interval.subscribe();
@@ -90,18 +90,18 @@ impl Propagation {
 
     async fn write_every(self: &Arc<Self>, interval: Option<Duration>, store: &SharedStore) {
         let Some(interval) = interval else { return std::future::pending().await };
-        // Nodes that begin together would all find none.
+        // Start at a random offset; otherwise nodes that start together would all find no beacon and write one.
         let first = interval.mul_f64(self.env.rng().random());
         tokio::time::sleep(first).await;
         loop {
-            // Whoever wrote the last one leaves the next to another: one's own shows nothing. Within two intervals
-            // each of the others has looked once since it grew old.
+            // After writing a beacon, leave the next one to another node, because a node cannot measure its own. Within
+            // two intervals, every other node has checked once since this beacon became stale.
             let pause = if self.write(store).await { 2.0 + 0.5 * self.env.rng().random::<f64>() } else { 1.0 };
             tokio::time::sleep(interval.mul_f64(pause)).await;
         }
     }
 
-    /// Returns whether a beacon was wanted.
+    /// Writes a beacon if one is due, and returns whether it was due.
     async fn write(self: &Arc<Self>, store: &SharedStore) -> bool {
         let before = self.published.load(Ordering::Relaxed);
         let (this, id) = (self.clone(), self.env.rng().random::<u64>().max(1));

@@ -1,7 +1,7 @@
-//! What actors say to each other, and a node to its actors: every message, and what it is answered with.
+//! All messages that actors receive, with their response types.
 //!
-//! An actor holds a [`Recipient`](actix::Recipient) of each message that it sends, and knows nothing else of who gets
-//! it.
+//! An actor holds a [`Recipient`](actix::Recipient) for each message that it sends, and knows nothing else about the
+//! receiver.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::keys::{KeyChangeError, LabelCheck};
 use super::meta::MetaError;
 use crate::transport::BytePermit;
 
-/// Declares what a message is answered with.
+/// Declares a message's response type.
 macro_rules! message {
     ($message:ty => $answer:ty) => {
         impl actix::Message for $message {
@@ -31,7 +31,7 @@ macro_rules! message {
 
 // To every actor.
 
-/// A fault that a drill makes happen in an actor.
+/// A fault to inject into an actor in a drill (a fault injection test).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Fault {
@@ -39,20 +39,20 @@ pub enum Fault {
     Panic,
     /// The actor stops itself.
     Stop,
-    /// The actor holds up the node's thread for a minute, as code that blocks does. Others take the node for dead, and
-    /// a watchdog that asks [`Node::pulse`](crate::Node::pulse), `/live` or systemd's, should restart its process.
+    /// The actor blocks the node's thread for a minute. Peers declare the node dead, and a watchdog (systemd's, or one
+    /// that checks [`Node::pulse`](crate::Node::pulse) or `/live`) should restart the process.
     Hang,
 }
 
-/// How long [`Fault::Hang`] takes.
+/// The duration of [`Fault::Hang`].
 pub(crate) const HANG: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// "Fail now": how drills and chaos tests kill an actor that is at work.
+/// Injects a fault into a running actor. Used by drills and chaos tests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Drill(pub(crate) Fault);
 message!(Drill => ());
 
-/// Lets an actor take part in drills.
+/// Implements fault injection for an actor.
 macro_rules! drillable {
     ($actor:ty) => {
         impl actix::Handler<$crate::actors::protocol::Drill> for $actor {
@@ -72,7 +72,7 @@ pub(crate) use drillable;
 
 // To `transport`.
 
-/// Opens a stream, writes `bytes`, and, if asked to, reads the one message that answers.
+/// Opens a stream, writes `bytes` and, if `expect_reply` is set, reads one message in response.
 pub(crate) struct OpenStream {
     pub(crate) to: SocketAddr,
     pub(crate) bytes: Bytes,
@@ -83,7 +83,7 @@ message!(OpenStream => Result<Option<StreamMessage>, ContactError>);
 
 // To `membership`.
 
-/// A stream that a peer opened. The answer is what to write back, or nothing.
+/// A request on an inbound stream. The response is the bytes to write back, if any.
 pub(crate) struct StreamRequest {
     pub(crate) from: SocketAddr,
     pub(crate) label: Label,
@@ -95,32 +95,32 @@ message!(StreamRequest => Option<Bytes>);
 pub(crate) struct JoinSeeds(pub(crate) Vec<SocketAddr>);
 message!(JoinSeeds => JoinOutcome);
 
-/// How a join went.
+/// The result of a join.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JoinOutcome {
-    /// Peers that answered; oneself does not count.
+    /// Number of peers that responded, excluding this node.
     pub(crate) joined: usize,
-    /// What went wrong with the others.
+    /// Errors for the other peers.
     pub(crate) errors: Vec<String>,
 }
 
-/// Addresses that are tried again, with back-off, for as long as they are not members.
+/// Sets the seed addresses. They are retried with backoff for as long as they are not members.
 pub(crate) struct SetSeeds(pub(crate) Vec<SocketAddr>);
 message!(SetSeeds => ());
 
-/// Says goodbye. The answer comes when the goodbye was sent to enough of them (true), or cannot be (false). When the
-/// actor dies before, its successor says goodbye too, and answers whoever asks again.
+/// Leaves the cluster. Responds with `true` once the leave message was sent to enough members, or with `false` if that
+/// fails. If the actor crashes first, the restarted actor also sends the leave message and responds to a retry.
 pub(crate) struct LeaveCluster;
 message!(LeaveCluster => bool);
 
-/// Updates of the store that the others should hear of. Our own are sent to a first few members at once, and the
-/// answer comes when those packets are with the operating system: a write that is acknowledged is then already on its
-/// way out of this process. When there are other members and none of them could be sent to, the answer says so.
+/// Broadcasts store updates. Local updates are sent to a few members immediately, and the response follows once the
+/// operating system has accepted those packets. An acknowledged write has therefore already left the process. Fails if
+/// there are other members and sending to all of them fails.
 #[derive(Clone)]
 pub(crate) struct BroadcastUpdates(pub(crate) Vec<UserBroadcast>);
 message!(BroadcastUpdates => Result<(), Unheard>);
 
-/// There are other members, and none of them could be sent to.
+/// The error returned when an update could not be sent to any other member.
 #[derive(Debug, thiserror::Error)]
 #[error("could not send to any of the {members} other members ({reason})")]
 pub(crate) struct Unheard {
@@ -128,43 +128,43 @@ pub(crate) struct Unheard {
     pub(crate) reason: String,
 }
 
-/// What the store says to those of other nodes, in few bytes.
+/// A compact message from the local store to the stores of other nodes.
 pub(crate) enum SayInShort {
     /// To one member.
     To(NodeName, Bytes),
-    /// To a random one that understands it.
+    /// To a random member that supports the compact encoding.
     Anybody(Bytes),
-    /// It does not help: everything is to be exchanged with somebody.
+    /// Compact messages were not sufficient: exchange the full state with a peer.
     Exchange,
 }
 message!(SayInShort => ());
 
-/// Gossips a round now instead of at the next tick: a node that leaves waits for nothing else. The answer is how many
-/// updates of this node's own still wait to be gossiped.
+/// Runs a gossip round now instead of at the next tick, to speed up leaving. Responds with the number of local updates
+/// still queued.
 pub(crate) struct GossipNow;
 message!(GossipNow => usize);
 
 /// A change of the keyring.
 #[derive(Debug)]
 pub(crate) enum ChangeKeys {
-    /// Install a key behind the others.
+    /// Install a key without using it for encryption yet.
     Install(Key),
-    /// Encrypt with the key of this id.
+    /// Encrypt with the key that has this id.
     Use(String),
-    /// Remove the key of this id.
+    /// Remove the key that has this id.
     Remove(String),
 }
 message!(ChangeKeys => Result<(), KeyChangeError>);
 
-/// Asks every live member whether it accepts a label.
+/// Checks whether each live member accepts a label.
 pub(crate) struct CheckLabel(pub(crate) Label);
 message!(CheckLabel => Result<LabelCheck, String>);
 
-/// Announces something else about this node to the members. Safe to repeat.
+/// Changes the metadata that this node announces. Safe to repeat.
 pub(crate) enum SetMeta {
-    /// What its application says.
+    /// The application's metadata.
     Application(Bytes),
-    /// Where our API is, which we say behind that.
+    /// The URL of this node's API, which is announced after the application's metadata.
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "there is none"))]
     Api(Option<String>),
 }
@@ -172,7 +172,7 @@ message!(SetMeta => Result<(), MetaError>);
 
 // To `gossip`.
 
-/// Gossiped updates from peers, which count as held until they are taken.
+/// Updates gossiped by peers. They count against the memory budget until they are merged.
 pub(crate) struct UserMessages {
     pub(crate) messages: Vec<Bytes>,
     pub(crate) permit: BytePermit,
@@ -183,60 +183,60 @@ message!(UserMessages => ());
 pub(crate) struct RemoteState {
     pub(crate) bytes: Bytes,
     pub(crate) join: bool,
-    /// Its share of what may wait in the mailbox.
+    /// The state's share of the memory budget for the mailbox.
     pub(crate) permit: BytePermit,
 }
 message!(RemoteState => ());
 
-/// Our state, for a push/pull, in so many bytes at most, with a node of ours or another one.
+/// Encodes the local state for a push/pull, in at most `room` bytes. `ours` is whether the peer is an Annulus node.
 pub(crate) struct EncodeState {
     pub(crate) room: usize,
     pub(crate) ours: bool,
 }
 message!(EncodeState => Bytes);
 
-/// Queue again what this node changed in the last minute: the membership actor lost its queue.
+/// Requeues the local changes of the last minute, for example because the membership actor lost its queue.
 pub(crate) struct RebroadcastOwn;
 message!(RebroadcastOwn => ());
 
-/// The callback of a compare-and-swap, kept by the caller so that it can ask again when an actor dies over it.
+/// A compare-and-swap callback, shared so that the caller can retry if an actor crashes.
 pub(crate) type SharedCas = Arc<Mutex<CasFn>>;
 
-/// The same for a callback that is waited for.
+/// Like `SharedCas`, for an asynchronous callback.
 pub(crate) type SharedDecide = Arc<Mutex<Decide>>;
 
-/// Answered when all is merged that came before. Also sets the timer by what was written meanwhile.
+/// A barrier: responds once all earlier messages have been merged. Also re-arms the timer after local writes.
 pub(crate) struct UpToHere;
 message!(UpToHere => ());
 
 // To `mirror`.
 
-/// An operation of a user.
+/// A write operation on the multi store.
 pub(crate) struct Operate {
     pub(crate) key: Arc<str>,
     pub(crate) request: UserWrite,
 }
 message!(Operate => Result<CasOutcome, StoreError>);
 
-/// What a user wants done.
+/// The kind of a write operation.
 #[derive(Clone)]
 pub(crate) enum UserWrite {
-    /// With a callback of the node's own.
+    /// A compare-and-swap with one of the node's own callbacks.
     Cas(SharedCas),
-    /// With a callback that decides in its caller's task.
+    /// A compare-and-swap with a callback that runs in the caller's task.
     Decide(SharedDecide),
     Join(Value),
     Delete,
 }
 
-/// What an operation is about to write, noted before a store can acknowledge it.
+/// The delta that an operation is about to write, sent before a store can acknowledge it.
 pub(crate) struct WillWrite {
     pub(crate) id: OpId,
     pub(crate) delta: Value,
 }
 message!(WillWrite => ());
 
-/// A reader was handed this value.
+/// Reports that a value was delivered to a watcher.
 pub(crate) struct Delivered {
     pub(crate) key: Arc<str>,
     pub(crate) side: Side,
@@ -244,7 +244,7 @@ pub(crate) struct Delivered {
 }
 message!(Delivered => ());
 
-/// A reader found this; the answer is what to hand it.
+/// Reports the value that a read found. The response is the value to return to the reader.
 pub(crate) struct CompleteRead {
     pub(crate) key: Arc<str>,
     pub(crate) side: Side,
@@ -252,46 +252,47 @@ pub(crate) struct CompleteRead {
 }
 message!(CompleteRead => Option<Value>);
 
-/// The runtime configuration, as read now, or why it cannot be used.
+/// The current runtime configuration, or the reason why it is unusable.
 pub(crate) struct Runtime(pub(crate) Result<RuntimeMulti, String>);
 message!(Runtime => ());
 
-/// Leads the fleet to another stage of a guided migration. Answered when that is decided.
+/// Leads the fleet to another stage of a guided migration. Responds once the decision is recorded.
 pub(crate) struct Aim(pub(crate) GuideOrder);
 message!(Aim => Result<(), String>);
 
-/// Compares both stores thoroughly.
+/// Runs a full comparison of both stores.
 pub(crate) struct CompareStores;
 message!(CompareStores => ParityResult);
 
-/// How the stores compare, or why that is not known.
+/// The result of a comparison, or the reason why it failed.
 pub(crate) type ParityResult = Result<Arc<ParityReport>, String>;
 
-/// Somebody says that what the other store has and the primary does not is ours.
+/// Restores keys that only the secondary store has to the primary. The sender confirms that they belong to this
+/// cluster.
 pub(crate) struct RestoreNow;
 message!(RestoreNow => ());
 
-/// Drains the outbox, up to a limit. `MirrorShared::drained` says when it is over.
+/// Drains the outbox, with a timeout. `MirrorShared::drained` signals completion.
 pub(crate) struct Drain(pub(crate) Duration);
 message!(Drain => ());
 
 // To `heartbeat`.
 
-/// Begins the goodbye. `HeartbeatShared::finished` says when it is over.
+/// Starts leaving the ring. `HeartbeatShared::finished` signals completion.
 pub(crate) struct Shutdown;
 message!(Shutdown => ());
 
-/// Whether our instance takes reads only from now on.
+/// Sets whether this node's instance is read-only.
 pub(crate) struct SetReadOnly(pub(crate) bool);
 message!(SetReadOnly => ());
 
-/// The ring as it was just delivered: shows whether our instance is still in it.
+/// The ring as just delivered by the store, for checking that this node's instance is still in it.
 pub(crate) struct Observed(pub(crate) Desc);
 message!(Observed => ());
 
 // To `ring-watcher`.
 
-/// Something else than the ring decides by which time it is judged: look again.
+/// Re-evaluates instance health because the health clock changed.
 pub(crate) struct Judge;
 message!(Judge => ());
 

@@ -1,4 +1,4 @@
-//! The ring watcher: follows the ring's key and publishes the snapshot that lookups read. One for each ring.
+//! The ring watcher actor: watches the ring's key and publishes the snapshot that lookups read. There is one per ring.
 
 mod dates;
 mod few_instances;
@@ -26,29 +26,28 @@ use super::events::NodeEvent;
 use super::problems::Severity;
 use super::protocol::{Judge, Observed, drillable};
 
-/// The code of a ring whose store is out of reach.
+/// Problem code: the ring's store is unreachable.
 const STORE_LOST: &str = "store_lost";
 
-/// How long a lost store has to say what is wrong, and how often it is asked.
+/// Timeout and interval of the diagnostic read from an unreachable store.
 const ASK: Duration = Duration::from_secs(10);
 
-/// How often a ring is looked at for what is wrong with it, though it did not change; and judged, though nothing
-/// arrived.
+/// Interval at which an unchanged ring is checked for problems and its instances' health is re-evaluated.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
-/// Tokens that are arranged on the node's own thread: a millisecond's work. More of them go to another one.
+/// Maximum tokens to sort on the node's thread, about a millisecond of work. Larger changes use a blocking thread.
 const AT_ONCE: usize = 50_000;
 
 pub(crate) struct RingWatcher {
     shared: Arc<RingShared>,
-    /// When the ring is judged next.
+    /// The next health evaluation.
     timer: Option<(Instant, SpawnHandle)>,
-    /// When it was last looked at for what is wrong.
+    /// The time of the last check for problems.
     reported: Option<Instant>,
     dates: Dates,
     reports: RingReports,
     few: FewInstances,
-    /// While the store is lost: the question why, or the pause before the next one.
+    /// While the store is unreachable: the diagnostic read, or the timer for the next one.
     asking: Option<SpawnHandle>,
 }
 
@@ -66,12 +65,12 @@ impl RingWatcher {
         }
     }
 
-    /// The time by which heartbeats are judged: the store's silence must not make instances unhealthy.
+    /// Returns the time against which heartbeats are evaluated. A store outage must not make instances unhealthy.
     fn health_at(&self) -> Duration {
         self.shared.health_clock().health_at(self.shared.env.now())
     }
 
-    /// A ring whose store is out of reach looks as it looked last: somebody should know.
+    /// Raises or clears `store_lost`. During an outage the ring appears unchanged, so the outage must be reported.
     fn report_outage(&mut self, fresh: bool, ctx: &mut Context<Self>) {
         let RingSource::Store(store) = &self.shared.source else { return };
         if fresh {
@@ -87,8 +86,8 @@ impl RingWatcher {
         }
     }
 
-    /// A watch does not say why it is lost. A read does, and what it says may change: first nothing answers, then
-    /// somebody who refuses us.
+    /// Reads the key periodically to find the cause of an outage, which a watch does not report. The cause can change,
+    /// for example from a timeout to a permission error.
     fn ask_why(&mut self, ctx: &mut Context<Self>) {
         let RingSource::Store(store) = &self.shared.source else { return };
         let (store, key) = (store.clone(), self.shared.key.clone());
@@ -107,7 +106,7 @@ impl RingWatcher {
         })));
     }
 
-    /// Publishes the snapshot of a ring that may have changed. What this costs is in proportion to what did.
+    /// Builds and publishes a snapshot of the ring. The cost is proportional to the size of the change.
     fn publish(&mut self, desc: &Desc, ctx: &mut Context<Self>) {
         let before = self.shared.snapshot.load_full();
         let now = self.shared.env.now();
@@ -133,7 +132,7 @@ impl RingWatcher {
         }
         let desc = desc.clone();
         let arrange = move || before.with_times(&desc, health_at, now.unix, &sightings);
-        // Nothing else is handled before it is there: what is published stays in order.
+        // `wait` blocks the mailbox until the snapshot is built, so snapshots are published in order.
         ctx.wait(self.shared.env.spawn_blocking(arrange).into_actor(self).map(move |next, this, ctx| match next {
             Ok(next) => this.take_over(next, now, ctx),
             Err(error) => {
@@ -164,7 +163,7 @@ impl RingWatcher {
         self.set_timer(ctx);
     }
 
-    /// Reports what is wrong with the ring. That takes a look at all of it, so it is not done for each heartbeat.
+    /// Reports the ring's problems. This scans the whole ring, so it does not run on every heartbeat.
     fn report(&mut self, snapshot: &Snapshot, now: Now) {
         self.dates.report(snapshot, now);
         self.reports.look(&self.shared.name, snapshot, &self.shared.events);
@@ -173,16 +172,16 @@ impl RingWatcher {
         self.few.look(ring, snapshot, lost, &self.shared.events);
     }
 
-    /// Wakes when the next instance turns unhealthy, if nothing is heard of it until then.
+    /// Arms the timer for the moment when the next instance would become unhealthy.
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
-        // A little later than the boundary, so that the boundary is past when we look. Once a second at least: while
-        // the store is away the judging time stands still, and a pause must not be taken for one that we slept through.
+        // Wake just after the boundary, so that it has passed. Also wake at least once a second: the health clock is
+        // suspended during a store outage, and a long timer wait must not be mistaken for a pause of the process.
         let at = self.shared.snapshot.load().next_health_change().unwrap_or(Duration::MAX);
         let wait = at.saturating_sub(self.health_at()).saturating_add(Duration::from_millis(1));
         let wait = wait.clamp(Duration::from_millis(50), REPORT_EVERY);
         let at = self.shared.env.instant() + wait;
         match self.timer {
-            // Nearly every heartbeat leaves the next change where it was.
+            // Most heartbeats do not bring the next health change forward.
             Some((known, _)) if known <= at => return,
             Some((_, timer)) => drop(ctx.cancel_future(timer)),
             None => {}
@@ -194,7 +193,7 @@ impl RingWatcher {
         self.timer = Some((at, timer));
     }
 
-    /// Judges the ring as it is known anew.
+    /// Re-evaluates the health of the last known ring.
     fn publish_again(&mut self, ctx: &mut Context<Self>) {
         let known = self.shared.snapshot.load_full();
         self.publish(known.desc(), ctx);
@@ -211,7 +210,7 @@ impl Actor for RingWatcher {
 }
 
 impl Supervised for RingWatcher {
-    // The snapshot stays published; `started` watches again and is handed the current value.
+    // The snapshot stays published; `started` reopens the watch, which delivers the current value.
     fn restarting(&mut self, _: &mut Self::Context) {
         self.timer = None;
         self.asking = None;
@@ -221,7 +220,7 @@ impl Supervised for RingWatcher {
 
 drillable!(RingWatcher);
 
-/// What the store says of the ring's key.
+/// Handles changes of the ring's key.
 impl StreamHandler<KeyChange> for RingWatcher {
     fn handle(&mut self, change: KeyChange, ctx: &mut Self::Context) {
         let now = self.shared.env.now();
@@ -234,7 +233,7 @@ impl StreamHandler<KeyChange> for RingWatcher {
         let desc = match change.entry {
             Some(entry) => match entry.value.downcast_ref::<Desc>() {
                 Some(desc) => {
-                    // Asked here, and not of the copy: so the store's own value goes on to keep it up.
+                    // Compute the digest on the store's value, not on the clone, so that the store keeps it up to date.
                     let _ = desc.digest();
                     desc.clone()
                 }
@@ -243,7 +242,7 @@ impl StreamHandler<KeyChange> for RingWatcher {
                     return;
                 }
             },
-            // Out of reach before anything was read: keep what we have. Deleted: an empty ring.
+            // If the store is unreachable before the first read, keep the current ring. A deleted key is an empty ring.
             None if !change.fresh => self.shared.snapshot.load().desc().clone(),
             None => Desc::default(),
         };
@@ -256,14 +255,14 @@ impl StreamHandler<KeyChange> for RingWatcher {
         self.publish(&desc, ctx);
     }
 
-    /// That happens when what feeds the watch died. Without it the ring would stand still, and its watcher look alive.
+    /// The watch ends if the task that feeds it has crashed. Restart, or the ring would go stale unnoticed.
     fn finished(&mut self, ctx: &mut Self::Context) {
         tracing::error!(ring = %self.shared.name, "the watch on the ring ended; restarting the ring watcher");
         ctx.stop();
     }
 }
 
-/// What is said of a lost store, with its answer if there is one.
+/// Returns the text of the `store_lost` problem, including the cause if it is known.
 fn outage(store: &dyn Store, key: &str, reason: Option<&str>) -> String {
     let reason = reason.map_or_else(String::new, |reason| format!(" ({reason})"));
     format!(
@@ -274,7 +273,7 @@ fn outage(store: &dyn Store, key: &str, reason: Option<&str>) -> String {
     )
 }
 
-/// Whether somebody's heartbeat came since.
+/// Returns whether any instance has a newer heartbeat in `now` than in `before`.
 fn somebody_wrote(before: &Desc, now: &Desc) -> bool {
     now.changes_since(before).any(|Change { before, after, .. }| {
         let timestamp = |one: &Arc<Instance>| one.timestamp;

@@ -1,8 +1,8 @@
-//! What became of each seed: when it was contacted, whether it answered, and why not.
+//! Tracks the status of each seed: when it was contacted, whether it responded, and why not.
 //!
-//! A node with a wrong label, wrong keys or wrong seeds is alive, serves, and stands alone beside the cluster that it
-//! belongs to. It is reported here: per seed (`seed_unreachable`, `seed_unresolved`), and once more when no other
-//! member is known at all (`alone`), which is what readiness may depend on.
+//! A node with a wrong label, wrong keys or wrong seeds runs and serves, but is isolated from its cluster. This module
+//! reports that per seed (`seed_unreachable`, `seed_unresolved`), and as `alone` if no other member is known. Readiness
+//! may depend on `alone`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -20,32 +20,37 @@ use super::problems::Severity;
 use super::strangers::{Strangers, named};
 use crate::config::ReadyWithoutSeeds;
 
-/// Most seeds that are reported one by one.
+/// Maximum seed problems reported individually.
 const MOST: usize = 32;
 
-/// Most reasons in one text.
+/// Maximum reasons listed in one problem text.
 const MOST_REASONS: usize = 3;
 
-/// Most addresses of one seed that are kept: DNS decides how many there are.
+/// Maximum addresses kept per seed. DNS can return any number.
 const MOST_ADDRESSES: usize = 256;
 
-/// One address of a seed, or a seed that has none.
+/// The status of one address of a seed, or of a seed that has no address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedStatus {
-    /// The seed as it stands in `memberlist.join_members`.
+    /// The seed as written in `memberlist.join_members`.
     pub seed: String,
-    /// The address that it means now; `None` when its name could not be resolved.
+    /// The address that the seed resolves to; `None` if its name could not be resolved.
     pub address: Option<SocketAddr>,
-    /// How it stands. `member`: it is a live member, so nobody contacts it. `answered`, or `ourselves`: how the last
-    /// contact ended. `not_tried`: there was none yet, others answered first. `unresolved`: DNS has no address. The
-    /// rest is how the last contact failed: `refused`, `unreachable`, `timeout`, `closed`, `label`, `keys`, `versions`,
-    /// `rejected`, `unreadable`, `failed`.
+    /// The seed's state, which is one of:
+    ///
+    /// * `member`: it is a live member and need not be contacted.
+    /// * `answered`: the last contact succeeded.
+    /// * `ourselves`: the address is this node's own.
+    /// * `not_tried`: it has not been contacted yet, for example because other seeds answered first.
+    /// * `unresolved`: DNS returned no address.
+    /// * The way in which the last contact failed: `refused`, `unreachable`, `timeout`, `closed`, `label`, `keys`,
+    ///   `tls`, `versions`, `rejected`, `unreadable` or `failed`.
     pub outcome: Cow<'static, str>,
-    /// Why it failed, as far as the other side shows it, and the most likely cause.
+    /// The error and its most likely cause, if the seed could not be resolved or contacted.
     pub reason: Option<String>,
-    /// How long ago it was contacted, in milliseconds.
+    /// Time since the last contact attempt, in milliseconds.
     pub last_attempt_ms_ago: Option<u64>,
-    /// How long ago it answered, in milliseconds.
+    /// Time since the last successful contact, in milliseconds.
     pub last_success_ms_ago: Option<u64>,
 }
 
@@ -55,30 +60,30 @@ impl SeedStatus {
     }
 }
 
-/// How far the first join is.
+/// The phase of the first join.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum JoinPhase {
-    /// The quick attempts, before which a node does nothing else.
+    /// The quick attempts, during which the node accepts no writes.
     #[default]
     Quick,
-    /// Those after them, of which `max_join_retries` are made.
+    /// The slower attempts that follow, up to `max_join_retries`.
     Retrying,
-    /// Over: somebody answered, or all attempts were made.
+    /// Finished: a seed responded, or the attempts ran out.
     Over,
 }
 
-/// A name among the seeds, and what it means now.
+/// A seed name and its current addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SeedName {
     pub(crate) name: String,
     pub(crate) addresses: Vec<SocketAddr>,
-    /// Why it could not be resolved the last time, wholly or in part; the addresses are then those that it had before.
+    /// The error if the last resolution failed wholly or partly. `addresses` then includes the previous addresses.
     pub(crate) problem: Option<String>,
-    /// Whether the name is an address, so that nobody has to be asked what it means.
+    /// Whether the name is a literal address that needs no DNS lookup.
     pub(crate) is_address: bool,
 }
 
-/// What is known besides the contacts themselves.
+/// The node state needed to explain a seed's status.
 pub(crate) struct Surroundings<'a> {
     pub(crate) members: &'a Members,
     pub(crate) own: &'a str,
@@ -99,21 +104,21 @@ struct Book {
     names: Vec<SeedName>,
     contacts: BTreeMap<SocketAddr, Contacted>,
     phase: JoinPhase,
-    /// Whether there was ever another member.
+    /// Whether another member has ever been seen.
     had_company: bool,
-    /// What is on the list of problems.
+    /// The problems that are currently raised.
     reported: BTreeSet<(&'static str, String)>,
     lookups: Lookups,
 }
 
-/// What DNS was asked for seeds.
+/// Statistics on DNS lookups of seeds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lookups {
-    /// How often a name was looked up.
+    /// Number of lookups.
     pub(crate) all: u64,
-    /// How often that failed, wholly or in part.
+    /// Number of lookups that failed wholly or partly.
     pub(crate) failed: u64,
-    /// How many addresses each name means now.
+    /// The current number of addresses of each name.
     pub(crate) results: Vec<(String, usize)>,
 }
 
@@ -142,7 +147,7 @@ impl SeedBook {
         self.book().phase = phase;
     }
 
-    /// The names were resolved anew.
+    /// Records a new resolution of the seed names.
     pub(crate) fn resolved(&self, mut names: Vec<SeedName>) {
         for name in &mut names {
             name.addresses.truncate(MOST_ADDRESSES);
@@ -157,12 +162,12 @@ impl SeedBook {
         book.names = names;
     }
 
-    /// What DNS was asked.
+    /// Returns the DNS statistics.
     pub(crate) fn lookups(&self) -> Lookups {
         self.book().lookups.clone()
     }
 
-    /// Contacting an address ended. Others than those of seeds are not kept.
+    /// Records the outcome of a contact. Addresses that belong to no seed are ignored.
     pub(crate) fn contacted(&self, now: Instant, to: SocketAddr, outcome: Contact) {
         let mut book = self.book();
         if !book.names.iter().any(|name| name.addresses.contains(&to)) {
@@ -173,17 +178,17 @@ impl SeedBook {
         book.contacts.insert(to, Contacted { at: now, answered_at, outcome });
     }
 
-    /// How each seed stands.
+    /// Returns the status of each seed.
     pub(crate) fn list(&self, now: Instant, around: &Surroundings<'_>) -> Vec<SeedStatus> {
         self.book().list(now, around)
     }
 
-    /// Brings the list of problems up to date.
+    /// Raises and clears the seed problems.
     pub(crate) fn report(&self, now: Instant, around: &Surroundings<'_>, events: &EventHub) {
         let mut book = self.book();
         let has_company = others(around).next().is_some();
         book.had_company |= has_company;
-        // Those who start together do not find each other at once.
+        // Nodes that start together need a moment to find each other.
         if book.phase == JoinPhase::Quick || book.names.is_empty() {
             return;
         }
@@ -228,7 +233,7 @@ impl Book {
         self.names.iter().flat_map(|name| self.of_name(name, now, around, &members)).collect()
     }
 
-    /// How one seed stands, with one entry for each of its addresses.
+    /// Returns the status of one seed, with one entry per address.
     fn of_name(
         &self,
         SeedName { name, addresses, problem, .. }: &SeedName,
@@ -271,14 +276,14 @@ impl Book {
     }
 }
 
-/// The addresses of all other live members.
+/// Returns the addresses of all other live members.
 fn others<'a>(around: &'a Surroundings<'_>) -> impl Iterator<Item = SocketAddr> + 'a {
     let others = around.members.list.iter().filter(|member| member.is_live() && member.name.as_str() != around.own);
     others.filter_map(|member| member.socket_addr())
 }
 
-/// The outcome and the most likely cause of a failed contact. What this node heard from that address says more than
-/// what the address did not answer.
+/// Returns the outcome and most likely cause of a failed contact. A label received from that address is better evidence
+/// than the missing response, so it is used if known.
 fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>) -> (&'static str, Option<String>) {
     let own = named(&around.options.label);
     let heard = around.members.heard_labels.of(address).filter(|label| !around.options.accepts(label)).cloned();
@@ -369,7 +374,7 @@ fn alone(seeds: &[SeedStatus], had_company: bool, readiness: ReadyWithoutSeeds, 
     )
 }
 
-/// The first few reasons, each with what it is about.
+/// Joins the first few failure reasons, each prefixed with its subject.
 fn reasons<'a>(seeds: impl Iterator<Item = &'a SeedStatus>, subject: impl Fn(&SeedStatus) -> Option<String>) -> String {
     let mut texts: Vec<String> = seeds
         .map(|seed| {

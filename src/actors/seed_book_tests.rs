@@ -69,7 +69,7 @@ impl World {
         self.members.list = members.iter().map(member).collect();
     }
 
-    /// The codes and subjects of all problems, those of severity `not_ready` with a mark, after they were told anew.
+    /// Updates the problems and returns their codes and subjects, marking those with the severity `not_ready`.
     fn problems(&self) -> Vec<String> {
         self.book.report(self.now, &self.around(), &self.events);
         let shown = |problem: super::super::problems::Problem| {
@@ -188,7 +188,7 @@ fn a_name_that_cannot_be_resolved_is_told_of_with_or_without_addresses_of_before
     assert_eq!(world.problems(), expected);
     assert!(world.text("seed_unreachable").starts_with(&format!("1 of 2 addresses of this seed do not answer: {B}: ")));
     assert_eq!(world.outcomes(), ["unresolved", "member", "refused"]);
-    // DNS has news: what is no seed any more is no problem any more.
+    // After a DNS change, the problems of removed seeds are cleared.
     world.book.resolved(vec![named("dns+gone:7946", &[A], None), named("dns+stale:7946", &[A], None)]);
     assert!(world.problems().is_empty());
 }

@@ -1,14 +1,14 @@
-//! From the names in `join_members` to addresses.
+//! Resolves the names in `join_members` to addresses.
 //!
-//! | name | what |
+//! | name | resolves to |
 //! |---|---|
-//! | `host:port`, `10.0.0.1:7946`, `[v6]:port` | as it is; without a port, the default port of the protocol |
+//! | `host:port`, `10.0.0.1:7946`, `[v6]:port` | that host; the port defaults to 7946 |
 //! | `dns+host:port` | all addresses of the host |
 //! | `dnssrv+name` | SRV records, and the addresses of their targets from the same DNS server (feature `dns-srv`) |
 //! | `dnssrvnoa+name` | SRV records, whose targets the system resolves like any host (feature `dns-srv`) |
 //!
-//! An empty answer is a failure, not an empty success: a cluster does not form by itself because DNS was slow. A name
-//! that cannot be resolved keeps the addresses that it had last.
+//! An empty DNS response counts as a failure, so that slow DNS does not make a node start its own cluster. A name that
+//! cannot be resolved keeps its previous addresses.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -20,19 +20,19 @@ use super::srv;
 /// memberlist's default port.
 const DEFAULT_PORT: u16 = 7946;
 
-/// The seeds of a node: their names, and what those meant last.
+/// A node's seed names and their last known addresses.
 #[derive(Debug)]
 pub(crate) struct Seeds {
     names: Vec<String>,
-    /// The DNS server to ask for SRV records, where it is not the system's.
+    /// The DNS server for SRV lookups, if it is not the system's.
     #[cfg_attr(not(feature = "dns-srv"), expect(dead_code, reason = "nobody is asked for SRV records"))]
     server: Option<SocketAddr>,
     last: HashMap<String, Vec<SocketAddr>>,
-    /// What each name meant when they were resolved the last time.
+    /// The result of the last resolution of each name.
     named: Vec<SeedName>,
 }
 
-/// What a name means now: what could be resolved, and what could not.
+/// Resolved addresses and resolution errors.
 type Found = (Vec<SocketAddr>, Vec<String>);
 
 impl Seeds {
@@ -40,12 +40,12 @@ impl Seeds {
         Self { names, server, last: HashMap::new(), named: Vec::new() }
     }
 
-    /// Whether there may be other seeds the next time.
+    /// Returns whether any seed is a DNS name, whose addresses can change.
     pub(crate) fn may_change(&self) -> bool {
         self.names.iter().any(|name| literal(name).is_none())
     }
 
-    /// Resolves all names anew. What could be resolved is returned together with what could not.
+    /// Resolves all names and returns the addresses and the errors.
     pub(crate) async fn resolve(&mut self) -> Found {
         let (mut found, mut errors) = (Vec::new(), Vec::new());
         self.named.clear();
@@ -69,7 +69,7 @@ impl Seeds {
         (found, errors)
     }
 
-    /// What each name meant when they were [resolved](Self::resolve) the last time.
+    /// Returns the per-name results of the last [`resolve`](Self::resolve).
     pub(crate) fn named(&self) -> Vec<SeedName> {
         self.named.clone()
     }
@@ -95,7 +95,7 @@ impl Seeds {
         }
     }
 
-    /// The addresses of a service. A port in the name wins over those of the records.
+    /// Resolves an SRV name. A port in the name overrides the ports in the records.
     #[cfg(feature = "dns-srv")]
     async fn service(&self, service: &str, with_addresses: bool) -> Found {
         let (service, port) = split_port(service);
@@ -116,8 +116,8 @@ impl Seeds {
                     Err(error) => errors.push(error),
                 }
             } else {
-                // With its final dot the name is complete, which saves questions about search domains, but `/etc/hosts`
-                // knows names without it.
+                // Try the fully qualified name first, which skips the search domains. Fall back to the name without the
+                // final dot, as used in `/etc/hosts`.
                 let (mut addresses, mut problems) = addresses_of(&host, port).await;
                 if let (false, Some(host)) = (problems.is_empty(), host.strip_suffix('.')) {
                     (addresses, problems) = addresses_of(host, port).await;
@@ -136,7 +136,7 @@ impl Seeds {
     }
 }
 
-/// What the system knows of a host.
+/// Resolves a host with the system resolver.
 async fn addresses_of(host: &str, port: u16) -> Found {
     let host = host.trim_matches(['[', ']']);
     match tokio::net::lookup_host((host, port)).await {
@@ -145,7 +145,7 @@ async fn addresses_of(host: &str, port: u16) -> Found {
     }
 }
 
-/// A name that is an address already.
+/// Parses a name that is a literal IP address, with or without a port.
 fn literal(name: &str) -> Option<SocketAddr> {
     let ip = || name.trim_matches(['[', ']']).parse().ok().map(|ip| SocketAddr::new(ip, DEFAULT_PORT));
     name.parse().ok().or_else(ip)

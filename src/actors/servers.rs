@@ -1,5 +1,5 @@
-//! Reports servers of a store that failed while another one answers, so that nobody learns of the first failure by the
-//! last.
+//! Reports failed servers of a store while others still respond, so that failures are noticed before the last server
+//! goes down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use super::events::EventHub;
 use super::exit::Exit;
 use super::problems::Severity;
 
-/// How often it is looked at which servers failed.
+/// Interval between checks of the failed servers.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// How many looks pass before those that failed are asked whether they are back.
+/// Number of checks between probes of the failed servers.
 const ASK_EVERY: u32 = 10;
 
 const CODE: &str = "store_server_failed";
 
-/// Looks after the servers of a store until the node ends.
+/// Monitors the servers of a store until the node ends.
 pub(super) async fn look_after(store: SharedStore, events: EventHub, mut exit: watch::Receiver<Option<Exit>>) {
     let mut reported = BTreeSet::new();
     let work = async {

@@ -1,7 +1,7 @@
-//! The shadow of a ring: the same ring, read from the store that is not primary.
+//! The shadow of a ring: the same ring, read from the secondary store.
 //!
-//! A share of the lookups is answered from it as well, and the answers are compared: what a flip would change for the
-//! requests that are really made. Nobody waits for it, and nothing is written through it.
+//! A sample of lookups is repeated on the shadow and the results are compared. This shows how a flip would affect real
+//! requests. Lookups never wait for the secondary store, and nothing is written through the shadow.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::env::Env;
 
-/// A ring as the other store has it, and how its answers compare.
+/// A ring in the secondary store, with statistics on how its lookups compare.
 pub(crate) struct ShadowRing {
     env: Env,
     snapshot: Arc<ArcSwap<Snapshot>>,
-    /// One lookup in so many is compared.
+    /// One in this many lookups is compared.
     every: u64,
     lookups: AtomicU64,
     compared: AtomicU64,
@@ -25,39 +25,39 @@ pub(crate) struct ShadowRing {
     last: Mutex<Option<Mismatch>>,
 }
 
-/// How the answers of both stores compare.
+/// Statistics of shadow lookups, which compare a ring's results in the primary and secondary stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShadowStatus {
-    /// The ring.
+    /// The ring's name.
     pub ring: String,
-    /// Lookups that were answered from both stores.
+    /// Number of lookups compared.
     pub compared: u64,
-    /// Of those, the ones with other owners, or with an error from one store only. While instances join, leave or fail,
-    /// the stores are a moment apart, and a few are to be expected.
+    /// Number of compared lookups that returned different owners, or failed in one store only. A few are expected while
+    /// instances join, leave or fail, because one store briefly lags the other.
     pub mismatched: u64,
-    /// The last of these.
+    /// The most recent mismatch.
     pub last: Option<Mismatch>,
 }
 
-/// A lookup that the two stores answered differently.
+/// A lookup whose result differed between the two stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mismatch {
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of the lookup, in milliseconds since the Unix epoch.
     pub at_unix_ms: u64,
     /// The hashed key.
     pub key: u32,
-    /// What the lookup was for.
+    /// The lookup's operation.
     pub operation: Operation,
-    /// The owners in the primary, or the error.
+    /// The owners according to the primary store, or the error.
     pub primary: String,
-    /// The owners in the other store, or the error.
+    /// The owners according to the secondary store, or the error.
     pub secondary: String,
 }
 
 type Answer<'a> = Result<Replicas<'a>, RingError>;
 
 impl ShadowRing {
-    /// Compares this share of the lookups, above 0 and up to 1, with what this snapshot says.
+    /// Creates a shadow that compares the fraction `share` of lookups (above 0, at most 1) against `snapshot`.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "validated: 0 < share ≤ 1")]
     pub(crate) fn new(env: Env, snapshot: Arc<ArcSwap<Snapshot>>, share: f64) -> Self {
         Self {
@@ -71,7 +71,7 @@ impl ShadowRing {
         }
     }
 
-    /// Looks at one lookup and its answer; compares it if its turn has come.
+    /// Counts a lookup and, if it is sampled, compares its result with the shadow's.
     pub(crate) fn saw(&self, key: u32, operation: Operation, answer: &Answer<'_>) {
         if !self.lookups.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.every) {
             return;
@@ -92,7 +92,7 @@ impl ShadowRing {
         });
     }
 
-    /// How many lookups the two stores have answered differently.
+    /// Returns the number of lookups whose results differed.
     pub(crate) fn mismatched(&self) -> u64 {
         self.mismatched.load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
-//! SRV records, for seeds that are found by the name of their service.
+//! SRV lookups for seeds.
 //!
-//! The system's resolver has no call for them, so the DNS servers of its configuration (`/etc/resolv.conf`, or the
-//! registry of Windows) are asked directly. That configuration is read anew for each resolution, and nothing is cached:
-//! a change of either is seen at the next attempt to join.
+//! The system resolver has no API for SRV records, so the configured DNS servers (`/etc/resolv.conf`, or the Windows
+//! registry) are queried directly. The configuration is reread for each resolution and nothing is cached, so changes
+//! take effect at the next join attempt.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,14 +11,14 @@ use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfi
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::RData;
 
-/// Asks DNS servers.
+/// A DNS client.
 pub(crate) struct Resolver(TokioResolver);
 
 impl Resolver {
-    /// Asks this server, or those that the system is configured for.
+    /// Creates a client for `server`, or for the system's DNS servers.
     ///
     /// # Errors
-    /// The system's configuration cannot be read.
+    /// Fails if the system's DNS configuration cannot be read.
     pub(crate) fn new(server: Option<SocketAddr>) -> Result<Self, String> {
         let mut builder = match server {
             Some(server) => {
@@ -37,24 +37,25 @@ impl Resolver {
         builder.build().map(Self).map_err(|error| format!("cannot create a DNS client: {error}"))
     }
 
-    /// The hosts and ports that offer a service. Priority and weight mean nothing to a cluster: any member will do.
+    /// Returns the hosts and ports of a service. Priority and weight are ignored, because any member can serve as a
+    /// seed.
     ///
     /// # Errors
-    /// Nobody answered, or there is no such record.
+    /// Fails if no server responds or the record does not exist.
     pub(crate) async fn targets(&self, service: &str) -> Result<Vec<(String, u16)>, String> {
         let answer = self.0.srv_lookup(service).await.map_err(|error| error.to_string())?;
         let target = |data: &RData| match data {
-            // A target of `.` says that the service is not offered (RFC 2782).
+            // A target of `.` means that the service is not available (RFC 2782).
             RData::SRV(srv) if !srv.target.is_root() => Some((srv.target.to_ascii(), srv.port)),
             _ => None,
         };
         Ok(answer.answers().iter().filter_map(|record| target(&record.data)).collect())
     }
 
-    /// The addresses of a host, IPv4 and IPv6.
+    /// Returns the IPv4 and IPv6 addresses of a host.
     ///
     /// # Errors
-    /// Nobody answered, or there is none.
+    /// Fails if no server responds or the host has no address.
     pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         let answer = self.0.lookup_ip(host).await.map_err(|error| format!("{host}: {error}"))?;
         Ok(answer.iter().collect())

@@ -1,9 +1,9 @@
-//! Who sends gossip that this node refuses for its label or its keys: members of another cluster, or members of this
-//! one with a mistake in their configuration.
+//! Reports peers whose gossip is rejected because of their label or keys. They belong to another cluster or are
+//! misconfigured.
 //!
-//! The node that made the mistake sees nothing but seeds that do not answer. The others refuse it, and are the only
-//! ones who know why; so they report it, with its address. Where it is itself the one with the mistake, and was a
-//! member before, the others' packets go on coming for a while, and show it why its seeds are silent.
+//! A misconfigured node only sees seeds that do not respond. The nodes that reject it know the cause, so they report it
+//! with its address. If the misconfigured node was a member before, it keeps receiving their packets for a while, and
+//! uses those to explain why its seeds do not respond.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use super::heard::{Heard, LASTS};
 use super::keys::WireOptions;
 use super::problems::Severity;
 
-/// Strangers heard lately.
+/// Recently rejected peers.
 #[derive(Debug)]
 pub(crate) struct Strangers {
     events: EventHub,
     wire: Arc<WireOptions>,
-    /// With the label that was wrong; `None`: its keys were.
+    /// Each peer's rejected label, or `None` if it was rejected for its keys.
     heard: Mutex<Heard<Option<Label>>>,
 }
 
@@ -30,7 +30,7 @@ impl Strangers {
         Arc::new(Self { events, wire, heard: Mutex::default() })
     }
 
-    /// Something from this address was refused.
+    /// Records that a packet or stream from `from` was rejected.
     pub(crate) fn refused(&self, from: SocketAddr, error: &WireError) {
         let ip = from.ip().to_canonical();
         let label = match error {
@@ -65,13 +65,13 @@ impl Strangers {
         }
     }
 
-    /// The label under which something from this address was refused lately.
+    /// Returns the label for which `ip` was recently rejected.
     pub(crate) fn label_of(&self, ip: IpAddr) -> Option<Label> {
         self.heard.lock().of(ip.to_canonical()).cloned().flatten()
     }
 }
 
-/// A label in a sentence.
+/// Formats a label for use in a message.
 pub(super) fn named(label: &Label) -> String {
     if label.is_empty() { "no label".to_owned() } else { format!("the label {label}") }
 }

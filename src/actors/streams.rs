@@ -29,7 +29,7 @@ pub(crate) enum StreamError {
 }
 
 impl StreamError {
-    /// Why, for a counter.
+    /// Returns the reason as a metric label value.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::Io(_) | Self::Read(ReadError::Io(_)) => "io",
@@ -43,14 +43,14 @@ impl StreamError {
         }
     }
 
-    /// As whoever dialed reports it: what kind of failure it was, and in words.
+    /// Converts the error to the form reported for an outbound contact.
     pub(crate) fn contact(&self) -> ContactError {
         let kind = match self {
             Self::Io(error) | Self::Read(ReadError::Io(error)) if Refusal::is(error) => ContactErrorKind::Tls,
             Self::Io(error) | Self::Read(ReadError::Io(error)) => match error.kind() {
                 ErrorKind::ConnectionRefused => ContactErrorKind::Refused,
                 ErrorKind::TimedOut => ContactErrorKind::Timeout,
-                // Closed with our request unread.
+                // The peer closed the connection without reading the request.
                 ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe => {
                     return ContactError::closed();
                 }
@@ -72,7 +72,7 @@ impl StreamError {
         ContactError::new(kind, self.to_string())
     }
 
-    /// What was wrong with the bytes, if that is why.
+    /// Returns the decoding error, if that was the cause.
     pub(crate) fn wire(&self) -> Option<&WireError> {
         match self {
             Self::Wire(error) | Self::Read(ReadError::Refused(error)) => Some(error),
@@ -81,23 +81,22 @@ impl StreamError {
     }
 }
 
-/// A stream without a message.
+/// A failure to read a message from a stream.
 #[derive(Debug)]
 pub(crate) struct Unread {
-    /// Why.
     pub(crate) error: StreamError,
-    /// The label that it came under, if that is one that this node accepts.
+    /// The stream's label, if this node accepts it.
     pub(crate) label: Option<Label>,
 }
 
 impl Unread {
-    /// What to say about it to a peer of our own cluster, and under which label: what was wrong with its bytes.
+    /// Returns the label and error text to send back, if the peer belongs to this cluster and its data was invalid.
     pub(crate) fn complaint(&self) -> Option<(&Label, String)> {
         Some((self.label.as_ref()?, self.error.wire()?.to_string()))
     }
 }
 
-/// What became of the streams that others opened.
+/// Counters for inbound streams.
 #[derive(Debug, Default)]
 pub(crate) struct StreamCounts {
     active: AtomicU64,
@@ -105,7 +104,7 @@ pub(crate) struct StreamCounts {
 }
 
 impl StreamCounts {
-    /// Counts a stream that is being served, until what is returned is dropped.
+    /// Counts a stream as active until the returned guard is dropped.
     pub(crate) fn begin(self: &Arc<Self>) -> impl Drop + use<> {
         self.active.fetch_add(1, Ordering::Relaxed);
         Active(self.clone())
@@ -115,12 +114,12 @@ impl StreamCounts {
         *self.refused.lock().entry(reason).or_default() += 1;
     }
 
-    /// Streams that are being served.
+    /// Returns the number of streams being served.
     pub(crate) fn active(&self) -> u64 {
         self.active.load(Ordering::Relaxed)
     }
 
-    /// Streams that were not answered, by reason.
+    /// Returns the counts of rejected streams, by reason.
     pub(crate) fn refused(&self) -> BTreeMap<&'static str, u64> {
         self.refused.lock().clone()
     }
@@ -134,8 +133,8 @@ impl Drop for Active {
     }
 }
 
-/// Reads one message, and says under which label it came. Memory grows with what has arrived, up to the decoder's
-/// limits and to what is left of the budget that all streams share; keep the permit for as long as the message.
+/// Reads one message and returns it with its label. Memory use grows as data arrives, bounded by the decoder's limits
+/// and by the budget that all streams share. Keep the permit for as long as the message is alive.
 pub(crate) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     options: &PacketOptions,
@@ -153,11 +152,11 @@ pub(crate) async fn read(
     let fed = fed.await;
     let label = decoder.is_admitted().then(|| decoder.label().clone());
     let error = match (fed, message) {
-        // Compressed data became a message at one blow, so it can be paid for afterwards: only one stream at a time is
-        // in debt.
+        // Decompression happens in one step, so its memory is charged afterwards. Only one stream at a time can exceed
+        // the budget this way.
         (Ok(_), _) if !permit.try_grow(decoder.decompressed()) => ReadError::Overloaded.into(),
         (Ok(_), Some(message)) => return Ok((decoder.label().clone(), message)),
-        // The decoder knows what was missing when the other side closed.
+        // The decoder knows which part was missing when the peer closed the stream.
         (Err(ReadError::Closed { received }), _) if received > 0 => {
             decoder.finish().map_or_else(StreamError::from, |()| StreamError::NoMessage)
         }
@@ -167,16 +166,16 @@ pub(crate) async fn read(
     Err(Unread { error, label })
 }
 
-/// Writes everything. The write side stays open: peers answer on the same stream.
+/// Writes all bytes. The write side stays open, because peers respond on the same stream.
 pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &Bytes) -> Result<(), StreamError> {
     stream.write_all(bytes).await?;
     stream.flush().await?;
     Ok(())
 }
 
-/// Waits until the other side hangs up, as it does when it has read everything. Whoever hangs up first while there is
-/// something that he has not read takes back what is still on its way; and over TLS 1.3 there always is, behind the
-/// handshake. What else comes is of no interest, and not waited for without end.
+/// Waits for the peer to close the connection, which it does after reading everything. Closing first with unread data
+/// would discard data still in transit, and with TLS 1.3 there is always unread data after the handshake. A bounded
+/// amount of incoming data is read and ignored.
 pub(crate) async fn until_taken(stream: &mut (impl AsyncRead + Unpin)) {
     let mut rest = [0; 256];
     for _ in 0..256 {

@@ -1,9 +1,9 @@
-//! The supervisor: owner of all other actors of a node.
+//! The supervisor, which owns all other actors of a node.
 //!
-//! Each child is restarted in place by its own guard. A child that dies too often is escalated to this actor, which
-//! restarts it together with the children started after it (they may hold what the broken one gave them: the
-//! *rest-for-one* strategy of OTP). When even that happens too often the node is given up: it reports `Failed`, with
-//! the cause, through [`crate::Node::closed`], instead of limping on or ending the host's process.
+//! Each child is restarted in place by its own guard. A child that dies too often is escalated to the supervisor, which
+//! restarts it together with all children started after it, as they may depend on its state (OTP's *rest-for-one*
+//! strategy). After too many escalations the node ends and reports `Failed`, with the cause, through
+//! [`crate::Node::closed`]. It neither continues in a broken state nor exits the application's process.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,14 +23,14 @@ use super::problems::Severity;
 use super::protocol::drillable;
 use crate::task;
 
-/// Escalations after which the node is given up, within [`ESCALATION_WINDOW`].
+/// Maximum escalations within [`ESCALATION_WINDOW`]. One more ends the node.
 const MAX_ESCALATIONS: usize = 3;
 const ESCALATION_WINDOW: Duration = Duration::from_secs(300);
 
-/// For how long a panic of an actor counts as something that is wrong.
+/// Lifetime of the `actor_panicked` problem.
 const PANIC_SHOWN_FOR: Duration = Duration::from_secs(300);
 
-/// The children in the order in which they were started. Outlives the supervisor.
+/// The supervised actors, in start order. Survives restarts of the supervisor.
 pub(crate) struct Tree {
     children: Mutex<Vec<Guarded>>,
     statuses: Mutex<Vec<Arc<ChildStatus>>>,
@@ -38,7 +38,7 @@ pub(crate) struct Tree {
     report: mpsc::UnboundedSender<ChildEvent>,
     escalations: Mutex<VecDeque<Instant>>,
     exit: watch::Sender<Option<Exit>>,
-    /// The children are being stopped: from now on it is no surprise when one ends.
+    /// Set during shutdown, when children are expected to end.
     stopping: AtomicBool,
     events: EventHub,
 }
@@ -58,13 +58,13 @@ impl Tree {
         })
     }
 
-    /// Where guards send their reports.
+    /// Returns the sender for the guards' reports.
     pub(crate) fn reports(&self) -> mpsc::UnboundedSender<ChildEvent> {
         self.report.clone()
     }
 
-    /// Takes over a child that was just started. Its guard is watched from now on: one that ends although nobody asked
-    /// it to leaves an actor that nobody restarts and a status that nobody corrects, so that ends the node.
+    /// Adds a newly started child and monitors its guard. If the guard ends unexpectedly, nothing would restart the
+    /// actor or update its status, so the node ends.
     pub(crate) fn adopt(self: &Arc<Self>, child: Guarded) {
         let Guarded { status, control, done } = child;
         self.statuses.lock().push(status.clone());
@@ -83,8 +83,7 @@ impl Tree {
         self.children.lock().push(Guarded { status, control, done });
     }
 
-    /// Runs a task of the tree itself, without which it does not work: when the task ends before the tree does, the
-    /// node ends.
+    /// Spawns a task that the tree cannot work without. If the task ends before shutdown, the node ends.
     pub(crate) fn depend_on(self: &Arc<Self>, name: &'static str, task: impl Future<Output = ()> + 'static) {
         let (tree, task) = (self.clone(), task::spawn_local(task));
         task::spawn_local(async move {
@@ -101,7 +100,7 @@ impl Tree {
         unharmed(|| tracing::error!(actor = name, cause, "supervision of an actor failed; stopping the node"));
     }
 
-    /// The node's thread or task is gone, and with it all actors, whatever their states say.
+    /// Marks all actors and the node as failed after the node's thread or task has disappeared.
     fn lost(&self, cause: &str) {
         if self.exit.borrow().is_some() {
             return;
@@ -114,17 +113,17 @@ impl Tree {
         self.fail("node", cause.to_owned());
     }
 
-    /// All children, for status pages.
+    /// Returns the status of all children.
     pub(crate) fn statuses(&self) -> Vec<Arc<ChildStatus>> {
         self.statuses.lock().clone()
     }
 
-    /// How the node ended, once it has.
+    /// Returns a receiver for the node's exit status.
     pub(crate) fn exit(&self) -> watch::Receiver<Option<Exit>> {
         self.exit.subscribe()
     }
 
-    /// Ends the node; the first cause counts.
+    /// Ends the node. Only the first call sets the exit status.
     pub(crate) fn end(&self, exit: Exit) {
         self.exit.send_if_modified(|current| {
             let first = current.is_none();
@@ -135,18 +134,19 @@ impl Tree {
         });
     }
 
-    /// Stops all children, the last started first, and waits until they are gone.
+    /// Stops all children in reverse start order and waits for them to end.
     pub(crate) async fn stop_all(&self) {
         self.stopping.store(true, Ordering::Relaxed);
         let children = std::mem::take(&mut *self.children.lock());
         for child in children.into_iter().rev() {
             let _ = child.control.send(Control::Stop);
-            // Whoever watches the guard has reported how it ended.
+            // The task that monitors the guard has already reported any failure.
             let _ = child.done.await;
         }
     }
 
-    /// What the guard of the supervisor itself reports. Nobody is above it: when it dies too often, the node ends.
+    /// Handles a report from the supervisor's own guard. There is no parent to escalate to, so an escalation ends the
+    /// node.
     pub(crate) fn heard_of_supervisor(&self, event: ChildEvent) {
         match event {
             ChildEvent::Restarted { status, death } => self.report_restart(&status, death),
@@ -177,7 +177,7 @@ impl Tree {
         }
     }
 
-    /// Whether one more escalation is within what the node bears.
+    /// Records an escalation and returns whether it is within the limit.
     fn bears_escalation(&self) -> bool {
         let mut escalations = self.escalations.lock();
         let now = self.events.env().instant();
@@ -187,7 +187,7 @@ impl Tree {
     }
 }
 
-/// How a task ended: the message of its panic, if that is what it was.
+/// Waits for a task to end. Returns the message of its panic or cancellation as an error.
 async fn ended(task: JoinHandle<()>) -> Result<(), String> {
     match task.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(()) => Ok(()),
@@ -196,8 +196,8 @@ async fn ended(task: JoinHandle<()>) -> Result<(), String> {
     }
 }
 
-/// Held by whatever runs the node: when that is gone and the node has not ended, it has failed. Otherwise whoever waits
-/// for how it ended would wait for ever.
+/// A drop guard held by the task that runs the node. If it is dropped before the node has ended, it marks the node as
+/// failed; otherwise tasks waiting for the exit status would hang.
 pub(crate) struct LastWord(Arc<Tree>);
 
 impl LastWord {
@@ -213,7 +213,7 @@ impl Drop for LastWord {
     }
 }
 
-/// The actor.
+/// The supervisor actor.
 pub(crate) struct Supervisor {
     tree: Arc<Tree>,
 }
@@ -236,13 +236,13 @@ impl Actor for Supervisor {
 }
 
 impl Supervised for Supervisor {
-    // All state is in the tree; `started` listens to it again.
+    // All state is in the tree; `started` resubscribes to its reports.
     fn restarting(&mut self, _: &mut Self::Context) {}
 }
 
 drillable!(Supervisor);
 
-/// What the guards report.
+/// Handles the guards' reports.
 impl StreamHandler<ChildEvent> for Supervisor {
     fn handle(&mut self, event: ChildEvent, _: &mut Self::Context) {
         match event {
@@ -276,7 +276,7 @@ mod tests {
 
     use super::*;
 
-    /// How the tree ends when one of its guards, or of its own tasks, ends as `work` does.
+    /// Returns the node's exit and the child's state after `work` has run as a guard or as one of the tree's tasks.
     fn ends(own_task: bool, work: impl Future<Output = ()> + 'static) -> (Exit, ActorState) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async move {

@@ -1,4 +1,4 @@
-//! A running node: its actors and what they share, from the start to the end.
+//! A running node: its actors and their shared state.
 
 pub(crate) mod error;
 pub(super) mod goodbye;
@@ -53,7 +53,7 @@ use crate::stores::memory::Memory;
 use crate::stores::timed::Requests;
 use crate::transport::Transport;
 
-/// A running node; everything in it can be used from any thread.
+/// A running node. All fields can be used from any thread.
 pub(crate) struct System {
     pub(crate) env: Env,
     pub(crate) config: Arc<Config>,
@@ -61,50 +61,50 @@ pub(crate) struct System {
     pub(crate) events: EventHub,
     pub(crate) tree: Arc<Tree>,
     pub(crate) store: SharedStore,
-    /// How long stores took to answer.
+    /// Latency metrics of store requests.
     pub(crate) requests: Arc<Requests>,
     pub(crate) members: Arc<ArcSwap<Members>>,
     pub(crate) membership: Option<Addr<Membership>>,
     pub(crate) membership_shared: Option<Arc<MembershipShared>>,
     pub(crate) transport: Option<Arc<TransportShared>>,
-    /// What became of TLS with other members, where there is any.
+    /// TLS handshake outcomes, if gossip uses TLS.
     pub(crate) handshakes: Option<Arc<Handshakes>>,
-    /// What the gossip store holds, for its counters.
+    /// The contents of the gossip store, for metrics.
     pub(crate) contents: Option<Contents>,
     /// The gossip store itself.
     pub(crate) gossip: Option<Arc<GossipShared>>,
-    /// How long gossip takes to arrive, if that is measured.
+    /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: Option<Arc<Propagation>>,
-    /// By which way news of others come.
+    /// Counts whether updates arrive by broadcast or by push/pull.
     pub(crate) news: Option<Arc<News>>,
     pub(crate) mirror: Option<Arc<MirrorShared>>,
     pub(crate) mirror_actor: Option<Addr<Mirror>>,
-    /// Follows and leads a guided migration, where that is on.
+    /// The coordinator of guided migrations, if they are enabled.
     pub(crate) guide: Option<(Arc<GuideShared>, Addr<Guide>)>,
     pub(crate) runtime_config: Option<Arc<ConfigShared>>,
-    /// Reads the runtime configuration at once.
+    /// Triggers an immediate reload of the runtime configuration.
     pub(crate) read_runtime_config: Option<Recipient<ReadNow>>,
     pub(crate) rings: Vec<RingEntry>,
     pub(crate) partition_rings: Vec<PartitionRingEntry>,
-    /// How large the shards of tenants are, if the application says so.
+    /// The application's callback for tenants' shard sizes, if any.
     pub(crate) shard_sizes: Option<ShardSizes>,
     pub(crate) handle: tokio::runtime::Handle,
     pub(crate) drills: Drills,
     pub(crate) started: Instant,
-    /// Which build of the host's program this is, for people.
+    /// The application's build identifier, for display.
     pub(crate) revision: String,
-    /// Whether the node was asked to leave or to stop.
+    /// Whether a leave or stop has been requested.
     pub(crate) leaving: AtomicBool,
-    /// How often it was asked to read again what may change while it runs.
+    /// Number of reload requests.
     pub(crate) reloads: watch::Sender<u64>,
-    /// What the goodbye could not finish, once it is over.
+    /// The result of leaving, once finished.
     pub(crate) left: OnceLock<LeaveReport>,
     pub(crate) joined: Option<watch::Receiver<JoinState>>,
     hub: Option<Arc<WatchHub>>,
     own_files: OwnFiles,
 }
 
-/// What the builder of a node adds to its configuration.
+/// Options from the node builder that are not part of the configuration.
 pub(crate) struct Extras {
     pub(crate) env: Env,
     pub(crate) codecs: Arc<Codecs>,
@@ -112,39 +112,39 @@ pub(crate) struct Extras {
     pub(crate) transport: Option<Arc<dyn Transport>>,
     pub(crate) meta: Bytes,
     pub(crate) delegate_versions: [u8; 3],
-    /// The host name whose address others are told, if one was looked up.
+    /// The host name that was resolved to the advertised address, if any.
     pub(crate) advertised_name: Option<String>,
-    /// Asked for SRV records instead of the DNS servers of the system.
+    /// The DNS server for SRV lookups, if it is not the system's.
     pub(crate) dns_server: Option<SocketAddr>,
     pub(crate) lives: Lives,
-    /// Which build of the host's program this is, for people.
+    /// The application's build identifier, for display.
     pub(crate) revision: String,
 }
 
-/// What a node's handle asks of its thread.
+/// A command from a node's handle to its thread.
 pub(crate) enum Command {
-    /// Say goodbye, then end.
+    /// Leave the rings and the cluster, then end.
     Leave(oneshot::Sender<LeaveReport>),
-    /// End now, as if the process had died.
+    /// End immediately, as if the process had crashed.
     Stop(oneshot::Sender<()>),
 }
 
-/// What a goodbye could not finish in its time.
+/// The steps of a graceful leave that failed or timed out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaveReport {
-    /// What was not finished, in words; empty when all went well.
+    /// A human-readable description of each unfinished step. Empty if the node left cleanly.
     pub unfinished: Vec<String>,
 }
 
 impl System {
-    /// Whether the first attempts to join are not over, and nobody has answered yet.
+    /// Returns whether the first join is still in progress and no other member is known.
     pub(crate) fn is_joining(&self) -> bool {
         let is_trying = self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
         is_trying && self.members.load().list.iter().filter(|member| member.is_live()).count() <= 1
     }
 
-    /// This node's name among the members.
+    /// Returns this node's member name.
     pub(crate) fn gossip_name(&self) -> &str {
         self.membership_shared.as_ref().map_or(&self.config.node.id, |shared| shared.local.name.as_str())
     }
@@ -153,7 +153,7 @@ impl System {
     pub(crate) async fn run(self: Arc<Self>, mut commands: mpsc::UnboundedReceiver<Command>) {
         let mut exit = self.tree.exit();
         let command = tokio::select! {
-            // No command means that every handle is gone: nobody can use the node any more.
+            // The channel closes when all handles to the node have been dropped.
             command = commands.recv() => command,
             _ = exit.wait_for(Option::is_some) => None,
             () = end_if_aborted(self.joined.clone(), &self.tree) => None,
@@ -186,7 +186,7 @@ impl System {
     }
 }
 
-/// Ends a node that is configured not to live alone, and joined nobody. Waits for ever otherwise.
+/// Ends the node if the first join is aborted. Otherwise never completes.
 async fn end_if_aborted(joined: Option<watch::Receiver<JoinState>>, tree: &Tree) {
     if let Some(mut joined) = joined
         && let Ok(joined) = joined.wait_for(|joined| *joined != JoinState::Trying).await

@@ -1,10 +1,10 @@
-//! The one timer of an actor around a core: wakes it at the core's next deadline.
+//! The timer that wakes an actor at its core's next deadline.
 
 use std::time::Instant;
 
 use actix::{Actor, AsyncContext, Context, SpawnHandle};
 
-/// Remembers what is armed, so that an unchanged deadline costs nothing.
+/// Remembers the armed deadline, so that re-arming with the same deadline costs nothing.
 #[derive(Default)]
 pub(crate) struct CoreTimer {
     armed: Option<(Instant, SpawnHandle)>,
@@ -28,7 +28,7 @@ impl CoreTimer {
         }
     }
 
-    /// The timer has gone off and is no longer armed.
+    /// Marks the timer as fired and no longer armed.
     pub(crate) fn fired(&mut self) {
         self.armed = None;
     }

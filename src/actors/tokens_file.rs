@@ -1,4 +1,4 @@
-//! The file in which an instance keeps its tokens over restarts, in dskit's form: `{"tokens":[1,2,3]}`.
+//! The file that preserves an instance's tokens across restarts, in dskit's format: `{"tokens":[1,2,3]}`.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::durable;
 
-/// Largest file that is read: far above 4 096 tokens in decimal.
+/// Maximum file size, far above that of 4,096 decimal tokens.
 const MAX_SIZE: u64 = 1 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -15,8 +15,8 @@ struct TokensFile {
     tokens: Vec<u32>,
 }
 
-/// Reads the tokens, sorted; none when there is no file. One that is damaged, or that was [put
-/// aside](durable::set_aside), is an error: the instance draws new tokens, and says why.
+/// Returns the sorted tokens, or no tokens if the file does not exist. Fails if the file is corrupt or was [moved
+/// aside](durable::set_aside); the caller then reports the error and generates new tokens.
 pub(crate) fn load(path: &Path) -> Result<Vec<u32>, String> {
     match read(path) {
         Ok(tokens) => Ok(tokens),
@@ -40,8 +40,8 @@ fn read(path: &Path) -> io::Result<Vec<u32>> {
     Ok(file.tokens)
 }
 
-/// Replaces the file in one step. Where that fails, a file with tokens that are not ours any more is put aside: they
-/// may be another instance's by now. One that only lacks some of ours is better than none, and stays.
+/// Replaces the file atomically. If that fails and the old file has tokens that this instance no longer holds, it is
+/// moved aside, because another instance may own them by now. A file that only lacks some tokens is kept.
 pub(crate) fn save(path: &Path, tokens: &[u32]) -> io::Result<()> {
     let bytes = serde_json::to_vec(&TokensFile { tokens: tokens.to_vec() })?;
     let Err(error) = durable::replace(path, &bytes) else { return Ok(()) };

@@ -1,9 +1,8 @@
 //! The transport actor: moves bytes between the sockets and the membership actor.
 //!
-//! Packets go inward in batches through a bounded queue that drops the oldest, never through a mailbox, so a flood
-//! cannot starve timers. Outward they do not come by here at all: a socket takes a packet at once or never, so the
-//! membership actor hands it over itself, which halves the wake-ups of an idle node. Each accepted stream is served by
-//! its own task under a deadline.
+//! Inbound packets pass in batches through a bounded queue that drops the oldest, never through a mailbox, so a flood
+//! cannot starve timers. Outbound packets bypass this actor: sending never blocks, so the membership actor sends them
+//! itself, which halves the wake-ups of an idle node. Each accepted stream is served by its own task with a deadline.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,26 +29,26 @@ use crate::task;
 use crate::transport::io::ReadLimits;
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 
-/// Packets taken from the socket at a time.
+/// Maximum packets read from the socket at a time.
 const BATCH: usize = 64;
 
-/// While so many streams are being answered, half of what the transport allows, the next one waits in the listener's
-/// backlog for a moment. Where hundreds join at once, they would otherwise be accepted before the first is answered,
-/// and most be refused. It is no more than a moment: those who send nothing must not keep others out.
+/// With this many active streams (half the transport's limit), accepting the next one is delayed by `CROWD_PAUSE`. When
+/// hundreds of nodes join at once, most would otherwise be accepted and rejected before the first is served. The delay
+/// is short so that idle connections cannot lock others out.
 const CROWD: u64 = 64;
 const CROWD_PAUSE: Duration = Duration::from_millis(1);
 
-/// What the transport actor works with. Outlives it, so a restart does not rebind.
+/// State that survives restarts of the actor, so that a restart does not rebind the sockets.
 pub(crate) struct TransportShared {
     pub(crate) env: Env,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) queue: Arc<PacketQueue>,
     pub(crate) wire: Arc<WireOptions>,
-    /// Longest exchange on an accepted stream.
+    /// Timeout for an exchange on an accepted stream.
     pub(crate) stream_timeout: Duration,
-    /// Answers the streams of others.
+    /// Handles requests on inbound streams.
     pub(crate) requests: OnceLock<Recipient<StreamRequest>>,
-    /// What all streams together may hold in memory.
+    /// The memory budget shared by all streams.
     pub(crate) budget: ByteBudget,
     pub(crate) streams: Arc<StreamCounts>,
     pub(crate) strangers: Arc<Strangers>,
@@ -64,10 +63,9 @@ impl TransportActor {
         Self { shared }
     }
 
-    /// Runs a loop as a task of its own: an actor polls all its futures whenever one of them wakes it, and here that is
-    /// with every packet. The task ends with the actor's life, and its panic is the actor's. So is its error, unless
-    /// the transport was closed because the node is ending: without the loop the node would be deaf, and show itself
-    /// running.
+    /// Runs an I/O loop as a separate task, because an actor polls all its futures on every wake-up, here once per
+    /// packet. The task is aborted when the actor stops. Its panic or error restarts the actor, unless the transport
+    /// was closed for shutdown; otherwise the node would appear to run but receive nothing.
     fn attend(&self, work: impl Future<Output = io::Error> + 'static, ctx: &mut Context<Self>) {
         let task = AbortOnDropHandle::new(task::spawn_local(work));
         ctx.spawn(task.into_actor(self).map(|ended, _, ctx| match ended.map_err(JoinError::try_into_panic) {
@@ -91,7 +89,7 @@ impl Actor for TransportActor {
 }
 
 impl Supervised for TransportActor {
-    // Sockets and queue outlive it; `started` reads from them again.
+    // The sockets and the queue survive the restart; `started` resumes reading.
     fn restarting(&mut self, _: &mut Self::Context) {}
 }
 
@@ -111,7 +109,7 @@ impl Handler<OpenStream> for TransportActor {
                     streams::until_taken(&mut stream).await;
                     return Ok(None);
                 }
-                // We asked: the answer may take until the deadline to begin.
+                // On an outbound stream, the first byte of the response may take until the deadline.
                 let limits = ReadLimits { first_byte: exchange.timeout, ..ReadLimits::new(deadline, MAX_STREAM) };
                 let mut permit = shared.budget.permit();
                 let options = shared.wire.options();
@@ -131,7 +129,7 @@ impl Handler<OpenStream> for TransportActor {
     }
 }
 
-/// Why it ended: `NotConnected` when the transport was closed.
+/// Receives packets until an error occurs, and returns it. `NotConnected` means that the transport was closed.
 async fn receive(shared: Arc<TransportShared>) -> io::Error {
     let mut batch = Vec::new();
     loop {
@@ -144,7 +142,7 @@ async fn receive(shared: Arc<TransportShared>) -> io::Error {
     }
 }
 
-/// As [`receive`].
+/// Accepts streams until an error occurs, like [`receive`].
 async fn accept(shared: Arc<TransportShared>) -> io::Error {
     loop {
         if shared.streams.active() >= CROWD {
@@ -173,9 +171,10 @@ async fn accept(shared: Arc<TransportShared>) -> io::Error {
     }
 }
 
-/// Reads the request, lets the membership actor answer it, writes the answer. A peer of our own cluster whose request
-/// cannot be read is answered with the reason, as by memberlist: its operator sees there that a key is missing. Under
-/// another label a stream is closed in silence: who has the wrong label learns nothing from us.
+/// Reads a request, passes it to the membership actor and writes the response.
+///
+/// If a request with an accepted label cannot be decoded, the error is sent back, as in memberlist, so that the peer's
+/// operator can see that a key is missing, for example. A stream with a foreign label is closed without a response.
 async fn serve(
     shared: &TransportShared,
     mut stream: Box<dyn crate::transport::Stream>,
@@ -197,7 +196,7 @@ async fn serve(
             if let Some((label, complaint)) = unread.complaint() {
                 let complaint = StreamMessage::Error(complaint);
                 let complaint = encode_reply(&complaint, &options, label, &mut shared.env.rng());
-                // It may have hung up already.
+                // The peer may have closed the connection already.
                 let _ = streams::write(&mut stream, &complaint).await;
             }
             return Err(unread.error);

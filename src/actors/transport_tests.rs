@@ -66,7 +66,7 @@ fn a_peer_of_our_own_cluster_is_told_why_its_request_cannot_be_read_and_a_strang
             let mut stream = peer.connect(US.parse().unwrap(), deadline).await.unwrap();
             streams::write(&mut stream, &request).await.unwrap();
             let limits = ReadLimits::new(deadline, MAX_STREAM);
-            // With the key that the node has: what it says is encrypted, too.
+            // The node's reply is encrypted too, so decode it with the node's key.
             let (budget, side) = (ByteBudget::default(), StreamSide::Dialed);
             let answer = streams::read(&mut stream, own, side, &limits, &mut budget.permit()).await;
             match (answer, expected) {
@@ -91,7 +91,7 @@ fn who_wants_no_answer_does_not_hang_up_before_the_other_side_does() {
         let (mut stream, _) = peer.accept().await.unwrap();
         let mut news = [0; 4];
         stream.read_exact(&mut news).await.unwrap();
-        // More turns than the sender needs for whatever it still does.
+        // Yield more often than the sender needs to finish its remaining work.
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }

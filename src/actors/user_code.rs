@@ -1,4 +1,4 @@
-//! Faults of the application's own code, as problems of the node: which key, what panicked, what to do.
+//! Reports panics in the application's codecs and value types as problems.
 
 use std::time::Duration;
 
@@ -7,11 +7,10 @@ use annulus_core::kv::Codecs;
 use super::events::EventHub;
 use super::problems::Severity;
 
-/// For how long a panic counts as something that is wrong. What causes it mostly comes again: with push/pull, at the
-/// next read.
+/// Lifetime of the `user_code_panicked` problem. The cause usually recurs on the next push/pull or read.
 const SHOWN_FOR: Duration = Duration::from_secs(300);
 
-/// From now on every panic of a codec, or of a type of value, is reported under the key that it happened to.
+/// Registers a listener that reports every panic of a codec or value type, with the affected key as the subject.
 pub(super) fn report_faults(codecs: &Codecs, events: &EventHub) {
     let events = events.clone();
     codecs.faults().listen(move |key, fault| {

@@ -1,8 +1,8 @@
-//! Published values and who watches them.
+//! The gossip store's published values and their watchers.
 //!
-//! The gossip actor publishes here; readers and watchers never wait for it, and go on across its restarts. A watcher
-//! has one slot a key, so a slow one skips intermediate values but always gets the latest. How many a watcher of a
-//! prefix skipped because it is too far behind is counted, where dskit loses them.
+//! The gossip actor publishes here. Readers and watchers never wait for the actor and are unaffected by its restarts. A
+//! watcher has one slot per key, so a slow watcher skips intermediate values but always gets the latest. Changes that a
+//! slow prefix watcher skips are counted; dskit would lose them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -13,18 +13,18 @@ use futures_util::stream;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Most prefixes whose skipped changes are counted by name: whoever watches chooses them.
+/// Maximum prefixes with their own count of skipped changes. Callers can watch any number of prefixes.
 const NAMED: usize = 32;
 
-/// The name of the sum of all others.
+/// The name under which all further prefixes are counted.
 const OTHERS: &str = "(others)";
 
-/// How watchers are told.
+/// Settings for notifying watchers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Notifying {
-    /// Changes that may wait for one watcher of a prefix before it counts as too slow.
+    /// Number of pending changes at which a prefix watcher counts as too slow.
     pub(crate) buffer: usize,
-    /// Time between two times at which watchers are told; zero: they are told at once.
+    /// Interval between notifications; zero notifies immediately.
     pub(crate) interval: Duration,
 }
 
@@ -43,27 +43,27 @@ pub(crate) struct WatchHub {
 #[derive(Default)]
 struct State {
     values: BTreeMap<Arc<str>, Entry>,
-    /// Who watches one key, by that: a change concerns few of many.
+    /// Watchers of single keys, indexed by key so that a change touches only the affected ones.
     of_keys: BTreeMap<String, Vec<Weak<Watcher>>>,
-    /// Who watches a prefix, by that.
+    /// Watchers of prefixes, indexed by prefix.
     of_prefixes: BTreeMap<String, Vec<Weak<Watcher>>>,
-    /// How many are in both, and how many there were when those who are gone were last taken out.
+    /// The number of entries in both maps now, and after the last cleanup.
     watchers: (usize, usize),
-    /// Keys that changed since watchers were last told, where they are not told at once.
+    /// Keys that changed since the last notification, if notifications are batched.
     untold: BTreeSet<Arc<str>>,
-    /// Changes that watchers skipped, by the prefix that they watch.
+    /// Number of skipped changes, by watched prefix.
     skipped: BTreeMap<String, u64>,
     closed: bool,
 }
 
 impl State {
-    /// Where what watchers of a prefix skip is counted.
+    /// Returns the counter of skipped changes for a prefix.
     fn skipped<'a>(skipped: &'a mut BTreeMap<String, u64>, prefix: &str) -> &'a mut u64 {
         let known = skipped.contains_key(prefix) || skipped.len() < NAMED;
         skipped.entry(if known { prefix } else { OTHERS }.to_owned()).or_default()
     }
 
-    /// Tells those who watch a key of its current value.
+    /// Notifies the watchers of a key of its current value.
     fn tell(&mut self, key: Arc<str>) {
         let change = KeyChange { entry: self.values.get(&key).cloned(), key, fresh: true };
         let Self { of_keys, of_prefixes, skipped, .. } = self;
@@ -81,7 +81,7 @@ impl State {
                 !watchers.is_empty()
             });
         } else {
-            // A key has fewer prefixes than are watched.
+            // The key has fewer prefixes than there are watched prefixes, so look up each of its own.
             for (end, _) in change.key.char_indices().chain([(change.key.len(), ' ')]) {
                 if let Some(prefix) = change.key.get(..end) {
                     count(prefix, offer(of_prefixes, prefix, &change));
@@ -90,7 +90,8 @@ impl State {
         }
     }
 
-    /// Takes out those who are gone, now and then: what they watched may never change, and others choose what that is.
+    /// Occasionally removes dropped watchers. Notifications alone would not, because callers can watch keys that never
+    /// change.
     fn tidy(&mut self) {
         self.watchers.0 += 1;
         if self.watchers.0 < 2 * self.watchers.1 + 64 {
@@ -111,23 +112,23 @@ impl State {
 struct Watcher {
     slots: Mutex<Slots>,
     changed: Notify,
-    /// Changes that may wait before this watcher counts as too slow.
+    /// Number of pending changes at which this watcher counts as too slow.
     buffer: usize,
 }
 
 #[derive(Default)]
 struct Slots {
-    /// The latest change of each key, and how many changes it stands for.
+    /// The latest change of each key, and the number of changes coalesced into it.
     pending: BTreeMap<Arc<str>, (KeyChange, usize)>,
-    /// Their keys, the one that has waited longest first: a key that changes all the time keeps no other one waiting.
+    /// The pending keys, oldest first, so that a frequently changing key cannot starve the others.
     order: VecDeque<Arc<str>>,
-    /// How many changes that is together.
+    /// Total number of pending changes.
     waiting: usize,
     closed: bool,
 }
 
 impl Watcher {
-    /// Returns whether the watcher keeps up.
+    /// Queues a change and returns whether the watcher is keeping up.
     fn offer(&self, change: KeyChange) -> bool {
         let mut slots = self.slots.lock();
         let keeps_up = slots.waiting < self.buffer;
@@ -170,17 +171,17 @@ impl WatchHub {
         Self { notifying, state: Mutex::default() }
     }
 
-    /// Time between two calls of [`flush`](Self::flush); `None` when nobody need call it.
+    /// Returns the interval at which [`flush`](Self::flush) must be called, or `None` if notifications are immediate.
     pub(crate) fn interval(&self) -> Option<Duration> {
         Some(self.notifying.interval).filter(|interval| !interval.is_zero())
     }
 
-    /// The published value of a key.
+    /// Returns the published value of a key.
     pub(crate) fn get(&self, key: &str) -> Option<Entry> {
         self.lock().values.get(key).cloned()
     }
 
-    /// All published keys below a prefix, in order.
+    /// Returns all published keys with the prefix, in order.
     pub(crate) fn list(&self, prefix: &str) -> Vec<String> {
         let state = self.lock();
         let from = (std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded);
@@ -188,7 +189,7 @@ impl WatchHub {
         keys.take_while(|key| key.starts_with(prefix)).collect()
     }
 
-    /// Publishes a value, or with `None` that the key is gone.
+    /// Publishes a value, or a deletion if `entry` is `None`.
     pub(crate) fn publish(&self, key: Arc<str>, entry: Option<Entry>) {
         let mut state = self.lock();
         match entry {
@@ -202,19 +203,19 @@ impl WatchHub {
         }
     }
 
-    /// Tells watchers what they have not been told yet.
+    /// Sends all batched notifications.
     pub(crate) fn flush(&self) {
         let mut state = self.lock();
         std::mem::take(&mut state.untold).into_iter().for_each(|key| state.tell(key));
     }
 
-    /// Keys whose watchers will be told of a change.
+    /// Returns the number of keys with a batched notification.
     pub(crate) fn untold(&self) -> usize {
         self.lock().untold.len()
     }
 
-    /// Changes that watchers skipped because they are too slow, by the prefix that they watch. At most 32 are named,
-    /// and `(others)` has the rest.
+    /// Returns the number of changes that slow watchers skipped, by watched prefix. At most 32 prefixes are listed;
+    /// `(others)` counts the rest.
     pub(crate) fn skipped(&self) -> BTreeMap<String, u64> {
         self.lock().skipped.clone()
     }
@@ -236,7 +237,7 @@ impl WatchHub {
         let first = below.map(|(key, entry)| KeyChange { key: key.clone(), entry: Some(entry.clone()), fresh: true });
         let (first, closed) = (first.collect(), state.closed);
         state.tidy();
-        // From now on there is a count of it.
+        // Create the counter, so that it is reported even while it is zero.
         State::skipped(&mut state.skipped, prefix);
         watch(state.of_prefixes.entry(prefix.to_owned()).or_default(), first, closed, self.notifying.buffer)
     }
@@ -259,7 +260,7 @@ impl WatchHub {
     }
 }
 
-/// Adds a watcher who is told `first`, which is no change.
+/// Adds a watcher that first receives `first`. These initial values do not count as changes.
 fn watch(watchers: &mut Vec<Weak<Watcher>>, first: Vec<KeyChange>, closed: bool, buffer: usize) -> Watch {
     let order = first.iter().map(|change| change.key.clone()).collect();
     let pending = first.into_iter().map(|change| (change.key.clone(), (change, 0))).collect();
@@ -273,7 +274,7 @@ fn watch(watchers: &mut Vec<Weak<Watcher>>, first: Vec<KeyChange>, closed: bool,
     Box::pin(stream::unfold(watcher, |watcher| async move { watcher.next().await.map(|change| (change, watcher)) }))
 }
 
-/// Tells those who watch this, and forgets those who are gone. Returns how many of them are too slow.
+/// Notifies the watchers of `of` and removes dropped ones. Returns the number of watchers that are too slow.
 fn offer(watchers: &mut BTreeMap<String, Vec<Weak<Watcher>>>, of: &str, change: &KeyChange) -> u64 {
     let Some(watching) = watchers.get_mut(of) else { return 0 };
     let behind = offer_all(watching, change);

@@ -1,4 +1,4 @@
-//! Who is told of a change, and what that costs.
+//! Tests of which watchers are notified of a change, and at what cost.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,7 +25,7 @@ fn a_change_reaches_those_who_watch_its_key_or_a_prefix_of_it() {
     hub.publish("a/1".into(), entry(1));
     let mut watches = [hub.watch_key("a/1"), hub.watch_prefix("a/"), hub.watch_prefix(""), hub.watch_prefix("a/1/x")];
     assert_eq!(watches.each_mut().map(keys), [vec!["a/1"], vec!["a/1"], vec!["a/1"], vec![]]);
-    // So many prefixes that those of the key are looked for instead of all.
+    // Enough prefixes that the hub looks up the key's prefixes instead of scanning all.
     let others: Vec<_> = (0..100).map(|number| hub.watch_prefix(&format!("b/{number}"))).collect();
     for key in ["a/1", "a/1/xy", "ä", "b/7"] {
         hub.publish(key.into(), entry(2));
@@ -61,7 +61,7 @@ fn a_watcher_of_a_prefix_that_is_too_slow_skips_changes_and_they_are_counted() {
     hub.publish("a/1".into(), entry(1));
     let (mut slow, mut quick) = (hub.watch_prefix("a/"), hub.watch_prefix(""));
     let mut one = hub.watch_key("a/1");
-    // What was there before is no change.
+    // Initial values do not count as changes.
     assert_eq!(hub.skipped(), BTreeMap::from([("".into(), 0), ("a/".into(), 0)]));
     for version in 2..7 {
         assert_eq!(keys(&mut quick), ["a/1"]);
@@ -69,12 +69,12 @@ fn a_watcher_of_a_prefix_that_is_too_slow_skips_changes_and_they_are_counted() {
     }
     hub.publish("a/2".into(), entry(7));
     assert_eq!(hub.skipped(), BTreeMap::from([("".into(), 0), ("a/".into(), 4)]));
-    // Of each key the latest comes all the same.
+    // The latest value of each key is still delivered.
     let latest: Vec<_> = std::iter::from_fn(|| slow.next().now_or_never().flatten()).collect();
     let latest: Vec<_> = latest.iter().map(|change| (&*change.key, change.entry.as_ref().unwrap().version)).collect();
     assert_eq!(latest, [("a/1", 6), ("a/2", 7)]);
     assert_eq!(keys(&mut one), ["a/1"]);
-    // It has caught up.
+    // The watcher has caught up.
     hub.publish("a/1".into(), entry(8));
     assert_eq!(hub.skipped()["a/"], 4);
     let many: Vec<_> = (0..100).map(|number| hub.watch_prefix(&number.to_string())).collect();
@@ -92,7 +92,7 @@ fn watchers_are_told_now_and_then_where_that_is_wanted_and_readers_see_everythin
     assert!(keys(&mut watch).is_empty());
     hub.flush();
     assert_eq!((keys(&mut watch), hub.untold()), (vec!["a".to_owned()], 0));
-    // What is left to tell is told before the end.
+    // Closing the hub first delivers the batched notifications.
     hub.publish("b".into(), entry(4));
     hub.close();
     let rest: Option<Vec<_>> = watch.map(|change| change.key.to_string()).collect().now_or_never();

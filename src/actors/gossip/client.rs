@@ -1,4 +1,4 @@
-//! The gossip store as everybody else sees it.
+//! The `Store` implementation of the gossip store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,30 +19,29 @@ use crate::actors::protocol::{RebroadcastOwn, UpToHere};
 use crate::env::Env;
 use crate::stores::writers::{Turn, Writers};
 
-/// How long a caller waits for the gossip actor before it is told that something is wrong.
+/// Timeout for requests to the gossip actor.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How often a question is put to an actor that dies over it.
+/// Maximum attempts of a request if the actor crashes while handling it.
 const ATTEMPTS: u32 = 3;
 
-/// How often a compare-and-swap that is decided elsewhere is tried against other writers.
+/// Maximum attempts of a compare-and-swap with an asynchronous callback that conflicts with other writers.
 const CAS_ATTEMPTS: u32 = 100;
 
-/// The longest pause before it is tried again, when it has lost several times.
+/// Maximum backoff after repeated conflicts.
 const CAS_PAUSE: Duration = Duration::from_millis(50);
 
-/// The gossip store as everybody else sees it. Reads are served from what was published; a write is merged in the
-/// task of its caller, which then waits until the membership actor has handed it to the transport.
+/// A handle to the gossip store. Reads are served from the published values. A write is merged in the caller's task,
+/// which then waits until the membership actor has passed it to the transport.
 ///
-/// Writes wait until the first attempt to join is over, so that they are made on top of what the cluster knows. So do
-/// reads by which another store is brought up to date: before, there is nothing here, and that would pass for
-/// everything.
+/// Writes wait for the first join attempt to finish, so that they build on the cluster's state. So do the reads used to
+/// update another store, which would otherwise mistake the empty store for the complete state.
 pub(crate) struct GossipClient {
     env: Env,
     actor: Addr<Gossip>,
     shared: Arc<GossipShared>,
     joined: watch::Receiver<JoinState>,
-    /// Whether what the first attempt to join brought is merged.
+    /// Whether the state received during the first join attempt has been merged.
     up_to_date: AtomicBool,
     writers: Writers,
 }
@@ -57,7 +56,7 @@ impl GossipClient {
         Arc::new(Self { env, actor, shared, joined, up_to_date: AtomicBool::new(false), writers: Writers::default() })
     }
 
-    /// Waits until the first attempt to join is over, and what it brought is merged.
+    /// Waits until the first join attempt has finished and its state has been merged.
     async fn joined(&self) -> Result<(), StoreError> {
         if self.up_to_date.load(Ordering::Relaxed) {
             return if self.actor.connected() { Ok(()) } else { Err(CLOSED) };
@@ -69,7 +68,7 @@ impl GossipClient {
         Ok(())
     }
 
-    /// Waits until all is merged that others have sent.
+    /// Waits until all data received from peers so far has been merged.
     async fn up_to_here(&self) -> Result<(), StoreError> {
         match within(ask(self.actor.clone(), ATTEMPTS, || UpToHere)).await? {
             Ok(()) => Ok(()),
@@ -77,8 +76,8 @@ impl GossipClient {
         }
     }
 
-    /// Writes in this thread, and waits until the others can hear of it. An error when there are others and none of
-    /// them can be sent to.
+    /// Writes on the calling thread and waits until the update has been sent. Fails if there are other members and
+    /// sending to all of them fails.
     async fn write<T>(
         &self,
         operation: impl FnOnce(&mut GossipStore, Now) -> Result<T, StoreError>,
@@ -91,7 +90,7 @@ impl GossipClient {
         let mut sending = Sending { actor: &self.actor, over: false };
         let sent = within(sending::send(&self.shared, broadcasts)).await;
         sending.over = true;
-        // An error of the store itself says more.
+        // A store error takes precedence over a send error.
         let outcome = outcome?;
         match sent? {
             Ok(()) => Ok(outcome),
@@ -99,7 +98,7 @@ impl GossipClient {
         }
     }
 
-    /// Counts a compare-and-swap of one attempt.
+    /// Records metrics for a compare-and-swap that takes a single attempt.
     async fn counted(
         &self,
         operation: impl Future<Output = Result<CasOutcome, StoreError>>,
@@ -110,10 +109,10 @@ impl GossipClient {
         outcome
     }
 
-    /// Lets the callback decide on what is there, and has that written if it is still so; otherwise once more.
+    /// Runs the callback on the current value and writes the result if the value is unchanged. Retries otherwise.
     async fn decide_and_write(&self, key: Arc<str>, mut decide: Decide) -> Result<CasOutcome, StoreError> {
         self.joined().await?;
-        // In order, so that nobody starves; who has waited too long competes.
+        // Writers queue in order, so that none starves. A writer that times out in the queue proceeds without its turn.
         let mut turn = self.writers.turn(&key, PATIENCE).await.unwrap_or(Turn::none());
         let mut pause = Duration::from_millis(1);
         for attempt in 1..=CAS_ATTEMPTS {
@@ -135,8 +134,8 @@ impl GossipClient {
 
 const CLOSED: StoreError = StoreError::Closed(StoreKind::Memberlist);
 
-/// Updates that are on their way to the membership actor. Whoever stops waiting for that may take the only copy along:
-/// they are broadcast again then.
+/// Guards updates in transit to the membership actor. A cancelled caller may drop the only copy, so they are
+/// rebroadcast in that case.
 struct Sending<'a> {
     actor: &'a Addr<Gossip>,
     over: bool,
@@ -150,7 +149,7 @@ impl Drop for Sending<'_> {
     }
 }
 
-/// Waits for an actor, but not for ever.
+/// Waits for an actor's response, with a timeout.
 async fn within<T>(answer: impl Future<Output = T>) -> Result<T, StoreError> {
     let late = |_| StoreError::Timeout { store: StoreKind::Memberlist, after: PATIENCE };
     tokio::time::timeout(PATIENCE, answer).await.map_err(late)
@@ -193,7 +192,7 @@ impl Store for GossipClient {
         })
     }
 
-    // Only the node itself does this. Its callback is quick and waits for nothing, so nobody writes in between.
+    // Used only by the node itself. Its callbacks are fast and never block, so they run under the store's lock.
     fn cas(&self, key: &str, mut f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
         let key: Arc<str> = key.into();
         Box::pin(self.counted(async move { self.write(|store, now| store.cas(now, &key, &mut *f)).await }))
@@ -210,7 +209,7 @@ impl Store for GossipClient {
 
     fn at_hand(&self, key: &str) -> Option<Value> {
         let is_ready = self.up_to_date.load(Ordering::Relaxed) && self.actor.connected();
-        // Behind another writer it will be another value.
+        // If another writer is active, the value is about to change.
         (is_ready && !self.writers.is_busy(key)).then(|| self.shared.contents.current(key).0)?
     }
 

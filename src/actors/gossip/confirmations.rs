@@ -1,4 +1,4 @@
-//! Who keeps what was sent to be kept.
+//! Routes peers' confirmations of a write to the task that waits for them.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use annulus_core::wire::NodeName;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-/// Another node keeps a write.
+/// A peer's confirmation that it has stored a write.
 #[derive(Clone, Debug)]
 pub(crate) struct Kept {
     pub(crate) by: NodeName,
-    /// Its time, in milliseconds since the Unix epoch.
+    /// The peer's clock, in milliseconds since the Unix epoch.
     pub(crate) unix_millis: i64,
 }
 
-/// Whoever waits for that, by the number of what is to be kept.
+/// Tasks waiting for confirmations, keyed by write id.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations(Mutex<Waiting>);
 
@@ -25,19 +25,19 @@ struct Waiting {
 }
 
 impl Confirmations {
-    /// A new number, and what is said under it.
+    /// Returns a new write id and a receiver for its confirmations.
     pub(crate) fn enter(&self) -> (u64, mpsc::UnboundedReceiver<Kept>) {
         let (sender, kept) = mpsc::unbounded_channel();
         let mut waiting = self.0.lock();
         waiting.next += 1;
         let id = waiting.next;
-        // Whoever waits no longer has dropped its end.
+        // Remove the entries whose receivers were dropped.
         waiting.by_id.retain(|_, sender| !sender.is_closed());
         waiting.by_id.insert(id, sender);
         (id, kept)
     }
 
-    /// Somebody says that it keeps this.
+    /// Delivers a peer's confirmation of the write `id`.
     pub(super) fn kept(&self, id: u64, kept: Kept) {
         if let Some(sender) = self.0.lock().by_id.get(&id) {
             let _ = sender.send(kept);

@@ -1,4 +1,4 @@
-//! Reports keys that have no room in a push/pull.
+//! Reports keys that do not fit in a push/pull.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,28 +10,29 @@ use parking_lot::Mutex;
 use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
-/// Most keys that are named as left out; there is a number for the others.
+/// Maximum keys reported individually. The rest are only counted.
 const NAMED: usize = 16;
 
-/// The code of the problem that keys have no room in a push/pull.
+/// The problem code.
 const LEFT_OUT: &str = "push_pull_left_out";
 
-/// How long it is believed that keys have no room: nodes of ours hardly ever exchange everything.
+/// Interval after which omitted keys are rechecked. Annulus nodes rarely exchange their full state, so the next
+/// push/pull may be far off.
 const BELIEVED: Duration = Duration::from_secs(10);
 
-/// The keys that had no room in the last push/pull, as far as they were named.
+/// The reported keys that did not fit in the last push/pull.
 #[derive(Debug, Default)]
 pub(crate) struct LeftOutKeys(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
     keys: BTreeSet<Arc<str>>,
-    /// When that was, and how much room there was.
+    /// The time of the last check and the size limit that it used.
     looked: Option<(Instant, usize)>,
 }
 
 impl LeftOutKeys {
-    /// The room by which to look again, if keys had none some time ago.
+    /// Returns the size limit to check against, if keys were omitted and a recheck is due.
     pub(super) fn to_look_at(&self, now: Instant) -> Option<usize> {
         let mut known = self.0.lock();
         let (at, room) = known.looked.filter(|_| !known.keys.is_empty())?;
@@ -42,7 +43,8 @@ impl LeftOutKeys {
         })
     }
 
-    /// Reports which keys have no room, and of which that is over. `left_out` begins with the largest.
+    /// Raises a problem for each omitted key and clears those of keys that fit again. `left_out` is sorted by size,
+    /// largest first.
     pub(super) fn report(&self, events: &EventHub, store: &GossipStore, left_out: &[LeftOut], room: usize) {
         let mut known = self.0.lock();
         known.looked = Some((events.env().instant(), room));

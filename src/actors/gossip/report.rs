@@ -1,20 +1,20 @@
-//! What is wrong with the data of others, as problems of the node.
+//! Raises problems for invalid or excess data received from peers.
 
 use std::time::Duration;
 
 use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
-/// How long an entry counts as refused: what is refused is told once a minute.
+/// Lifetime of the `future_heartbeat` problem. The core reports rejections once a minute.
 const REFUSED_LASTS: Duration = Duration::from_secs(150);
 
-/// How long a key counts as dated ahead after the last pair that said so: three push/pulls of the defaults.
+/// Lifetime of the `key_dated_ahead` problem: three default push/pull intervals.
 const DATED_AHEAD_LASTS: Duration = Duration::from_secs(90);
 
-/// How long the store counts as full after it left something out: three push/pulls of the defaults.
+/// Lifetime of the `gossip_store_full` problem: three default push/pull intervals.
 const NO_ROOM_LASTS: Duration = Duration::from_secs(90);
 
-/// Reports that somebody's entry is refused for its date, for as long as that is so.
+/// Reports that an entry was rejected because its timestamp is in the future.
 pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
     let (key, id) = (key.escape_debug(), id.escape_debug());
     let text = format!(
@@ -25,7 +25,7 @@ pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
     events.raise_for(REFUSED_LASTS, "future_heartbeat", &format!("{key}/{id}"), Severity::Warning, text);
 }
 
-/// Reports that something of others' has no room here, for as long as they send it.
+/// Reports that data from peers was dropped because the store is full.
 pub(super) fn no_room(events: &EventHub, key: &str, reason: &str) {
     let text = format!(
         "the gossip store is full and dropped data that peers sent for key {}: {reason}. Delete unused keys, or raise \
@@ -35,7 +35,7 @@ pub(super) fn no_room(events: &EventHub, key: &str, reason: &str) {
     events.raise_for(NO_ROOM_LASTS, "gossip_store_full", "", Severity::Warning, text);
 }
 
-/// Reports that a key is dated ahead, for as long as such pairs arrive.
+/// Reports that a key's timestamp is in the future.
 pub(super) fn dated_ahead(events: &EventHub, key: &str, ahead: Duration) {
     let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
     let text = format!(

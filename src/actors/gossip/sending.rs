@@ -1,4 +1,4 @@
-//! How updates of the store get to other members.
+//! Sends the store's updates to other members.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,19 +11,20 @@ use crate::actors::ask::{Unanswered, ask};
 use crate::actors::problems::Severity;
 use crate::actors::protocol::BroadcastUpdates;
 
-/// How often updates are handed to a membership actor that keeps dying, or to members that cannot be sent to, before
-/// push/pull must carry them.
+/// Maximum attempts if the membership actor crashes or no member can be sent to. After that, push/pull must deliver the
+/// updates.
 const ATTEMPTS: u32 = 5;
 
-/// The pauses when no member could be sent to. A full send buffer is empty again long before the last.
+/// Backoff when no member could be sent to. A full send buffer drains well before the last attempt.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(160));
 
-/// For how long that counts as something that is wrong.
+/// Lifetime of the `gossip_not_sent` problem.
 const UNSENT_SHOWN_FOR: Duration = Duration::from_secs(60);
 
-/// Hands updates to the membership actor, again if that dies over them: an update is never lost on this way. Of our own
-/// it says when no member could be given them although there are some. They are kept here all the same, and go out with
-/// the next gossip or push/pull that gets through; but whoever wrote must not believe that others have them.
+/// Passes updates to the membership actor, retrying if it crashes, so that no update is lost in between.
+///
+/// Fails if there are other members and local updates could not be sent to any of them. The updates stay in the store
+/// and go out with the next successful gossip or push/pull, but the writer must not assume that peers have them.
 pub(super) async fn send(shared: &GossipShared, broadcasts: Vec<UserBroadcast>) -> Result<(), String> {
     let Some(members) = shared.broadcasts.get().filter(|_| !broadcasts.is_empty()) else { return Ok(()) };
     let (mut broadcasts, mut reason, mut backoff) = (BroadcastUpdates(broadcasts), String::new(), PAUSES);
@@ -32,7 +33,7 @@ pub(super) async fn send(shared: &GossipShared, broadcasts: Vec<UserBroadcast>) 
             Ok(Ok(())) => return Ok(()),
             Ok(Err(unheard)) => {
                 reason = unheard.to_string();
-                // What was queued of others has its turn anyway.
+                // Relayed updates are already queued; retry only the local ones.
                 broadcasts.0.retain(|broadcast| broadcast.local);
                 tokio::time::sleep(backoff.next_pause()).await;
             }

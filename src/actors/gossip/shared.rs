@@ -1,4 +1,4 @@
-//! What outlives the gossip actor: the store itself, and what it needs.
+//! The gossip store and the related state that survives restarts of the gossip actor.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,11 +21,10 @@ use crate::actors::protocol::{BroadcastUpdates, SayInShort};
 use crate::actors::watch_hub::{Notifying, WatchHub};
 use crate::env::Env;
 
-/// What outlives the actor.
+/// State that survives restarts of the actor.
 ///
-/// The store is used by the actor, for what others send, and by everybody who writes, in their own threads: a write
-/// that had to wait for the actor would take as long as waking two threads does. Each holds it for one operation or one
-/// pair at a time.
+/// The actor locks the store to merge data from peers. Writers lock it on their own threads, because going through the
+/// actor would cost two thread wake-ups per write. The lock is held for one operation or one key-value pair at a time.
 pub(crate) struct GossipShared {
     env: Env,
     config: GossipConfig,
@@ -35,26 +34,26 @@ pub(crate) struct GossipShared {
     pub(crate) contents: Contents,
     pub(crate) hub: Arc<WatchHub>,
     pub(crate) events: EventHub,
-    /// Tells the members what changed here.
+    /// Broadcasts local changes to the members.
     pub(crate) broadcasts: OnceLock<Recipient<BroadcastUpdates>>,
-    /// Says something to the stores of other nodes.
+    /// Sends compact messages to the stores of other nodes.
     pub(crate) in_short: OnceLock<Recipient<SayInShort>>,
-    /// Who waits to hear that others keep a write.
+    /// Tasks waiting for peers to confirm a write.
     pub(crate) confirmations: Confirmations,
-    /// Whether there are members that do not understand that.
+    /// Whether some members do not support the compact encoding.
     pub(crate) whole_wanted: Arc<AtomicBool>,
-    /// Keys that had no room in the last push/pull.
+    /// Keys that did not fit in the last push/pull.
     pub(crate) left_out: LeftOutKeys,
-    /// By which way news come.
+    /// Counts whether updates arrive by broadcast or by push/pull.
     pub(crate) news: Arc<News>,
-    /// What became of compare-and-swaps.
+    /// Compare-and-swap counters.
     pub(crate) cas: CasCounts,
-    /// Whether a write of ours could be sent to nobody, and its writer was told so.
+    /// Whether a local write failed because it could not be sent to any peer.
     pub(super) unsent: AtomicBool,
 }
 
 impl GossipShared {
-    /// An empty store of the node with this id.
+    /// Creates an empty store for the node with the id `node`.
     pub(crate) fn new(
         node: &str,
         config: GossipConfig,
@@ -82,44 +81,44 @@ impl GossipShared {
         }
     }
 
-    /// The present, for the store.
+    /// Returns the current time.
     pub(crate) fn now(&self) -> Now {
         self.env.now()
     }
 
-    /// The store, for one operation.
+    /// Locks the store for one operation.
     pub(super) fn store(&self) -> MutexGuard<'_, GossipStore> {
         let mut store = self.store.lock();
         store.want_whole(self.whole_wanted.load(Ordering::Relaxed));
         store
     }
 
-    /// Goes on with the contents of the store after the actor died, maybe in the middle of something.
+    /// Rebuilds the store from its contents after an actor crash, which may have interrupted an operation.
     pub(super) fn resume(&self) {
         *self.store() = GossipStore::resume(self.config.clone(), self.codecs.clone(), self.contents.clone());
     }
 
-    /// Writes something, and publishes it.
+    /// Runs a write operation and publishes its changes.
     pub(super) fn write<T>(&self, operation: impl FnOnce(&mut GossipStore, Now) -> T) -> Written<T> {
         let now = self.now();
         let mut store = self.store();
         let deadline = store.next_deadline();
         let outcome = operation(&mut store, now);
-        // Who was told that nobody could be sent a write tries it again, and by then finds it written here: so what was
-        // not sent goes out once more, and the answer is about that, too.
+        // A caller that retries an unsent write finds it already applied locally, so nothing new would be sent.
+        // Rebroadcast the unsent updates, so that the result of this write covers them too.
         if self.unsent.swap(false, Ordering::Relaxed) {
             store.rebroadcast_own(now);
         }
         Written { outcome, broadcasts: self.publish(&mut store), expires: store.next_deadline() != deadline }
     }
 
-    /// Publishes and reports what the last operations led to, and returns what the others should hear of. The store is
-    /// held meanwhile, so changes are published in the order in which they happened, whoever made them.
+    /// Publishes and reports the store's pending outputs, and returns the updates to broadcast. The caller holds the
+    /// store's lock, so changes from all writers are published in order.
     pub(super) fn publish(&self, store: &mut GossipStore) -> Vec<UserBroadcast> {
         let (mut broadcasts, mut changed) = (Vec::new(), BTreeMap::new());
         while let Some(output) = store.poll_output() {
             match output {
-                // What came in one batch is published once.
+                // Publish each key once per batch.
                 Output::Changed { key, entry } => _ = changed.insert(key, entry),
                 Output::NoRoom { key, reason } => report::no_room(&self.events, &key, &reason),
                 Output::Refused { key, refused, ahead } => {
@@ -144,12 +143,12 @@ impl GossipShared {
 }
 
 impl GossipShared {
-    /// A message by which another node takes over a change and says so; `None` where that cannot be.
+    /// Builds a message that requests a peer to merge `change` and confirm it. Returns `None` if that is not possible.
     pub(crate) fn to_keep(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
         self.store().to_keep(key, change, id)
     }
 
-    /// Nobody waits for it: what does not get there is said again, or found missing by the next comparison.
+    /// Sends a compact message without waiting. A lost message is repeated, or the next comparison detects the gap.
     pub(crate) fn say(&self, message: SayInShort) {
         if let Some(members) = self.in_short.get() {
             members.do_send(message);
@@ -160,11 +159,11 @@ impl GossipShared {
 /// Compare-and-swaps in the gossip store, counted as dskit does.
 #[derive(Debug, Default)]
 pub(crate) struct CasCounts {
-    /// How often a callback was asked.
+    /// Number of callback invocations.
     pub(crate) attempts: AtomicU64,
-    /// Those that changed something.
+    /// Operations that changed the value.
     pub(crate) successes: AtomicU64,
-    /// Those that were given up, or whose callback gave up.
+    /// Operations that failed or were aborted by their callback.
     pub(crate) failures: AtomicU64,
 }
 
@@ -178,12 +177,12 @@ impl CasCounts {
     }
 }
 
-/// What a write led to.
+/// The result of a write.
 pub(super) struct Written<T> {
     pub(super) outcome: T,
-    /// What the others should hear of.
+    /// Updates to broadcast.
     pub(super) broadcasts: Vec<UserBroadcast>,
-    /// Whether the actor has to look at its timer.
+    /// Whether the store's next deadline changed, so that the actor must re-arm its timer.
     pub(super) expires: bool,
 }
 
@@ -199,7 +198,7 @@ mod tests {
     fn what_came_in_one_batch_is_published_once() {
         let codecs = Arc::new(Codecs::default());
         codecs.register("flags", Arc::new(LwwMap::<u8>::codec()));
-        // Every publication counts as one that the watcher is too slow for.
+        // With a zero buffer, every publication counts as skipped.
         let notifying = Notifying { buffer: 0, ..Notifying::default() };
         let shared = GossipShared::new("a", GossipConfig::default(), notifying, codecs, EventHub::new(Env::default()));
         let _watch = shared.hub.watch_prefix("");

@@ -1,9 +1,9 @@
-//! What others make the store do, a slice at a time.
+//! Processes peers' updates and state requests in time slices.
 //!
-//! A peer's state may hold a hundred thousand keys, and a batch of updates some dozens of large ones; our own state has
-//! to be encoded for the answer. All of it is done pair by pair, and after each slice of time everything else on the
-//! node's thread gets its turn: probes, above all, or the others would take this node for dead. What comes meanwhile
-//! waits behind it, in the mailbox.
+//! A peer's state may hold a hundred thousand keys, a batch of updates may hold dozens of large ones, and the local
+//! state must be encoded for the response. This work proceeds one key-value pair at a time and yields after each slice.
+//! Other tasks on the node's thread can then run, in particular probes; otherwise peers would declare the node dead.
+//! New messages wait in the mailbox until the backlog is done.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use tokio::sync::oneshot;
 use super::shared::GossipShared;
 use crate::transport::BytePermit;
 
-/// How long the store works before others get their turn. One pair is never interrupted.
+/// Time that the store works before yielding. A single pair is never interrupted.
 const SLICE: Duration = Duration::from_millis(5);
 
-/// Something that others sent or want.
+/// Work caused by a peer.
 pub(super) enum Job {
     /// Gossiped updates.
     Messages { messages: std::vec::IntoIter<Bytes>, _permit: BytePermit },
-    /// What is left of a peer's state.
+    /// The unmerged remainder of a peer's state.
     State { state: Arriving, _permit: BytePermit },
-    /// Our own state: which key was encoded last, and who wants it.
+    /// A request for the local state. `encoded` is the last key encoded so far.
     LocalState { room: usize, ours: bool, encoded: Option<Arc<str>>, answer: oneshot::Sender<Bytes> },
 }
 
-/// What others sent or want that was not done yet, in the order in which it came.
+/// Unfinished jobs, in order of arrival.
 #[derive(Default)]
 pub(super) struct Backlog {
     jobs: VecDeque<Job>,
-    /// Whether the peer's state that is being taken changed something.
+    /// Whether the peer state being merged has changed anything so far.
     state_is_news: bool,
 }
 
@@ -44,7 +44,7 @@ impl Backlog {
         self.jobs.extend(jobs);
     }
 
-    /// Works for one slice of time. Returns whether something is left.
+    /// Works for one time slice. Returns whether work remains.
     pub(super) fn work(&mut self, shared: &GossipShared) -> bool {
         let now = shared.now();
         while let Some(job) = self.jobs.pop_front() {
@@ -58,7 +58,7 @@ impl Backlog {
         !self.jobs.is_empty()
     }
 
-    /// Does one piece of a job. Returns what is left of it.
+    /// Performs one step of a job and returns the remainder.
     fn step(&mut self, job: Job, store: &mut GossipStore, shared: &GossipShared, now: Now) -> Option<Job> {
         match job {
             Job::Messages { mut messages, _permit } => {
@@ -92,7 +92,7 @@ impl Backlog {
                     if ours {
                         shared.left_out.report(&shared.events, store, &state.left_out, room);
                     }
-                    // Who looks whether there is room wants no answer.
+                    // The periodic size check drops its receiver, so its state does not count as sent.
                     if answer.send(state.bytes.clone()).is_ok() {
                         store.state_sent(now, &state.bytes);
                     }

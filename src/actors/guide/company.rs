@@ -1,6 +1,5 @@
-//! Who takes part in a guided migration, as this node has seen them: the living, and those who lived a while ago.
-//! Members are forgotten half a minute after their death, and a node that is cut off would take the few that are left
-//! for all.
+//! Tracks the participants of a guided migration: live nodes and nodes that were recently live. Membership forgets a
+//! dead member after half a minute, so a partitioned node would otherwise mistake its side for the whole fleet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,21 +8,21 @@ use std::time::{Duration, Instant};
 use annulus_core::swim::Member;
 use annulus_core::wire::message::{MemberState, NodeName};
 
-/// For how long a node counts that is not seen any more.
+/// How long a missing node still counts as a participant.
 const REMEMBERED: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(crate) struct Company {
-    /// The members when they were last looked at.
+    /// The member list at the last update.
     list: Arc<[Arc<Member>]>,
-    /// Those who take part, and since when they are not seen, if so.
+    /// The participants, each with the time at which it went missing, if it did.
     known: BTreeMap<NodeName, Option<Instant>>,
-    /// When the first look was.
+    /// The time of the first update.
     begun: Option<Instant>,
 }
 
 impl Company {
-    /// Notes who lives, of all members in the order of their names. Costs something only when one of them changed.
+    /// Updates the participants from `members`, which is sorted by name. Returns immediately if the list is unchanged.
     pub(super) fn look(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) {
         self.begun.get_or_insert(now);
         if Arc::ptr_eq(&self.list, members) {
@@ -37,7 +36,7 @@ impl Company {
                     *gone = None;
                     member.reads_own_types()
                 }
-                // Who says goodbye does not live on elsewhere.
+                // A member that left cleanly cannot be running on the other side of a partition.
                 Some(member) if member.state == MemberState::Left => false,
                 _ => {
                     gone.get_or_insert(now);
@@ -49,22 +48,23 @@ impl Company {
         self.known.extend(live.map(|member| (member.name.clone(), None)));
     }
 
-    /// Who is not seen any more.
+    /// Returns the missing participants.
     pub(super) fn gone(&self) -> BTreeSet<String> {
         self.known.iter().filter(|(_, gone)| gone.is_some()).map(|(name, _)| name.to_string()).collect()
     }
 
-    /// Forgets who has not been seen for long.
+    /// Removes participants that have been missing for `REMEMBERED`.
     pub(super) fn forget(&mut self, now: Instant) {
         self.known.retain(|_, gone| gone.is_none_or(|since| now.saturating_duration_since(since) < REMEMBERED));
     }
 
-    /// Whether a node lives, or did until a while ago.
+    /// Returns whether a node is live or was recently live.
     pub(super) fn knows(&self, name: &str) -> bool {
         self.known.contains_key(&NodeName::from(name))
     }
 
-    /// Whether it is for this node to tidy up: one of all does, and it must have seen for long enough who lives.
+    /// Returns whether this node is responsible for cleanup. That is the first live participant by name, once it has
+    /// observed the membership for long enough.
     pub(super) fn tidies(&self, own: &str, now: Instant) -> bool {
         let first = self.known.iter().find(|(_, gone)| gone.is_none());
         first.is_some_and(|(name, _)| name.as_str() == own)
@@ -88,7 +88,7 @@ mod tests {
                 addr: WireIp::NONE,
                 port: 1,
                 meta: Bytes::new(),
-                // Grafana's say nothing of the kind.
+                // Grafana members announce no trailer.
                 announced: if *name == "mimir" { Bytes::new() } else { trailer.around(&Bytes::new()) },
                 incarnation: 1,
                 state: *state,

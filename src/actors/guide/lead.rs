@@ -1,4 +1,4 @@
-//! Leading a fleet: taking the next decision, and getting it into both stores.
+//! The migration leader: makes the next decision and writes it to both stores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::actors::ask::ask_once;
 use crate::actors::protocol::CompareStores;
 use crate::config::format_duration;
 
-/// How often everybody's first answer is looked for, and the pause in between: ten seconds.
+/// Number of polls for the nodes' first acknowledgements, and the interval between them: ten seconds in total.
 const ANSWERS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Gives the fleet a goal, and leads it from then on. Returns the decisions with this one.
+/// Sets the fleet's goal and makes this node the leader. Returns the decision chain including the new decision.
 pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result<Chain, String> {
     let _turn = shared.turn.lock().await;
     shared.learn_latest().await;
@@ -37,7 +37,7 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
             if back { "a later stage" } else { "an earlier stage" }
         ));
     }
-    // Only `first` leaves it empty.
+    // An empty issuer means that the epoch came from `first`, so this starts a migration.
     if epoch.issuer.is_empty() {
         if goal != stage && stage.toward(goal).is_none() {
             return Err(format!("the migration cannot go from {stage} to {goal}"));
@@ -51,15 +51,16 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
     let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
     let chain = issue(&shared, &id, Epoch { reason, canary, soak_ms, overrides, releases, ..epoch }).await?;
     let mut state = shared.state.lock();
-    // Whoever gives the order again gives the fleet its time again.
+    // Repeating an order restarts the leader's timeouts.
     (state.leads, state.leader) = (true, Leader::default());
     Ok(chain)
 }
 
-/// Waits until every node has said where it is, for a while: a move begins where all are.
+/// Waits a limited time for all nodes to report the stage of `epoch`. A migration starts only if all nodes are at the
+/// same stage.
 ///
 /// # Errors
-/// Who is elsewhere, or says nothing; and that this node sees too few to speak of all.
+/// Fails if some nodes are at another stage or have not reported, or if this node sees too few of the fleet.
 async fn all_are_at(shared: &GuideShared, epoch: &Epoch, overrides: &BTreeMap<String, String>) -> Result<(), String> {
     let here = epoch.stage.runtime(epoch.from, epoch.to);
     let is_here = |ack: &Ack| (Some(ack.primary), Some(ack.mirror)) == (here.primary, here.mirror_enabled);
@@ -85,7 +86,7 @@ async fn all_are_at(shared: &GuideShared, epoch: &Epoch, overrides: &BTreeMap<St
     ))
 }
 
-/// The decision by which a fleet has this goal, and the name of the one that it follows.
+/// Returns the id of the latest decision and a new decision that sets `goal`.
 fn follow_up(shared: &GuideShared, goal: Stage) -> Result<(EpochId, Epoch), String> {
     let state = shared.state.lock();
     let Some((id, latest)) = state.chain.latest() else {
@@ -93,9 +94,9 @@ fn follow_up(shared: &GuideShared, goal: Stage) -> Result<(EpochId, Epoch), Stri
     };
     let (is_ours, from, to) = (shared.is_ours(latest), latest.from, latest.to);
     match latest.stage {
-        // Of what was before nothing counts any more.
+        // The previous migration was released, so start a new one.
         _ if latest.is_released() => Ok((id.clone(), first(shared, id, goal))),
-        // Another move, or the same in the other direction.
+        // The previous migration is complete. Start one between other stores, or in the opposite direction.
         Stage::Clean if !is_ours || (shared.stores == (to, from) && goal < Stage::Sealed) => {
             Ok((id.clone(), first(shared, id, goal)))
         }
@@ -107,7 +108,7 @@ fn follow_up(shared: &GuideShared, goal: Stage) -> Result<(EpochId, Epoch), Stri
     }
 }
 
-/// The first decision of a move: the fleet is where this node is.
+/// Returns the first decision of a migration, which starts at this node's current stage.
 fn first(shared: &GuideShared, follows: &EpochId, goal: Stage) -> Epoch {
     let ((from, to), status) = (shared.stores, shared.mirror.status.load());
     Epoch {
@@ -128,7 +129,7 @@ fn first(shared: &GuideShared, follows: &EpochId, goal: Stage) -> Epoch {
     }
 }
 
-/// Takes the next decision, if it is time. Returns all of them then.
+/// Issues the next decision if one is due, and returns the resulting chain.
 pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
     let _turn = shared.turn.try_lock().ok()?;
     let (id, latest) = {
@@ -168,9 +169,9 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
             Ok(chain) => Some(chain),
             Err(error) => {
                 tracing::warn!(target: "annulus::migration", %error, "could not record the next migration decision; retrying");
-                // It is tried again; until then whoever watches has to know why nothing happens.
+                // The next turn retries. Until then, the status shows why there is no progress.
                 shared.state.lock().waits = vec![format!("the next decision to be recorded (last attempt: {error})")];
-                // Who decided meanwhile is seen at the next turn.
+                // If another node took over, the next turn detects it.
                 shared.learn_latest().await;
                 None
             }
@@ -178,7 +179,7 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
     }
 }
 
-/// The next decision, after a comparison of the stores where it needs one. `None`: that is tried again.
+/// Returns the next decision, comparing the stores first if it starts the seal. `None` means retry later.
 async fn checked(shared: &GuideShared, latest: &Epoch, next: Epoch) -> Option<Epoch> {
     if !begins_seal(latest, &next) {
         return Some(next);
@@ -188,10 +189,10 @@ async fn checked(shared: &GuideShared, latest: &Epoch, next: Epoch) -> Option<Ep
     Some(seal_or_stay(next, compared.as_deref().map_err(String::as_str)))
 }
 
-/// Writes a decision that follows the one of this name into both stores.
+/// Writes a decision that succeeds `follows` to both stores.
 ///
-/// Consul or etcd takes it only if nothing else was decided meanwhile. While they are out of reach it goes into gossip
-/// alone, where two may decide differently; nodes take care of that.
+/// Consul or etcd accepts it only if no newer decision exists. While that store is unreachable, the decision goes to
+/// gossip only. Two leaders may then issue conflicting decisions, which the followers resolve.
 async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<Chain, String> {
     let now = shared.env.now();
     let epoch = Epoch { issuer: shared.own.clone(), unix_ms: now.unix_millis(), ..epoch };
@@ -221,7 +222,7 @@ async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<
         Err(StoreError::Aborted(reason)) => return Err(reason),
         Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.kind())),
     }
-    // It counts from here on, whoever hears of it when.
+    // The decision is in effect from here on, regardless of when other nodes receive it.
     {
         let mut state = shared.state.lock();
         state.learn(&chain, now);

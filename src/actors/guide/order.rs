@@ -1,44 +1,45 @@
-//! What an operator asks of the node that is to lead.
+//! An operator's request to start, advance or roll back a guided migration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_core::guide::Stage;
 use serde::{Deserialize, Serialize};
 
-/// Where a fleet is to go, and how.
+/// A request to move the fleet to a stage of a guided migration. The node that receives it becomes the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GuideOrder {
-    /// The stage.
+    /// The target stage.
     pub goal: Stage,
-    /// Whether that is behind where the fleet is. An order is refused where it would go the other way than is meant.
+    /// Whether this is a rollback to an earlier stage. The order is rejected if `goal` lies in the other direction.
     #[serde(default)]
     pub back: bool,
-    /// Why; it is in the log.
+    /// Free text that is recorded in the migration log.
     #[serde(default)]
     pub reason: String,
-    /// Who flips before all others: ids of nodes.
+    /// Ids of the canary nodes, which flip before all others.
     #[serde(default)]
     pub canary: BTreeSet<String>,
-    /// For how many milliseconds they are watched before the others follow. Default: half a minute.
+    /// How long the canary nodes are observed before the others flip, in milliseconds. Default: 30 seconds.
     #[serde(default)]
     pub soak_ms: Option<u64>,
-    /// Gates that count as open, each with a reason.
+    /// Gates to treat as open, each mapped to the reason for the override.
     #[serde(default)]
     pub overrides: BTreeMap<String, String>,
-    /// Whether the runtime file counts again at the end.
+    /// Whether control returns to the runtime file once the goal is reached, which cancels the migration.
     #[serde(default)]
     pub releases: bool,
-    /// Whether nothing is decided: the order is only refused, or not, as it would be now.
+    /// Whether to only validate the order against the current state, without recording a decision.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_only: bool,
 }
 
 impl GuideOrder {
-    /// For how many milliseconds those who go first are watched, unless it is said.
+    /// The default for `soak_ms`.
     pub const SOAK_MS: u64 = 30_000;
 
-    /// All nodes at once, for no reason. To [`Stage::Wired`] the move is called off.
+    /// Creates an order for all nodes at once, with no canaries, overrides or reason. A goal of [`Stage::Wired`]
+    /// cancels the migration.
     #[must_use]
     pub fn to(goal: Stage) -> Self {
         let is_off = goal == Stage::Wired;

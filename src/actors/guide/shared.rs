@@ -1,4 +1,4 @@
-//! What outlives the guide actor.
+//! State that survives restarts of the guide actor.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,10 +24,10 @@ use crate::actors::protocol::{CompareStores, Runtime};
 use crate::config::durable;
 use crate::env::Env;
 
-/// The file in `node.data_dir` with the decision that this node follows.
+/// The file in `node.data_dir` that holds the decision that this node follows.
 const FILE: &str = "migration.json";
 
-/// How long a store may take to say what was decided.
+/// Timeout for reading or writing the decisions in one store.
 pub(super) const LOOK: Duration = Duration::from_secs(5);
 
 pub(crate) struct GuideShared {
@@ -35,16 +35,16 @@ pub(crate) struct GuideShared {
     pub(crate) own: String,
     /// The old store and the new one.
     pub(crate) stores: (StoreKind, StoreKind),
-    /// The store that keeps two from deciding differently, and gossip.
+    /// The store whose compare-and-swap prevents conflicting decisions (Consul or etcd), then gossip.
     pub(crate) sides: [SharedStore; 2],
     pub(crate) gossip: Arc<GossipShared>,
     /// The node's rings, which start after the guide.
     pub(crate) rings: OnceLock<Vec<JudgedRing>>,
-    /// Time between two beacons while a move is guided.
+    /// Interval between beacons during a guided migration.
     pub(crate) beacon_interval: Duration,
-    /// Where decisions are, in both.
+    /// The key of the decisions in both stores.
     pub(crate) key: String,
-    /// What the keys of answers begin with, in gossip.
+    /// The key prefix of the acknowledgements in gossip.
     pub(crate) answers: String,
     pub(crate) members: Arc<ArcSwap<Members>>,
     pub(crate) mirror: Arc<MirrorShared>,
@@ -53,9 +53,9 @@ pub(crate) struct GuideShared {
     pub(crate) events: EventHub,
     /// Whether there is a runtime file to wait for.
     pub(crate) has_file: bool,
-    /// Where what survives a restart is kept, if anywhere.
+    /// The directory for state that survives a process restart, if configured.
     pub(crate) data_dir: Option<PathBuf>,
-    /// Held by who takes a decision.
+    /// Held while this node makes a decision.
     pub(crate) turn: tokio::sync::Mutex<()>,
     pub(crate) state: Mutex<GuideState>,
 }
@@ -63,33 +63,33 @@ pub(crate) struct GuideShared {
 #[derive(Default)]
 pub(crate) struct GuideState {
     pub(crate) follower: Follower,
-    /// All decisions that were seen.
+    /// All decisions seen so far.
     pub(crate) chain: Chain,
-    /// What the runtime file says.
+    /// The settings from the runtime file.
     pub(crate) plain: Option<RuntimeMulti>,
-    /// Whether the stores were asked for decisions, or had their time.
+    /// Whether the initial read of the decisions has finished or timed out.
     pub(crate) looked: bool,
-    /// The last answer.
+    /// This node's last acknowledgement.
     pub(crate) said: Option<Ack>,
     /// Whether this node leads.
     pub(crate) leads: bool,
-    /// How long it has waited for the fleet.
+    /// The leader's timers for waiting on the fleet.
     pub(crate) leader: Leader,
-    /// Whom the fleet waits for, where this node leads.
+    /// The conditions that the migration is waiting for, if this node leads.
     pub(crate) waits: Vec<String>,
-    /// The last decision that this node, leading, gave to all others, and when.
+    /// The last decision that this node sent directly to all others as leader, and when.
     pub(crate) told: Option<(EpochId, Instant)>,
-    /// By how many milliseconds their clocks were ahead then, at least.
+    /// Lower bound on how far each node's clock was ahead at that time, in milliseconds.
     pub(crate) clocks: BTreeMap<String, i64>,
-    /// Who takes part, and who did until a while ago.
+    /// Current and recent participants.
     pub(crate) company: Company,
-    /// Whether this node says goodbye, and has no more to say.
+    /// Whether this node is leaving, and so writes no more acknowledgements.
     pub(crate) leaves: bool,
 }
 
 impl GuideState {
-    /// Where this node is to be, and what its mirror is to do there. `None` where nothing counts that was decided:
-    /// nothing was, the move was called off, or it was between other stores than this node has.
+    /// Returns this node's target stage and the mirror settings for it. Returns `None` if no decision applies: there is
+    /// none, the migration was cancelled, or it concerns other stores.
     pub(super) fn decided(&self, shared: &GuideShared) -> Option<(Stage, RuntimeMulti)> {
         let epoch = &self.follower.memory()?.epoch;
         let stage = self.follower.target(&shared.own).filter(|_| shared.is_ours(epoch))?;
@@ -102,7 +102,7 @@ impl GuideState {
 }
 
 impl GuideShared {
-    /// What an earlier life has left.
+    /// Loads the decision saved by an earlier run.
     pub(crate) fn remembered(data_dir: Option<&Path>, events: &EventHub) -> Follower {
         let Some(file) = data_dir.map(|directory| directory.join(FILE)) else { return Follower::default() };
         let read = match std::fs::read(&file) {
@@ -123,7 +123,7 @@ impl GuideShared {
         }
     }
 
-    /// Keeps the decision that this node follows for the next start.
+    /// Saves the decision that this node follows for the next start.
     pub(super) fn save(&self, memory: Option<&Memory>) {
         let (Some(directory), Some(memory)) = (&self.data_dir, memory) else { return };
         let (file, text) = (directory.join(FILE), serde_json::to_vec(memory).unwrap_or_default());
@@ -131,7 +131,7 @@ impl GuideShared {
         match durable::replace(&file, &text) {
             Ok(()) => self.events.clear("not_saved", &subject),
             Err(error) => {
-                // It would say what was true once.
+                // The existing file holds an outdated decision.
                 let _ = durable::set_aside(&file);
                 let text = format!(
                     "cannot save the current migration decision: {error}. Check the permissions and free space of \
@@ -142,7 +142,7 @@ impl GuideShared {
         }
     }
 
-    /// What both stores have, as far as they answer soon.
+    /// Returns the decision chains of the stores that respond within `limit`.
     pub(super) async fn look(&self, limit: Duration) -> Vec<Chain> {
         let read = async |side: &SharedStore| {
             let found = tokio::time::timeout(limit, side.get_latest(&self.key)).await.ok()?.ok().flatten()?;
@@ -152,14 +152,14 @@ impl GuideShared {
         one.into_iter().chain(other).collect()
     }
 
-    /// Takes up what both stores have.
+    /// Merges the decisions from both stores into the local chain.
     pub(super) async fn learn_latest(&self) {
         let found = self.look(LOOK).await;
         let (mut state, now) = (self.state.lock(), self.env.now());
         found.iter().for_each(|chain| state.learn(chain, now));
     }
 
-    /// Where this node is by what was decided; `None` where nothing of that counts.
+    /// Returns the stage that this node has reached, or `None` if no decision applies.
     pub(crate) fn stage(&self) -> Option<Stage> {
         let (status, state) = (self.mirror.status.load(), self.state.lock());
         let (target, _) = state.decided(self)?;
@@ -167,33 +167,33 @@ impl GuideShared {
         Some(reached(&status, target, (epoch.from, epoch.to)))
     }
 
-    /// Whether a decision is about a move between the two stores of this node, in either direction.
+    /// Returns whether a decision concerns this node's two stores, in either direction.
     pub(super) fn is_ours(&self, epoch: &Epoch) -> bool {
         let (one, other) = self.stores;
         [(one, other), (other, one)].contains(&(epoch.from, epoch.to))
     }
 
-    /// Tells gossip of decisions that it does not know.
+    /// Merges the locally known decisions into gossip.
     pub(super) async fn remind(&self) {
         let chain = self.state.lock().chain.clone();
         if chain.latest().is_some() {
-            // Whoever leads writes them as well.
+            // A failure is harmless: the leader writes them too.
             let _ = self.sides[1].join(&self.key, Value::new(chain)).await;
         }
     }
 
-    /// Where this node's answer is, in gossip.
+    /// Returns the gossip key of this node's acknowledgement.
     pub(super) fn own_answer(&self) -> String {
         format!("{}{}", self.answers, self.own)
     }
 
-    /// What a node answered last, as gossip has it.
+    /// Returns a node's latest acknowledgement from gossip.
     async fn answer_of(&self, node: &str) -> Option<Ack> {
         let found = self.sides[1].get(&format!("{}{node}", self.answers)).await.ok().flatten()?;
         found.value.downcast_ref::<LwwRegister<Ack>>()?.get().cloned()
     }
 
-    /// Writes this node's answer, as it is now.
+    /// Writes this node's current acknowledgement.
     pub(super) async fn answer(&self) {
         let (key, now) = (self.own_answer(), self.env.now());
         let Some(answer) = self.state.lock().said.clone() else { return };
@@ -205,9 +205,9 @@ impl GuideShared {
             CasAction::Write(Value::new(register))
         };
         let is_written = self.sides[1].cas(&key, Box::new(write)).await.is_ok();
-        // An answer that was removed comes back instead of this one when our clock was ahead then.
+        // A deleted acknowledgement can win over this one if the local clock was ahead when it was written.
         if !is_written || self.answer_of(&self.own).await.as_ref() != Some(&answer) {
-            // Said again at the next turn, and dated after what is there.
+            // The next turn rewrites it, with a timestamp after the stored one.
             let mut state = self.state.lock();
             if state.said.as_ref() == Some(&answer) {
                 state.said = None;
@@ -215,7 +215,8 @@ impl GuideShared {
         }
     }
 
-    /// Takes this node's answer away, as it leaves. What cannot be removed now others remove: see [`Self::tidy`].
+    /// Deletes this node's acknowledgement when it leaves. If that fails, another node deletes it later; see
+    /// [`Self::tidy`].
     pub(crate) async fn leave(&self, limit: Duration) {
         {
             let mut state = self.state.lock();
@@ -227,12 +228,12 @@ impl GuideShared {
         }
     }
 
-    /// Forgets who has been gone for long, and removes what they answered, where that is for this node to do. One that
-    /// lives on out of sight sees that its answer is gone when it is back, and says it again.
+    /// Forgets long-missing participants and, if this node is responsible for cleanup, deletes their acknowledgements.
+    /// A node that was only partitioned notices the deletion when it reconnects and rewrites its acknowledgement.
     pub(super) async fn tidy(&self) {
         let tidies = {
             let (mut state, now) = (self.state.lock(), self.env.instant());
-            // Whoever leads waits for those it has lost, however long that takes.
+            // The leader waits for missing nodes indefinitely.
             if !state.leads {
                 state.company.forget(now);
             }
@@ -245,13 +246,13 @@ impl GuideShared {
             let node = key.strip_prefix(&self.answers).unwrap_or_default();
             let is_known = self.state.lock().company.knows(node);
             if !is_known {
-                // If it fails, there is a next time.
+                // The next cleanup retries a failed deletion.
                 let _ = self.sides[1].delete(&key).await;
             }
         }
     }
 
-    /// Who lives, and what they answered last; and who is not seen any more.
+    /// Returns the live nodes with their latest acknowledgements, and the missing participants.
     pub(crate) async fn fleet(&self) -> Fleet {
         let members = self.members.load_full();
         let gone = {
@@ -271,7 +272,7 @@ impl GuideShared {
         }
         let mut state = self.state.lock();
         if !state.leads {
-            // Only the leader measures them.
+            // Only the leader measures clock offsets.
             state.clocks.clear();
         }
         let latest = state.chain.latest().map(|(_, epoch)| epoch);

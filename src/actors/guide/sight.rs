@@ -1,4 +1,4 @@
-//! What a node sees beside its two stores, for the gates of a guided move: its rings, its members, its readiness.
+//! Evaluates the migration gates that depend on the node's rings, members and readiness rather than on its stores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::problems::Severity;
 use crate::actors::shadow::ShadowRing;
 
-/// How often a node looks whether it is where it is to be, and whoever leads at the answers.
+/// Interval at which a node checks its own progress, and the leader checks the acknowledgements.
 pub(super) const PERIOD: Duration = Duration::from_millis(500);
 
 /// A ring of the node, with its gates.
@@ -24,7 +24,7 @@ pub(crate) struct JudgedRing {
     pub(crate) gates: Mutex<RingGates>,
 }
 
-/// The gates that are closed now and are not the multi store's.
+/// Returns the closed gates, excluding those that the multi store evaluates.
 pub(super) fn closed(
     own: &str,
     rings: &[JudgedRing],

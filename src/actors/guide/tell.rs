@@ -1,5 +1,5 @@
-//! The leader gives each decision to every node directly, as a write with a concern: it need not wait for gossip, and
-//! each confirmation says what time it is at the node.
+//! Sends each decision from the leader directly to every node, as a write that requires confirmation. This avoids the
+//! gossip delay, and each confirmation carries the node's clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use annulus_core::kv::Value;
 use super::shared::GuideShared;
 use crate::actors::protocol::SayInShort;
 
-/// How often a node is told, and how long its confirmation is waited for each time. The silent hear it from the stores.
+/// Attempts per node, and the confirmation timeout of each. Nodes that do not confirm get the decision from the stores.
 const ATTEMPTS: u32 = 3;
 const WAIT: Duration = Duration::from_millis(250);
 
-/// While the fleet is asked, clocks are compared again after this time: somebody may have set them.
+/// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// Tells all nodes of a decision, if that is due, and notes how far their clocks are off.
+/// Sends a decision to all nodes if that is due, and records their clock offsets.
 pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
     if !is_due(shared, id, epoch) {
         return;
@@ -37,7 +37,7 @@ pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
         while !silent.is_empty() {
             let Ok(Some(kept)) = tokio::time::timeout_at(deadline, confirmations.recv()).await else { break };
             if silent.remove(&kept.by) {
-                // A right clock was read between question and answer, however slow the network is.
+                // A correct clock reads a time between sending and receiving, regardless of network delay.
                 let nearest = kept.unix_millis.min(shared.env.now().unix_millis()).max(sent);
                 shared.state.lock().clocks.insert(kept.by.to_string(), kept.unix_millis.saturating_sub(nearest));
             }

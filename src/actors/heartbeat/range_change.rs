@@ -1,29 +1,29 @@
-//! The keys that change hands, as one node sees it.
+//! Changes in key ownership, from the view of one node.
 
 use std::sync::Arc;
 
 use annulus_core::ring::{RangeMove, Shift, Snapshot};
 
-/// What a node gained and lost between two snapshots of a ring.
+/// The key ranges that a node gained and lost between two snapshots of a ring.
 #[derive(Clone, Debug)]
 pub struct RangeChange {
-    /// The ring as it was.
+    /// The ring before the change.
     pub before: Arc<Snapshot>,
-    /// The ring as it is. Whoever keeps it can go on from there: [`ranges_since`](crate::RingHandle::ranges_since).
+    /// The ring after the change. Pass it to [`ranges_since`](crate::RingHandle::ranges_since) to continue from here.
     pub snapshot: Arc<Snapshot>,
     /// The id of this node's instance.
     pub id: Arc<str>,
-    /// What changed for it, in the order of keys, with the replicas before and after. Never empty.
+    /// The affected ranges in key order, each with its replicas before and after. Never empty.
     pub moves: Vec<RangeMove>,
 }
 
 impl RangeChange {
-    /// The keys that this node is a replica of now, and was not; each with those who were.
+    /// Returns the ranges for which this node became a replica. Each lists the previous replicas.
     pub fn gained(&self) -> impl Iterator<Item = &RangeMove> {
         self.with(Shift::Gained)
     }
 
-    /// The keys that it is no replica of any more, each with those who are.
+    /// Returns the ranges for which this node stopped being a replica. Each lists the new replicas.
     pub fn lost(&self) -> impl Iterator<Item = &RangeMove> {
         self.with(Shift::Lost)
     }

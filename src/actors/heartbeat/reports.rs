@@ -1,4 +1,4 @@
-//! What the heartbeat actor reports of its instance when something is wrong, in words.
+//! The problems that the heartbeat actor raises about its instance.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 use crate::config::RingConfig;
 
-/// How long something stays on the list that happened once.
+/// Lifetime of a problem raised for a one-off event.
 const ONCE: Duration = Duration::from_secs(10 * 60);
 
-/// The code of a store that answers reads and does not take our heartbeat.
+/// Problem code: the store serves reads but rejects this node's heartbeat.
 const REFUSES_WRITES: &str = "primary_refuses_writes";
 
-/// The code of a node that does not know yet into which store its heartbeat belongs.
+/// Problem code: the node does not know yet which store is primary.
 const FILE_AWAITED: &str = "runtime_file_awaited";
 
-/// The tokens that were read at the start; none where that failed.
+/// Returns the tokens loaded at startup. If loading failed, raises a problem and returns no tokens.
 pub(in crate::actors) fn loaded(
     events: &EventHub,
     ring: &RingConfig,
@@ -50,7 +50,7 @@ pub(in crate::actors) fn loaded(
     tokens
 }
 
-/// Tokens were drawn anew.
+/// Reports that conflicting tokens were regenerated.
 pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
     let file = shared.tokens_file.as_ref().map_or(String::new(), |path| format!(" (tokens file {})", path.display()));
     let text = format!(
@@ -63,7 +63,7 @@ pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
     shared.events.raise_for(ONCE, "tokens_redrawn", &shared.ring, Severity::Warning, text);
 }
 
-/// What the application had to do was not done in time.
+/// Reports that the hand-over timed out.
 pub(super) fn hand_over_late(shared: &HeartbeatShared) {
     let limit = humantime::format_duration(shared.config.hand_over.unwrap_or_default());
     let text = format!(
@@ -74,7 +74,7 @@ pub(super) fn hand_over_late(shared: &HeartbeatShared) {
     shared.events.raise_for(ONCE, "hand_over_late", &shared.ring, Severity::Warning, text);
 }
 
-/// The application's code panicked over it.
+/// Reports that the hand-over callback panicked.
 pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error: &dyn std::error::Error) {
     let what = if leaving { "sending the data of a leaving instance" } else { "fetching or sending data" };
     let text = format!(
@@ -84,7 +84,7 @@ pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error:
     shared.events.raise_for(ONCE, "hand_over_panicked", &shared.ring, Severity::Warning, text);
 }
 
-/// Somebody else writes our entry.
+/// Reports that another process writes this instance's entry.
 pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
     let config = &shared.config;
     let theirs = if addr == config.addr {
@@ -102,12 +102,12 @@ pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
         false => ("entry_overwritten", "id_taken", Severity::Warning),
     };
     shared.events.clear(over, &shared.ring);
-    // It writes at least once in a heartbeat period, and so do we; our periods may differ.
+    // Both processes write at least once per heartbeat period, but their periods may differ.
     let lasts = config.rival_window().max(3 * config.heartbeat_period);
     shared.events.raise_for(lasts, code, &shared.ring, severity, text);
 }
 
-/// Who was forgotten, and who was not and why.
+/// Logs the instances that auto-forget removed, and reports those that it held back.
 pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
     if !findings.forgotten.is_empty() {
         tracing::info!(ring = %shared.ring, forgotten = %findings.forgotten.join(", "), "removed long-dead instances from the ring (auto-forget)");
@@ -143,7 +143,7 @@ pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Fin
     shared.events.raise("auto_forget_held_back", &shared.ring, Severity::Warning, text);
 }
 
-/// The tokens were written to their file, or not.
+/// Reports the result of saving the tokens.
 pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Result<()>) {
     let subject = path.display().to_string();
     match result {
@@ -161,16 +161,16 @@ pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Res
     }
 }
 
-/// The store takes our heartbeats, or is out of reach, which others report.
+/// Clears the write problems. Also called when the store is unreachable, which the ring watcher reports.
 pub(super) fn writes_taken(shared: &HeartbeatShared) {
     shared.events.clear(REFUSES_WRITES, &shared.ring);
     shared.events.clear(FILE_AWAITED, &shared.ring);
 }
 
-/// Our heartbeat waits in this node, and has not gone to a store.
+/// Reports that the heartbeat is held back locally and has not reached a store.
 pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
     shared.events.clear(REFUSES_WRITES, &shared.ring);
-    // A restore tells of itself, and what was decided about a guided migration is known in a moment.
+    // A restore is reported separately, and the decisions of a guided migration arrive shortly.
     if status.restore.is_some() || !shared.has_runtime_file {
         return shared.events.clear(FILE_AWAITED, &shared.ring);
     }
@@ -183,8 +183,8 @@ pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
     shared.events.raise(FILE_AWAITED, &shared.ring, Severity::NotReady, text);
 }
 
-/// The store answers reads, and our heartbeat with this. Where nobody else's arrives either, time has stood still for
-/// so long.
+/// Reports that the store serves reads but fails heartbeats with `answer`. `stopped_for` is how long the health clock
+/// has been suspended, if no other node's heartbeats arrive either.
 pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for: Option<Duration>) {
     shared.events.clear(FILE_AWAITED, &shared.ring);
     let (severity, text) = if let Some(stopped_for) = stopped_for {

@@ -1,4 +1,4 @@
-//! What outlives a heartbeat actor.
+//! State that survives restarts of a heartbeat actor.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,32 +21,32 @@ use crate::actors::ring_watcher::shared::RingShared;
 use crate::env::Env;
 use crate::histogram::Histogram;
 
-/// The application's code that fetches and gives away data.
+/// The application's callback that fetches and sends data when key ownership changes.
 pub(crate) type HandOver = Arc<dyn Fn(RangeChange) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// How this node's instance is doing in a ring.
+/// The status of this node's instance in a ring.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct OwnInstance {
-    /// Its state; PENDING before it was registered.
+    /// The instance's state; `PENDING` until it is registered.
     pub state: InstanceState,
-    /// How many tokens it holds.
+    /// Number of tokens that the instance holds.
     pub tokens: usize,
-    /// Why it is not ready to serve; absent when it is.
+    /// The reason why the instance is not ready to serve, or `None` if it is ready.
     pub not_ready: Option<String>,
-    /// Heartbeats that the store acknowledged.
+    /// Number of heartbeats that the store acknowledged.
     pub heartbeats: u64,
-    /// What the store said last, when that was an error.
+    /// The error of the last write to the store, if it failed.
     pub last_error: Option<String>,
 }
 
-/// The upper ends of the buckets in which dskit counts how long an instance takes to leave, in seconds.
+/// Upper bounds of dskit's histogram buckets for an instance's shutdown duration, in seconds.
 const SHUTDOWNS: &[f64] = &[10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 640.0, 1280.0];
 
-/// What is counted of an instance's life.
+/// Lifecycle metrics of an instance.
 pub(crate) struct LifeCounts {
-    /// Heartbeats that were tried, whether the store took them or not.
+    /// Attempted heartbeats, including failed ones.
     pub(crate) tried: AtomicU64,
-    /// How long the application took to give its data away before the instance left: where it was ready, and where not.
+    /// Duration of the final hand-over: index 0 if it completed, index 1 if it did not.
     pub(crate) gave_away: [Histogram; 2],
 }
 
@@ -56,47 +56,47 @@ impl Default for LifeCounts {
     }
 }
 
-/// What outlives the actor.
+/// State that survives restarts of the actor.
 pub(crate) struct HeartbeatShared {
     pub(crate) env: Env,
     pub(crate) ring: String,
     pub(crate) key: String,
-    /// The ring as lookups see it, and the time by which it is judged.
+    /// The ring snapshot used by lookups, and its health clock.
     pub(crate) view: Arc<RingShared>,
     pub(crate) config: LifecycleConfig,
     pub(crate) tokens_file: Option<PathBuf>,
-    /// Tokens that are not in the file yet.
+    /// Tokens that have not been saved to the file yet.
     pub(crate) unsaved: Mutex<Option<Vec<u32>>>,
-    /// The members of the gossip cluster, if there is one: what it knows of the dead.
+    /// The gossip members, if the node gossips. Auto-forget uses them to confirm that an instance is dead.
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
     pub(crate) store: SharedStore,
-    /// What holds writes back while it is not known which of two stores is primary; `None` with one store.
+    /// The mirror, which holds writes back until the primary is known; `None` with a single store.
     pub(crate) mirror: Option<Arc<MirrorShared>>,
-    /// Whether there is a runtime file that says so.
+    /// Whether a runtime file is configured, which can select the primary.
     pub(crate) has_runtime_file: bool,
     pub(crate) own: ArcSwap<OwnInstance>,
     pub(crate) events: EventHub,
     pub(crate) durable: Mutex<Option<LifecycleDurable>>,
-    /// What the application does while the instance joins and leaves.
+    /// The application's hand-over callback.
     pub(crate) hand_over: Option<HandOver>,
-    /// The ring that the application was last told of. Locked while it is being told.
+    /// The snapshot last passed to the callback. Locked while the callback runs.
     pub(crate) held: tokio::sync::Mutex<Option<Arc<Snapshot>>>,
-    /// Ends what it does now.
+    /// Aborts the running hand-over.
     pub(crate) handing_over: Mutex<Option<AbortHandle>>,
     /// How the node ended, once it has.
     pub(crate) exit: watch::Receiver<Option<Exit>>,
-    /// How the goodbye ended, once it has: what could not be written, and why.
+    /// The result of leaving the ring, once finished. An error names the write that failed and the cause.
     pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
     pub(crate) counts: LifeCounts,
 }
 
 impl HeartbeatShared {
-    /// This, or 0 once our instance has said goodbye.
+    /// Returns `count`, or 0 once the instance has left.
     pub(crate) fn unless_left(&self, count: usize) -> usize {
         if self.finished.borrow().is_some() { 0 } else { count }
     }
 
-    /// Whether our instance takes reads only.
+    /// Returns whether the instance is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         self.finished.borrow().is_none()
             && self.durable.lock().as_ref().is_some_and(|durable| durable.entry().read_only)

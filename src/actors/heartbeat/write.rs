@@ -1,4 +1,4 @@
-//! Writing our instance into the ring.
+//! Writes this node's instance to the ring.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use parking_lot::Mutex;
 
 use super::shared::HeartbeatShared;
 
-/// Longest wait for the store in one attempt; the lifecycle itself retries.
+/// Maximum timeout of one write attempt. The lifecycle core handles retries.
 const ATTEMPT: Duration = Duration::from_secs(10);
 
-/// A store that works may take this long, however soon heartbeats are missed.
+/// Minimum timeout of one attempt. A healthy store may need this long, however short the heartbeat timeout is.
 const SHORTEST_ATTEMPT: Duration = Duration::from_secs(2);
 
-/// What a callback saw when it ran last.
+/// The results of the CAS callback's last run.
 #[derive(Default)]
 struct Seen {
-    /// Our instance, as it was to be stored.
+    /// This node's instance as it was to be stored.
     own: Option<Instance>,
     findings: Findings,
 }
 
-/// Has an edit of our instance written. Returns our instance as it is stored now, and what was found in the ring.
+/// Applies an edit to this node's instance. Returns the stored instance and the edit's findings about the ring.
 pub(super) async fn write(
     shared: Arc<HeartbeatShared>,
     edit: Edit,
@@ -44,7 +44,7 @@ pub(super) async fn write(
             edited.map_or(CasAction::Keep, |desc| CasAction::Write(Value::new(desc)))
         })
     };
-    // There must be time for another attempt before the heartbeat is missed.
+    // Leave time for another attempt before the heartbeat timeout.
     let patience = (shared.config.heartbeat_timeout / 3).clamp(SHORTEST_ATTEMPT, ATTEMPT);
     let late = StoreError::Timeout { store: shared.store.kind(), after: patience };
     let written = tokio::time::timeout(patience, shared.store.cas(&shared.key, callback)).await.unwrap_or(Err(late));

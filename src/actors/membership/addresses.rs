@@ -1,4 +1,4 @@
-//! Reports addresses that members are given and nobody, or only one host, can dial.
+//! Reports advertised addresses that cannot be dialed, or only from the same host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -10,15 +10,15 @@ use crate::actors::events::EventHub;
 use crate::actors::members::Members;
 use crate::actors::problems::Severity;
 
-/// Most members that are reported one by one. Anybody can announce any number of names.
+/// Maximum members reported individually. A sender can announce any number of names.
 const MOST: usize = 16;
 
-/// How long a refused announcement is reported. Whoever has such an address says so again with every push/pull.
+/// Lifetime of the `undialable_member` problem. The member repeats its address with every push/pull.
 const LASTS: Duration = Duration::from_secs(150);
 
 const LOOPBACK: &str = "advertises_loopback";
 
-/// What is on the list of problems.
+/// The members for which problems are currently raised.
 #[derive(Debug, Default)]
 pub(super) struct AddressReports {
     undialable: BTreeMap<String, Instant>,
@@ -26,7 +26,7 @@ pub(super) struct AddressReports {
 }
 
 impl AddressReports {
-    /// An announcement was refused for its address.
+    /// Reports an announcement that was rejected because of its address.
     pub(super) fn undialable(&mut self, now: Instant, events: &EventHub, alive: &Alive, reason: &'static str) {
         self.undialable.retain(|_, at| now.saturating_duration_since(*at) < LASTS);
         let name = alive.node.to_string();
@@ -46,7 +46,7 @@ impl AddressReports {
         self.undialable.insert(name, now);
     }
 
-    /// Looks for members, ourselves among them, that announce an address of the loopback interface.
+    /// Reports members, including this node, that advertise a loopback address in a cluster that spans hosts.
     pub(super) fn loopback(
         &mut self,
         events: &EventHub,

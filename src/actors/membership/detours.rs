@@ -1,4 +1,4 @@
-//! Reports members whose packets do not get through, although they are alive by other ways.
+//! Reports live members that answer probes only by a fallback, which means that direct packets are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,30 +9,30 @@ use annulus_core::wire::message::NodeName;
 use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
-/// How many probes in a row must have been answered by a detour: any packet may get lost.
+/// Consecutive fallback probes before a member is reported. A single lost packet is normal.
 const ENOUGH: u32 = 2;
 
-/// Most members that are reported one by one.
+/// Maximum members reported individually.
 const MOST: usize = 16;
 
-/// It is over when it was not seen again for this long, at least: as long as a round of probes of all members may take.
+/// Minimum lifetime of the problem. It must cover a full round of probes of all members.
 const LASTS: Duration = Duration::from_secs(300);
 
-/// What is on the list of problems.
+/// The problems that are currently raised.
 #[derive(Debug, Default)]
 pub(super) struct DetourReports {
     problems: BTreeSet<(&'static str, String)>,
-    /// How many probes took a detour, and how many members were on one, at the last look.
+    /// The number of fallback probes and of affected members at the last check.
     seen: (u64, usize),
 }
 
 impl DetourReports {
-    /// Whether nothing happened since the last look; `probes` is how many took a detour so far.
+    /// Returns whether nothing changed since the last call. `probes` is the total number of fallback probes.
     pub(super) fn is_up_to_date(&mut self, probes: u64, detours: &BTreeMap<NodeName, Detour>) -> bool {
         std::mem::replace(&mut self.seen, (probes, detours.len())) == self.seen
     }
 
-    /// Looks at the members as they are now. `others` is how many live ones there are besides `own`.
+    /// Raises and clears the problems. `others` is the number of live members other than `own`.
     pub(super) fn look(
         &mut self,
         events: &EventHub,
@@ -50,7 +50,7 @@ impl DetourReports {
                 .filter(|(_, detour)| detour.way == way && detour.times >= ENOUGH)
                 .map(|(name, _)| name)
                 .collect();
-            // Nobody but us is the common cause of many.
+            // If most members are affected, this node is the likely cause.
             if names.len() >= 2 && 2 * names.len() > others {
                 let text = own_fault(way, names.len(), others);
                 events.raise_for(lasts, code, own.as_str(), Severity::Warning, text);

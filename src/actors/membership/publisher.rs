@@ -1,4 +1,4 @@
-//! When which part of the membership core is shown to others.
+//! Publishes snapshots of the membership core's state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,32 +11,32 @@ use super::shared::MembershipShared;
 use crate::actors::members::Members;
 use crate::actors::protocol::RebroadcastOwn;
 
-/// How long what is shown may be out of date when no member changes.
+/// Maximum staleness of the published counters while no member changes.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The same for labels: an idle node hears of an address that it had no packet of yet for as many seconds as there are
-/// members.
+/// Maximum staleness of the published labels. It is longer because an idle node keeps seeing new addresses for about as
+/// many seconds as there are members.
 const LABELS_PERIOD: Duration = Duration::from_secs(5);
 
-/// How often what was refused since the last time is written to the log, in one line: strangers must not fill it.
+/// Interval at which rejections are logged as one summary line, so that unknown peers cannot flood the log.
 const REFUSALS_LOGGED: Duration = Duration::from_secs(60);
 
 /// Publishes the members of one core.
 pub(super) struct Publisher {
     shared: Arc<MembershipShared>,
-    /// The core's count of changes when the members were last published, and when the rest was last looked at.
+    /// The core's change counter at the last publication, and the time of the last staleness check.
     published: (u64, Instant),
-    /// The members then.
+    /// The last published member list.
     list: Arc<[Arc<Member>]>,
-    /// The core's count of changes of labels when they were last published, and when that was.
+    /// The core's label change counter at the last publication, and the time of that publication.
     labels: (u64, Instant),
-    /// What had been refused when that was last looked at for the log, and when that was.
+    /// The rejection counts at the last log summary, and its time.
     pub(super) logged: (BTreeMap<&'static str, u64>, Instant),
-    /// Whether somebody understands what only Annulus has.
+    /// Whether any live peer supports Annulus's own value types.
     pub(super) is_understood: bool,
-    /// States of peers that the store had no room for.
+    /// Peer states dropped because the store was overloaded.
     pub(super) states_dropped: u64,
-    /// Updates of peers that it had no room for.
+    /// Peer updates dropped because the store was overloaded.
     pub(super) updates_dropped: u64,
 }
 
@@ -45,7 +45,7 @@ impl Publisher {
         let now = shared.env.instant();
         Self {
             shared,
-            // As no core counts, so that the first time is a change.
+            // No core reaches this count, so the first check always publishes.
             published: (u64::MAX, now),
             list: Arc::default(),
             labels: (0, now),
@@ -56,17 +56,17 @@ impl Publisher {
         }
     }
 
-    /// How many live members there are besides this node.
+    /// Returns the number of other live members.
     pub(super) fn others(&self) -> usize {
         let own = &self.shared.local.name;
         self.list.iter().filter(|member| member.is_live() && member.name != *own).count()
     }
 
-    /// Shows members at once, and the rest at most once a period. That changes by what passes through the actor only,
-    /// so an idle node has nothing to wake for. Returns whether a member changed.
+    /// Publishes member changes immediately and other changes at most once per period. All state changes pass through
+    /// the actor, so an idle node needs no timer for this. Returns whether a member changed.
     pub(super) fn publish_changes(&mut self, swim: &Swim) -> bool {
         let now = self.shared.env.instant();
-        // First, as it must not wait for a second in which no member changes.
+        // Do this first, so that constant member changes cannot postpone it.
         if now.saturating_duration_since(self.logged.1) >= REFUSALS_LOGGED {
             self.logged.1 = now;
             self.log_refusals(swim);
@@ -85,7 +85,7 @@ impl Publisher {
         false
     }
 
-    /// Whether anything but the members is shown otherwise than it is.
+    /// Returns whether any published value other than the member list is stale.
     fn is_outdated(&self, swim: &Swim, now: Instant) -> bool {
         let shown = self.shared.members.load();
         shown.health_score != swim.health_score()
@@ -100,7 +100,7 @@ impl Publisher {
             || (self.labels.0 != swim.label_changes() && now.saturating_duration_since(self.labels.1) >= LABELS_PERIOD)
     }
 
-    /// Shows everything as it is now.
+    /// Publishes the complete current state.
     pub(super) fn publish(&mut self, swim: &Swim) {
         if swim.changes() != self.published.0 {
             let mut list = swim.members();
@@ -113,7 +113,7 @@ impl Publisher {
             let was_understood = std::mem::replace(&mut self.is_understood, is_understood);
             let is_news = is_understood && !was_understood;
             if let Some(store) = self.shared.store.get().filter(|_| is_news) {
-                // Until now nobody was told of it.
+                // Values of Annulus's own types have not been sent to any peer so far.
                 store.rebroadcast.do_send(RebroadcastOwn);
             }
             let live = self.list.iter().filter(|member| member.is_live());
@@ -141,7 +141,7 @@ impl Publisher {
         *self.shared.had_left.lock() = Some(swim.has_left());
     }
 
-    /// Everything that was refused or dropped, by reason.
+    /// Returns the counts of rejected and dropped input, by reason.
     fn refused(&self, swim: &Swim) -> BTreeMap<&'static str, u64> {
         let stats = swim.stats();
         let mut refused = stats.packets_refused.clone();

@@ -1,4 +1,4 @@
-//! What others ask of the membership actor.
+//! The membership actor's request handlers.
 
 use actix::{Context, Handler};
 use annulus_core::swim::MAX_APPLICATION_META;
@@ -14,7 +14,7 @@ use crate::actors::protocol::{
     SetSeeds, StreamRequest, Unheard,
 };
 
-/// Checks of a label at the same time. Each pings every member.
+/// Maximum concurrent label checks. Each one pings every member.
 const MAX_CHECKS: usize = 4;
 
 impl Handler<StreamRequest> for Membership {
@@ -24,7 +24,7 @@ impl Handler<StreamRequest> for Membership {
         let (id, answer) = self.inbound.enter();
         let (exchange, StreamRequest { from, label, message }) = (ExchangeId(INBOUND | id), request);
         self.input(Input::StreamRequest { exchange, from, label, message }, ctx);
-        // A request that is not answered at once stays only as long as somebody waits for it.
+        // Drop pending requests whose streams have stopped waiting.
         self.inbound.forget_gone();
         answer
     }
@@ -66,7 +66,7 @@ impl Handler<BroadcastUpdates> for Membership {
 
     fn handle(&mut self, BroadcastUpdates(broadcasts): BroadcastUpdates, ctx: &mut Context<Self>) -> Self::Result {
         let now = self.shared.env.now();
-        // Where nobody understands it, nobody misses it.
+        // An update that no peer can decode does not count as unsent.
         let is_understood = self.publisher.is_understood;
         let own = broadcasts.iter().any(|broadcast| broadcast.local && (!broadcast.only_ours || is_understood));
         for broadcast in broadcasts {
@@ -125,7 +125,7 @@ impl Handler<ChangeKeys> for Membership {
     }
 }
 
-/// Changes a keyring. Returns what was done, and to the key of which id.
+/// Applies a change to the keyring. Returns a description for the log and the key's id.
 fn apply(change: &ChangeKeys, keyring: &mut Keyring) -> Result<(&'static str, String), KeyChangeError> {
     if keyring.is_empty() {
         return Err(KeyChangeError::NotEncrypted);
@@ -179,7 +179,7 @@ impl Handler<SetMeta> for Membership {
             }
             said.trailer.around(&said.application)
         };
-        // Published with this, so a core that takes over says it too.
+        // This also publishes the metadata, so a core restored after a crash announces it too.
         self.input(Input::UpdateMeta(meta), ctx);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What outlives the membership actor.
+//! State that survives restarts of the membership actor.
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
@@ -22,54 +22,55 @@ use crate::actors::strangers::Strangers;
 use crate::env::Env;
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 
-/// What outlives the actor.
+/// State that survives restarts of the actor.
 pub(crate) struct MembershipShared {
     pub(crate) env: Env,
     pub(crate) config: SwimConfig,
-    /// Takes the place of the options in `config`, which are those at the start.
+    /// The current wire options. They supersede the startup options in `config`.
     pub(crate) wire: Arc<WireOptions>,
     pub(crate) local: LocalNode,
-    /// What is announced about this node now.
+    /// The metadata that this node currently announces.
     pub(crate) said: Mutex<Said>,
     pub(crate) queue: Arc<PacketQueue>,
-    /// Takes our packets, and knows who the members are: they may send more than strangers.
+    /// Sends packets. It is also given the members' addresses, which get higher rate limits than unknown peers.
     pub(crate) network: Arc<dyn Transport>,
-    /// What peers' states and updates may take while they wait for the store.
+    /// Memory budget for peers' states and updates that are queued for the store.
     pub(crate) states: ByteBudget,
     pub(crate) members: Arc<ArcSwap<Members>>,
-    /// Whether some of them do not understand few bytes: the store looks at it.
+    /// Whether some members do not support the compact encoding. Read by the store.
     pub(crate) whole_wanted: Arc<AtomicBool>,
     pub(crate) events: EventHub,
-    /// Opens streams to others.
+    /// Opens outbound streams.
     pub(crate) streams: OnceLock<Recipient<OpenStream>>,
     pub(crate) store: OnceLock<StoreRecipients>,
-    /// Whether the core before this one had left; `None` when there was none. Its members are those published.
+    /// Whether the previous core had left the cluster; `None` if there was no previous core. Its members are in
+    /// `members`.
     pub(crate) had_left: Mutex<Option<bool>>,
     /// Names of peers to join, as configured.
     pub(crate) join_members: Vec<String>,
-    /// Names of those to contact later on, where they are others.
+    /// Seed names for rejoining, if they differ from `join_members`.
     pub(crate) rejoin_members: Vec<String>,
-    /// The DNS server to ask for SRV records, where it is not the system's.
+    /// The DNS server for SRV lookups, if it is not the system's.
     pub(crate) dns_server: Option<SocketAddr>,
     pub(crate) join: JoinPolicy,
-    /// What became of each seed.
+    /// The status of each seed.
     pub(crate) book: SeedBook,
-    /// Whose gossip is refused.
+    /// Peers whose gossip is rejected.
     pub(crate) strangers: Arc<Strangers>,
     pub(crate) seeds: Mutex<Vec<SocketAddr>>,
-    /// Whether the first attempt to join is over. Before that the store takes no writes: an instance that registered
-    /// in an empty store would draw new tokens although the cluster still knows its old ones.
+    /// The state of the first join attempt. The store accepts no writes until it has finished: an instance that
+    /// registered in an empty store would generate new tokens although the cluster still has its old ones.
     pub(crate) joined: watch::Sender<JoinState>,
 }
 
-/// What is announced about this node.
+/// The metadata that this node announces.
 #[derive(Debug, Default)]
 pub(crate) struct Said {
     pub(crate) application: Bytes,
     pub(crate) trailer: Trailer,
 }
 
-/// The gossip store, as far as the membership actor talks to it.
+/// The membership actor's channels to the gossip store.
 pub(crate) struct StoreRecipients {
     pub(crate) updates: Recipient<UserMessages>,
     pub(crate) remote_states: Recipient<RemoteState>,
@@ -77,44 +78,44 @@ pub(crate) struct StoreRecipients {
     pub(crate) rebroadcast: Recipient<RebroadcastOwn>,
 }
 
-/// How hard a node tries to join.
+/// Retry and abort settings for joining.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JoinPolicy {
-    /// How many seeds the quick attempts must join, or the node ends; `None` where it does not depend on them.
+    /// Minimum seeds that the first attempts must join, or else the node ends; `None` for no minimum.
     pub(crate) fast: Option<u32>,
-    /// Attempts after the quick ones at the start; 0 is without end.
+    /// Maximum attempts after the quick ones; 0 means unlimited.
     pub(crate) max_retries: u32,
-    /// Pauses between them.
+    /// Backoff between those attempts.
     pub(crate) backoff: Backoff,
-    /// Whether a node that joins nobody ends instead of beginning a cluster of its own.
+    /// Whether a node that joins no seed ends instead of starting a new cluster.
     pub(crate) abort: bool,
-    /// How often the names of the seeds are resolved again.
+    /// Interval between resolutions of the seed names.
     pub(crate) resolve_every: Duration,
 }
 
-/// How the first attempt to join stands.
+/// The state of the first join attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JoinState {
-    /// Not over yet.
+    /// Still in progress.
     Trying,
-    /// Over: we have the state of a member, or there is none to have.
+    /// Finished: a member's state was received, or none is available.
     Done,
-    /// Nobody answered, and the configuration says that this ends the node.
+    /// The join failed, and the configuration requires the node to end.
     Aborted(String),
 }
 
 impl MembershipShared {
-    /// How each seed stands.
+    /// Returns the status of each seed.
     pub(crate) fn seed_status(&self) -> Vec<SeedStatus> {
         self.with_surroundings(|around| self.book.list(self.env.instant(), around))
     }
 
-    /// What DNS was asked for seeds.
+    /// Returns statistics on DNS lookups of seeds.
     pub(crate) fn lookups(&self) -> Lookups {
         self.book.lookups()
     }
 
-    /// Brings the list of problems up to date with the seeds and the members.
+    /// Updates the seed problems from the current seeds and members.
     pub(crate) fn report_seeds(&self) {
         if !(self.join_members.is_empty() && self.rejoin_members.is_empty()) {
             self.with_surroundings(|around| self.book.report(self.env.instant(), around, &self.events));

@@ -1,4 +1,4 @@
-//! Reports zones that have no live bridge, and a bridge that reaches nobody outside of its zone.
+//! Reports zones without a live bridge, and this node if it is a bridge that cannot reach other zones.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,29 +9,29 @@ use crate::actors::events::EventHub;
 use crate::actors::members::{Members, ZoneStatus};
 use crate::actors::problems::Severity;
 
-/// How long a zone must have been without a bridge: while nodes start, or one is suspected, it is for a moment.
+/// How long a zone must lack a bridge before it is reported. Short gaps are normal during startup or a suspicion.
 const LASTING: Duration = Duration::from_secs(10);
 
-/// How often it is reported while it lasts.
+/// Interval at which a persisting problem is raised again.
 const AGAIN: Duration = Duration::from_secs(60);
 
 const NO_BRIDGE: &str = "zone_without_bridge";
 const CUT_OFF: &str = "bridge_cut_off";
 
-/// What is known of zones, and what is on the list of problems.
+/// Tracks zones without a bridge and the problems raised for them.
 #[derive(Debug, Default)]
 pub(super) struct ZoneReports {
-    /// Zones without a live bridge: since when, and how many members they have.
+    /// Zones without a live bridge, each with the start time and its member count.
     lacking: BTreeMap<String, (Instant, usize)>,
-    /// Those that are on the list of problems, and when they were reported last.
+    /// Zones with an active problem, and when it was last raised.
     told: BTreeMap<String, Instant>,
 }
 
 impl ZoneReports {
-    /// Looks at the members as they are now. `own` is this node's name, and where it was configured to be.
+    /// Updates the zones from `members`. `own` is this node's name and its configured zone and role.
     pub(super) fn look(&mut self, now: Instant, events: &EventHub, own: (&str, Place<'_>), members: &Members) {
         let zones = members.zones();
-        // One zone alone needs no bridge.
+        // A cluster with a single zone needs no bridge.
         let lacking = zones.iter().filter(|zone| zone.bridges == 0 && zones.len() > 1);
         let since = |zone: &str| self.lacking.get(zone).map_or(now, |(since, _)| *since);
         self.lacking =
@@ -50,7 +50,7 @@ impl ZoneReports {
         }
     }
 
-    /// Reports what has lasted by now, and what is over.
+    /// Raises problems for zones that have lacked a bridge for long enough, and clears resolved ones.
     pub(super) fn tell(&mut self, now: Instant, events: &EventHub) {
         if self.lacking.is_empty() && self.told.is_empty() {
             return;
@@ -65,7 +65,7 @@ impl ZoneReports {
                      all zones. Start a node (preferably two) in that zone with memberlist.zone_aware_routing.role: \
                      bridge. If only one node is in the zone, check the zone name for a typo"
                 );
-                // Not without end: this may die before it sees that it is over.
+                // Let the problem expire, in case the actor crashes before it can clear it.
                 events.raise_for(AGAIN * 3, NO_BRIDGE, zone, Severity::Warning, text);
             }
         }

@@ -1,4 +1,4 @@
-//! How a move went so far: what happened, and how far the other store was behind.
+//! The recent history of a migration: its steps and the mirror's lag.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,47 +8,48 @@ use annulus_core::migration::MigrationStatus;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// Most steps that are kept.
+/// Maximum steps kept.
 const STEPS: usize = 100;
 
-/// Most samples that are kept: an hour of them.
+/// Maximum samples kept: one hour's worth.
 const SAMPLES: usize = 360;
 
-/// Time between two samples.
+/// Interval between samples.
 const EVERY: Duration = Duration::from_secs(10);
 
-/// What happened on this node since it started, the oldest first. Only the latest hundred steps, and the last hour.
+/// The migration history of this node since it started, oldest first. Limited to the last 100 steps and one hour of
+/// samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MigrationHistory {
-    /// Steps of the move, as [`NodeEvent::Migration`](crate::NodeEvent::Migration) tells them.
+    /// The migration steps, as reported by [`NodeEvent::Migration`](crate::NodeEvent::Migration).
     pub steps: VecDeque<PastStep>,
-    /// How much waited for the other store, every ten seconds.
+    /// The mirror's backlog, sampled every ten seconds.
     pub samples: VecDeque<MirrorSample>,
 }
 
-/// A step of the move, and when it was.
+/// A migration step and its time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastStep {
     /// Milliseconds since the Unix epoch.
     pub at_unix_ms: u64,
-    /// Its name, as in [`NodeEvent::Migration`](crate::NodeEvent::Migration).
+    /// The step's name, as in [`NodeEvent::Migration`](crate::NodeEvent::Migration).
     pub step: String,
-    /// What happened, in words.
+    /// A human-readable description.
     pub what: String,
 }
 
-/// How much waited for the other store at one time.
+/// The peak backlog of writes to the secondary store during one sampling interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorSample {
-    /// Milliseconds since the Unix epoch.
+    /// Start of the interval, in milliseconds since the Unix epoch.
     pub at_unix_ms: u64,
-    /// Keys that waited: the most since the sample before.
+    /// The highest number of keys waiting to be mirrored.
     pub outbox_len: usize,
-    /// The longest lag since the sample before, in milliseconds.
+    /// The highest mirror lag, in milliseconds.
     pub mirror_lag_ms: u64,
 }
 
-/// Where it is written down.
+/// Records the history.
 #[derive(Debug, Default)]
 pub(crate) struct HistoryBook(Mutex<MigrationHistory>);
 
@@ -65,7 +66,7 @@ impl HistoryBook {
         history.steps.push_back(PastStep { at_unix_ms: millis(now), step: step.to_owned(), what });
     }
 
-    /// Takes a status that was published. What comes before the next sample is due makes the last one worse, if at all.
+    /// Records a published status. Within a sampling interval, the sample keeps the maximum of each value.
     pub(super) fn saw(&self, now: Now, status: &MigrationStatus) {
         let (outbox_len, mirror_lag_ms) = (status.outbox_len, status.mirror_lag_ms);
         let mut history = self.0.lock();

@@ -1,8 +1,8 @@
-//! Bringing a write from one store of a migration to the other, without ever bringing back a key that was deleted.
+//! Mirrors a write to the other store of a migration without resurrecting deleted keys.
 //!
-//! Consul and etcd keep no tombstone of a key, so a write that had waited could create a key again that another node
-//! deleted meanwhile. Therefore such a write changes only what is there. Where the key is not there, the other store is
-//! asked, and only what it still has is created.
+//! Consul and etcd keep no tombstones for keys, so a delayed write could recreate a key that another node has since
+//! deleted. A mirrored write therefore only updates existing keys. A missing key is created only if the source store
+//! still has it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use annulus_core::kv::{CasAction, CasOutcome, Store, StoreError, Value};
 
-/// Joins `delta` into a key of `store`. Creates the key only if `source` has it, or cannot be asked within this time.
+/// Merges `delta` into `key` in `store`. Creates the key only if `source` has it or cannot be queried within
+/// `patience`.
 ///
 /// # Errors
-/// [`StoreError::Absent`] when neither store has the key. Otherwise what the store said.
+/// Returns [`StoreError::Absent`] if neither store has the key, and otherwise the store's error.
 pub(super) async fn join(
     store: &dyn Store,
     source: &dyn Store,
@@ -31,8 +32,8 @@ pub(super) async fn join(
     match ask().await {
         Ok(true) => {
             store.join(key, delta).await?;
-            // Deleted there between the question and the creation? Whoever deleted it may have been here before us. A
-            // deletion after this second question comes here after us.
+            // The key may have been deleted from both stores between the check and the creation, so check again. A
+            // deletion after this second check reaches `store` after this write.
             if matches!(ask().await, Ok(false)) {
                 store.delete(key).await?;
                 return Err(StoreError::Absent { key: key.to_owned() });
@@ -40,14 +41,14 @@ pub(super) async fn join(
             Ok(())
         }
         Ok(false) => Err(StoreError::Absent { key: key.to_owned() }),
-        // The other store does not know whether it was deleted, but this one knows that it was: the write waits.
+        // The source is unavailable and this store has a tombstone for the key, so the write must wait.
         Err(error) if store.remembers_deletion(key) => Err(error),
-        // A primary that is away must not keep anything from the other store.
+        // An unavailable primary must not block writes to the other store.
         Err(_) => store.join(key, delta).await.map(drop),
     }
 }
 
-/// Joins into a key that is there. Returns whether it was.
+/// Merges `delta` into the key if it exists. Returns whether it existed.
 async fn join_where_there(store: &dyn Store, key: &str, delta: &Value) -> Result<bool, StoreError> {
     let absent = Arc::new(AtomicBool::new(false));
     let (seen, delta) = (absent.clone(), delta.clone());
@@ -59,7 +60,7 @@ async fn join_where_there(store: &dyn Store, key: &str, delta: &Value) -> Result
     Ok(!absent.load(Ordering::Relaxed))
 }
 
-/// Whether a key is there, asked as a write would ask: a server that is behind does not answer this.
+/// Returns whether a key exists. Uses a CAS rather than a read, so that a lagging server cannot give a stale result.
 pub(super) async fn is_there(store: &dyn Store, key: &str) -> Result<bool, StoreError> {
     if store.refuses_key(key).is_some() {
         return Ok(false);

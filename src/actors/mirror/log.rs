@@ -1,10 +1,10 @@
-//! A migration in the log: one line for each step, with fields, under the target `annulus::migration`. What takes its
-//! time (a backfill, a flip) is a span.
+//! Logs one structured line per migration step, under the target `annulus::migration`. Long-running steps (backfill,
+//! flip) are spans.
 
 use annulus_core::migration::MigrationEvent;
 use tracing::Span;
 
-/// What every line has, and the fields of this one.
+/// Logs a step with the common fields and any additional ones.
 macro_rules! step {
     ($level:ident, $event:expr $(, $($fields:tt)+)?) => {
         tracing::$level!(target: "annulus::migration", step = $event.name(), $($($fields)+,)? "{}", $event)
@@ -15,7 +15,7 @@ fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What is under way.
+/// The spans of the steps in progress.
 #[derive(Default)]
 pub(super) struct Log {
     backfill: Option<Span>,
@@ -23,7 +23,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Writes a step to the log, inside of what it belongs to.
+    /// Logs a step inside the span that it belongs to, if any.
     pub(super) fn write(&mut self, event: &MigrationEvent) {
         match event {
             MigrationEvent::BackfillStarted => {
@@ -53,7 +53,7 @@ impl Log {
     }
 }
 
-/// One line: a warning where somebody should look.
+/// Logs a step, at `warn` if it needs an operator's attention.
 fn log(event: &MigrationEvent) {
     match event {
         MigrationEvent::MirrorEnabled => step!(info, event),

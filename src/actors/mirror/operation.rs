@@ -1,4 +1,4 @@
-//! An operation of a user, run on one store.
+//! Runs a caller's write operation on one store.
 
 use actix::Recipient;
 use annulus_core::clock::Now;
@@ -9,7 +9,7 @@ use annulus_core::ring::ahead;
 use crate::actors::protocol::{SharedCas, SharedDecide, UserWrite, WillWrite};
 use crate::env::Env;
 
-/// Runs an operation. What it is about to write is noted in `intents` before the store can acknowledge it.
+/// Runs an operation. The intended delta is sent to `intents` before the store can acknowledge the write.
 pub(super) async fn run(
     (id, request): (OpId, UserWrite),
     store: &dyn Store,
@@ -23,13 +23,13 @@ pub(super) async fn run(
             store.cas_with(key, record_decided(id, decide, env, intents)).await.map(Effect::Cas)
         }
         UserWrite::Join(delta) => store.join(key, delta).await.map(Effect::Cas),
-        // What it can never hold is not there; the other store may have it.
+        // This store cannot hold such a key, so there is nothing to delete. The other store may still have it.
         UserWrite::Delete if store.refuses_key(key).is_some() => Ok(Effect::Deleted),
         UserWrite::Delete => store.delete(key).await.map(|()| Effect::Deleted),
     }
 }
 
-/// What an operation did, between the store's words and the core's.
+/// The result of an operation, convertible to the store's type and to the core's.
 pub(super) enum Effect {
     Cas(CasOutcome),
     Deleted,
@@ -52,7 +52,7 @@ impl Effect {
     }
 }
 
-/// Wraps a user's callback so that what it wants to write is known here before the store can acknowledge it.
+/// Wraps a callback so that the mirror receives its delta before the store can acknowledge the write.
 fn record_intents(id: OpId, f: SharedCas, env: Env, intents: Recipient<WillWrite>) -> CasFn {
     Box::new(move |current| {
         let action = (f.lock())(current);
@@ -63,7 +63,7 @@ fn record_intents(id: OpId, f: SharedCas, env: Env, intents: Recipient<WillWrite
     })
 }
 
-/// The same for a callback that is waited for.
+/// Like `record_intents`, for an asynchronous callback.
 fn record_decided(id: OpId, decide: SharedDecide, env: Env, intents: Recipient<WillWrite>) -> Decide {
     Box::new(move |current| {
         let deciding = decide.lock()(current.clone());
@@ -78,7 +78,7 @@ fn record_decided(id: OpId, decide: SharedDecide, env: Env, intents: Recipient<W
     })
 }
 
-/// What a callback's decision changes.
+/// Returns the delta that `action` would apply to `current`.
 pub(super) fn wanted(action: &CasAction, current: Option<&Value>, now: Now) -> Option<Value> {
     match action {
         CasAction::Write(value) => ahead::delta(value, current, now).ok().flatten(),

@@ -1,4 +1,4 @@
-//! What outlives the mirror actor.
+//! State that survives restarts of the mirror actor.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -15,16 +15,16 @@ use crate::actors::members::Members;
 use crate::actors::propagation::Propagation;
 use crate::env::Env;
 
-/// What outlives the actor.
+/// State that survives restarts of the actor.
 pub(crate) struct MirrorShared {
     pub(crate) env: Env,
     pub(crate) config: MultiConfig,
-    /// What keys are ours; codecs may be registered at any time.
+    /// Determines which keys are mirrored. Codecs may be registered at any time.
     pub(crate) codecs: Arc<Codecs>,
     pub(crate) sides: [SharedStore; 2],
     /// The members of the gossip cluster, when one of the stores is gossip.
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
-    /// How long gossip takes to arrive, if that is measured.
+    /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: OnceLock<Arc<Propagation>>,
     pub(crate) views: watch::Sender<View>,
     pub(crate) status: ArcSwap<MigrationStatus>,
@@ -33,18 +33,18 @@ pub(crate) struct MirrorShared {
     pub(crate) history: HistoryBook,
     pub(crate) events: EventHub,
     pub(crate) durable: Mutex<Option<Durable>>,
-    /// The name of the next operation. No name is given twice: a callback that waits in a store's mailbox outlives this
-    /// actor, and shows the next one what it is about to change.
+    /// The id of the next operation. Ids are never reused, because a callback queued in a store can outlive this actor
+    /// and report its intent to the restarted one.
     pub(crate) next_op: AtomicU64,
     pub(crate) drained: watch::Sender<bool>,
-    /// Whether a guided migration says what is read.
+    /// Whether a guided migration selects the primary.
     pub(crate) guided: AtomicBool,
-    /// Whether that has given the other store up for good.
+    /// Whether the guided migration has permanently abandoned the other store.
     pub(crate) given_up: AtomicBool,
 }
 
 impl MirrorShared {
-    /// As it is before the core has said or done anything.
+    /// Creates the initial state.
     pub(crate) fn new(
         config: MultiConfig,
         codecs: Arc<Codecs>,

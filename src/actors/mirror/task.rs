@@ -1,4 +1,4 @@
-//! Work on one store that the migration core asks for.
+//! Executes the migration core's tasks on one store.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use annulus_core::migration::{Task, TaskResult};
 
 use super::join;
 
-/// Does it on `store`, within this time. `source` is the other store.
+/// Runs `task` on `store` with the timeout `patience`. `source` is the other store.
 pub(super) async fn run(
     task: Task,
     store: &dyn Store,
@@ -16,7 +16,7 @@ pub(super) async fn run(
     patience: Duration,
 ) -> Result<TaskResult, StoreError> {
     let late = StoreError::Timeout { store: store.kind(), after: patience };
-    // The questions of a join must leave time for its write.
+    // A join's two existence checks must leave time for its write.
     let work = carry_out(task, store, source, codecs, patience / 3);
     tokio::time::timeout(patience, work).await.unwrap_or(Err(late))
 }
@@ -49,7 +49,7 @@ async fn carry_out(
         Task::Exists { key } => TaskResult::Exists(join::is_there(store, &key).await?),
         Task::List { prefix } => {
             let mut keys = store.list_latest(&prefix).await?;
-            // A ring's key is a name: `ring.bak` beside `ring` is not ours.
+            // A ring's key must match exactly: `ring.bak` shares the prefix `ring` but is not mirrored.
             keys.retain(|key| codecs.for_key(key).is_some());
             TaskResult::Keys(keys)
         }

@@ -1,4 +1,4 @@
-//! What outlives a partition ring actor, and how anybody changes the ring.
+//! State that survives restarts of a partition ring actor, and edits of the ring.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -15,14 +15,14 @@ use tokio::sync::watch;
 use crate::actors::events::EventHub;
 use crate::env::Env;
 
-/// Longest wait for the store.
+/// Timeout for an edit in the store.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Why a partition ring was not changed.
+/// The error returned when a partition ring cannot be changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PartitionRingError {
-    /// The ring does not allow it.
+    /// The change is not allowed in the ring's current state.
     #[error(transparent)]
     Refused(#[from] PartitionError),
     /// The store failed.
@@ -34,29 +34,29 @@ pub(crate) struct PartitionRingShared {
     pub(crate) env: Env,
     /// The ring's name in configuration, metrics and URLs.
     pub(crate) name: String,
-    /// Its key in the store, prefix included.
+    /// The ring's key in the store, including the prefix.
     pub(crate) key: String,
     pub(crate) store: SharedStore,
     pub(crate) ring: ArcSwap<PartitionRing>,
-    /// Counts the rings that were published, for those who wait for the next one.
+    /// Incremented on each publication, so that tasks can wait for the next one.
     pub(crate) published: watch::Sender<u64>,
     pub(crate) events: EventHub,
-    /// What this node owns; `None` when it only reads the ring.
+    /// The partitions that this node owns; `None` if it only reads the ring.
     pub(crate) own: Option<PartitionConfig>,
-    /// Keeps that, once its tokens are worked out.
+    /// Reconciles those partitions. Set once their tokens have been computed.
     pub(crate) keeper: OnceLock<PartitionKeeper>,
     pub(crate) remove_owner: bool,
-    /// How the goodbye ended, once it has.
+    /// The result of leaving the ring, once finished.
     pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
-    /// How often it was looked whether our partitions are as they should be.
+    /// Number of reconciliations.
     pub(crate) reconciles: AtomicU64,
-    /// How often that could not be written.
+    /// Number of reconciliations whose write failed.
     pub(crate) reconciles_failed: AtomicU64,
 }
 
 impl PartitionRingShared {
-    /// Has the ring changed by the store that this node uses. `edit` is given the ring, removed entries included, and
-    /// the time in Unix seconds; it returns the new ring, or `None` to leave it. It may be called several times.
+    /// Edits the ring in this node's store. `edit` receives the ring, including removed entries, and the time in Unix
+    /// seconds. It returns the new ring, or `None` for no change, and may be called several times.
     pub(crate) async fn edit<F>(&self, edit: F) -> Result<CasOutcome, PartitionRingError>
     where
         F: Fn(Option<&PartitionRingDesc>, i64) -> Result<Option<PartitionRingDesc>, PartitionError> + Send,
@@ -64,7 +64,7 @@ impl PartitionRingShared {
         self.edit_in(&self.store, edit).await
     }
 
-    /// The same in the store as whoever asks holds it.
+    /// Like `edit`, but through the caller's handle to the store.
     pub(crate) async fn edit_in<F>(&self, store: &SharedStore, edit: F) -> Result<CasOutcome, PartitionRingError>
     where
         F: Fn(Option<&PartitionRingDesc>, i64) -> Result<Option<PartitionRingDesc>, PartitionError> + Send,

@@ -1,4 +1,4 @@
-//! Reports clocks that are wrong by the dates in a ring: those of others, and our own.
+//! Detects wrong clocks, local or remote, from the heartbeat timestamps in a ring.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use super::shared::RingShared;
 use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
-/// A clock that is off by less than this, and by less than a heartbeat timeout, does no harm and is not reported.
+/// A clock offset is harmless and not reported unless it exceeds both this and the heartbeat timeout.
 const TOLERATED: Duration = Duration::from_secs(60);
 
-/// How many instances of a ring are reported one by one.
+/// Maximum instances per ring that are reported individually.
 const NAMED: usize = 16;
 
-/// Follows the dates of one ring.
+/// Tracks the timestamps of one ring.
 pub(super) struct Dates {
     ring: String,
     own: Option<String>,
     clock: ClockOffset,
     events: EventHub,
     offsets: Offsets,
-    /// Who was dated ahead at the last look, and reported.
+    /// Instances reported for future timestamps at the last check.
     ahead: BTreeSet<Arc<str>>,
 }
 
@@ -40,12 +40,12 @@ impl Dates {
         }
     }
 
-    /// Takes the ring as it has just been delivered.
+    /// Records the timestamps of a newly delivered ring.
     pub(super) fn observe(&mut self, desc: &Desc, now: Now) {
         self.offsets.observe(desc, self.own.as_deref(), now);
     }
 
-    /// Reports what the dates of a ring say.
+    /// Raises and clears the clock problems.
     pub(super) fn report(&mut self, snapshot: &Snapshot, now: Now) {
         self.report_ahead(snapshot, now);
         self.report_clock(snapshot, now);
@@ -84,7 +84,7 @@ impl Dates {
         let tolerated = TOLERATED.max(snapshot.options().heartbeat_timeout);
         let off = |estimate: &ClockEstimate| estimate.offset_secs.unsigned_abs() > tolerated.as_secs();
         let estimate = self.offsets.estimate(now).filter(off);
-        // One other clock may be wrong just as well: it is reported, and not followed.
+        // With only one other clock, either could be wrong, so the offset is reported but not applied.
         let followed = estimate.as_ref().filter(|estimate| estimate.others > 1);
         self.clock.set(followed.map_or(0, |estimate| estimate.offset_secs));
         let text = match &estimate {
@@ -118,7 +118,7 @@ impl Dates {
     }
 }
 
-/// A difference of clocks for people.
+/// Formats the magnitude of a clock offset.
 fn apart(seconds: i64) -> String {
     humantime::format_duration(Duration::from_secs(seconds.unsigned_abs())).to_string()
 }

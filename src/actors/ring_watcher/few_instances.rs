@@ -1,4 +1,5 @@
-//! A ring with too few healthy instances for any look-up: it was never filled, or its key is not that of the others.
+//! Reports a ring with too few healthy instances for any lookup, for example because it was never filled or its key
+//! differs from that of the other nodes.
 
 use std::time::Instant;
 
@@ -9,30 +10,30 @@ use crate::actors::problems::Severity;
 
 const CODE: &str = "too_few_instances";
 
-/// What is kept from one snapshot to the next.
+/// State kept between snapshots.
 #[derive(Debug, Default)]
 pub(super) struct FewInstances {
-    /// Since when there have been too few.
+    /// Since when the ring has had too few healthy instances.
     since: Option<Instant>,
 }
 
 impl FewInstances {
-    /// Looks at a new snapshot of a ring. One whose store is lost has a problem of its own, which is to be mended
-    /// first.
+    /// Checks a new snapshot. Nothing is reported while the store is unreachable (`lost`), because that has its own
+    /// problem and must be fixed first.
     pub(super) fn look(&mut self, (ring, key): (&str, &str), snapshot: &Snapshot, lost: bool, events: &EventHub) {
         let now = events.env().instant();
         let Some(text) = too_few(key, snapshot).filter(|_| !lost) else {
             self.since = None;
             return events.clear(CODE, ring);
         };
-        // Not while a ring comes up, and not while the first of a restarted fleet are back.
+        // Allow one heartbeat timeout for a new ring or a restarted fleet to come up.
         if now.saturating_duration_since(*self.since.get_or_insert(now)) > snapshot.options().heartbeat_timeout {
             events.raise(CODE, ring, Severity::Warning, text);
         }
     }
 }
 
-/// What is wrong with a ring in which no write can find its quorum; `None` when some can.
+/// Returns the problem text if the ring has too few healthy instances for any write quorum.
 fn too_few(key: &str, snapshot: &Snapshot) -> Option<String> {
     let healthy = snapshot.healthy_count(Operation::Write);
     let replicas = snapshot.options().replication_factor.max(1);

@@ -1,4 +1,4 @@
-//! Reports instances of a ring that look healthy and are of no use.
+//! Reports healthy instances that own no keys, and rings with too few zones.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,22 +8,22 @@ use annulus_core::ring::{Operation, Snapshot};
 use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
-/// Most names in one text.
+/// Maximum instances listed in the problem text.
 const NAMES: usize = 8;
 
-/// What is kept from one snapshot to the next.
+/// State kept between snapshots.
 #[derive(Debug, Default)]
 pub(super) struct RingReports {
-    /// For which ring: everything but heartbeats.
+    /// The digest of the ring for which `idle` was computed. It excludes heartbeats.
     digest: Option<u128>,
-    /// Instances that own nothing there.
+    /// Instances that own no keys.
     idle: Vec<Arc<str>>,
-    /// Since when there have been too few zones.
+    /// Since when the ring has had too few zones.
     few_zones: Option<Instant>,
 }
 
 impl RingReports {
-    /// Looks at a new snapshot.
+    /// Checks a new snapshot.
     pub(super) fn look(&mut self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
         if self.digest != Some(snapshot.digest()) {
             self.digest = Some(snapshot.digest());
@@ -57,14 +57,14 @@ impl RingReports {
         let options = snapshot.options();
         let (zones, replicas) = (snapshot.zones(), options.replication_factor.max(1));
         let quorum = replicas / 2 + 1;
-        // Those without a zone are apart from each other.
+        // Instances without a zone each count as a separate zone.
         let all_have = snapshot.instances().iter().all(|instance| !instance.zone.is_empty());
         let few = options.zone_awareness && all_have && zones > 0 && zones < replicas && zones <= quorum;
         if !few {
             self.few_zones = None;
             return events.clear("too_few_zones", ring);
         }
-        // Not while a ring comes up, zone by zone.
+        // Allow one heartbeat timeout for a ring to come up zone by zone.
         let now = events.env().instant();
         if now.saturating_duration_since(*self.few_zones.get_or_insert(now)) < options.heartbeat_timeout {
             return;

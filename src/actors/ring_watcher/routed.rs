@@ -1,26 +1,26 @@
-//! Where requests were served that a host routes by this ring.
+//! Counts the outcomes of requests that the application routes by this ring.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What became of a request.
+/// The outcome of a routed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoutedTo {
-    /// It was served here.
+    /// Served locally.
     Here,
-    /// Another instance answered.
+    /// Served by another instance.
     Forwarded,
-    /// Another instance answered after one that did not.
+    /// Served by another instance after an earlier one failed to respond.
     Retried,
-    /// It had been forwarded too often already: nodes do not agree on the ring.
+    /// Forwarded too many times, which means that the nodes disagree about the ring.
     TooManyHops,
-    /// No owner answered.
+    /// No owner responded.
     Unanswered,
-    /// Too many were under way.
+    /// Too many requests were in flight.
     Overloaded,
 }
 
 impl RoutedTo {
-    /// With its name in metrics.
+    /// All outcomes with their metric label values.
     const ALL: [(Self, &str); 6] = [
         (Self::Here, "here"),
         (Self::Forwarded, "forwarded"),
@@ -40,7 +40,7 @@ impl RoutedCounts {
         self.0[to as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// All that have happened, by name.
+    /// Returns the non-zero counts, by label value.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let counts = RoutedTo::ALL.into_iter().zip(&self.0);
         counts.map(|((_, name), count)| (name, count.load(Ordering::Relaxed))).filter(|(_, count)| *count > 0)

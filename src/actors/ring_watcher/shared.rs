@@ -1,4 +1,4 @@
-//! What outlives a ring watcher: the ring as lookups see it, and the time by which it is judged.
+//! State that survives restarts of a ring watcher: the snapshot used by lookups, and the health clock.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,11 +16,11 @@ use crate::actors::multi::Shadow;
 use crate::actors::protocol::{Judge, Observed};
 use crate::env::Env;
 
-/// Where a ring is followed.
+/// The store from which a ring is read.
 pub(crate) enum RingSource {
     /// The node's store.
     Store(SharedStore),
-    /// The store of a migration that is not primary. Nothing is reported of it: the ring's users read the other one.
+    /// The secondary store of a migration. Its ring raises no problems, because lookups use the primary.
     Shadow(Arc<Shadow>),
 }
 
@@ -33,32 +33,32 @@ impl RingSource {
     }
 }
 
-/// What outlives the actor.
+/// State that survives restarts of the actor.
 pub(crate) struct RingShared {
     pub(crate) env: Env,
     /// The ring's name in configuration, metrics and URLs.
     pub(crate) name: String,
-    /// Its key in the store, prefix included.
+    /// The ring's key in the store, including the prefix.
     pub(crate) key: String,
     pub(crate) source: RingSource,
     pub(crate) snapshot: Arc<ArcSwap<Snapshot>>,
-    /// Counts the snapshots, for those who wait for the next one.
+    /// Incremented on each publication, so that tasks can wait for the next snapshot.
     pub(crate) published: watch::Sender<u64>,
     pub(crate) events: EventHub,
     health_clock: Mutex<HealthClock>,
-    /// When heartbeats that are dated ahead were first seen.
+    /// The times at which heartbeats with future timestamps were first seen.
     pub(crate) sightings: Mutex<Sightings>,
-    /// The id of our own instance; `None` when we only read this ring.
+    /// The id of this node's instance; `None` if the node only reads this ring.
     pub(crate) own: Option<String>,
-    /// Requests that the host routes by this ring.
+    /// Counts of requests that the application routes by this ring.
     pub(crate) routed: RoutedCounts,
-    /// Where what the ring tells about our clock is kept, for those who date what others judge.
+    /// The local clock's offset as estimated from the ring, for code that timestamps data that peers evaluate.
     pub(crate) clock: ClockOffset,
-    /// Keeps our own instance, and wants to see the ring too. Empty when we only read this ring.
+    /// The heartbeat actor, which also receives each ring. Unset if the node only reads this ring.
     pub(crate) heartbeat: OnceLock<Recipient<Observed>>,
-    /// The members of the gossip cluster. Empty where there is none.
+    /// The gossip members. Unset if the node does not gossip.
     pub(crate) members: OnceLock<Arc<ArcSwap<Members>>>,
-    /// The watcher itself, for those who know something about the store's writes.
+    /// The watcher itself, so that the heartbeat actor can trigger a health evaluation.
     pub(crate) watcher: OnceLock<Recipient<Judge>>,
 }
 
@@ -95,7 +95,7 @@ impl RingShared {
         })
     }
 
-    /// What is known of the store's health, to ask or to add to.
+    /// Locks the health clock, which tracks the store's availability.
     pub(crate) fn health_clock(&self) -> MutexGuard<'_, HealthClock> {
         self.health_clock.lock()
     }

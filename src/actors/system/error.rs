@@ -1,28 +1,28 @@
-//! Why a node does not start.
+//! Errors from starting a node.
 
 use crate::config::{ConfigError, ConfigProblem};
 use crate::transport::BindError;
 
-/// Why a node did not start. Nothing is left running.
+/// The error returned when a node fails to start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The gossip port cannot be had.
+    /// The gossip port could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The configuration asks for what cannot be. [`ConfigError::Invalid`] has each problem, with its key.
+    /// The configuration is invalid. [`ConfigError::Invalid`] lists each problem with its key.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A store cannot be set up.
+    /// A store could not be set up.
     #[error("store: {0}")]
     Store(#[from] annulus_core::kv::StoreError),
-    /// The operating system refused a thread or a runtime.
+    /// The node's thread or runtime could not be created.
     #[error("cannot start the node's thread: {0}")]
     Thread(std::io::Error),
 }
 
 impl StartError {
-    /// One setting that cannot be had here.
+    /// Creates an error for a single unusable setting.
     pub(crate) fn config(key: impl Into<String>, reason: impl Into<String>) -> Self {
         ConfigProblem { key: key.into(), reason: reason.into() }.into()
     }

@@ -1,4 +1,4 @@
-//! How a node leaves: its rings, the other store, the members, each within its limit.
+//! Graceful shutdown: leaves the rings, drains the mirror and leaves the gossip cluster, each with a timeout.
 
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use crate::actors::membership::shared::JoinState;
 use crate::actors::protocol::{Drain, GossipNow, LeaveCluster, Shutdown};
 use crate::config::StoreKind;
 
-/// Time between two rounds of gossip of a node that leaves. Not none: what is lost at once is lost for the same reason.
+/// Interval between gossip rounds while leaving. It is not zero, because packets sent at the same instant tend to be
+/// lost together.
 const HURRY: Duration = Duration::from_millis(25);
 
 impl System {
-    /// Leaves rings, empties outboxes, says goodbye to the members; each within its limit.
+    /// Runs all shutdown steps and reports those that did not finish.
     pub(super) async fn say_goodbye(&self) -> LeaveReport {
         let mut unfinished = self.leave_rings().await;
         unfinished.extend(self.leave_partitions().await);
@@ -29,7 +30,7 @@ impl System {
         LeaveReport { unfinished }
     }
 
-    /// Signs off from all rings at the same time. Returns what could not be signed off.
+    /// Leaves all rings concurrently. Returns a description of each failure.
     async fn leave_rings(&self) -> Vec<String> {
         for actor in self.rings.iter().filter_map(|ring| ring.heartbeat_actor.as_ref()) {
             actor.do_send(Shutdown);
@@ -55,13 +56,13 @@ impl System {
                 }
             }
         }
-        // Before the first attempts to join are over nothing is written, so there is nothing to sign off either.
+        // Nothing is written before the first join has finished, so there is nothing to remove either.
         let unwritten = self.config.kv.store == StoreKind::Memberlist
             && self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
         if unwritten { Vec::new() } else { unfinished }
     }
 
-    /// Gives up partitions, where that is wanted. Returns what could not be given up.
+    /// Gives up partition ownership where configured. Returns a description of each failure.
     async fn leave_partitions(&self) -> Vec<String> {
         self.partition_rings.iter().for_each(|ring| ring.actor.do_send(Shutdown));
         let until = tokio::time::Instant::now() + self.config.memberlist.leave_timeout;
@@ -80,7 +81,7 @@ impl System {
         unfinished
     }
 
-    /// Brings what waits to the other store. Returns what could not be brought.
+    /// Writes the pending keys to the other store. Returns a description of the failure, if any.
     async fn drain_mirror(&self) -> Option<String> {
         let (mirror, actor) = (self.mirror.as_ref()?, self.mirror_actor.as_ref()?);
         let limit = self.config.memberlist.leave_timeout;
@@ -96,7 +97,7 @@ impl System {
         }
     }
 
-    /// Sends what waits to be gossiped, then says goodbye. Returns what did not go out.
+    /// Sends the queued updates, then the leave message. Returns a description of each failure.
     async fn leave_members(&self, membership: &Addr<Membership>) -> Vec<String> {
         let (limit, mut unfinished) = (self.config.memberlist.leave_timeout, Vec::new());
         let sent = self.packets_sent();
@@ -109,11 +110,11 @@ impl System {
                 () = hurry(membership) => false,
             }
         };
-        // The core has the same limit, and then says more.
+        // The core has the same timeout and gives a more precise result, so allow it an extra second.
         if !matches!(tokio::time::timeout(limit + Duration::from_secs(1), left).await, Ok(true)) {
             unfinished.push("gossip: the leave message was not delivered".to_owned());
         }
-        // Passed on to the sockets; over TCP that is not yet to the others.
+        // The transport has the packets, but over TCP they may not have been sent yet.
         if let Some(transport) = &self.transport
             && tokio::time::timeout(limit, transport.transport.flush()).await.is_err()
         {
@@ -123,13 +124,13 @@ impl System {
         unfinished
     }
 
-    /// What to say when no packet has left since the goodbye began, at the count `sent`, although there is somebody to
-    /// hear it. The core counts what it hands out, and does not know what becomes of it.
+    /// Returns an error text if there are live peers but the transport's packet count is still `sent`. The core cannot
+    /// detect this, because it only counts the packets that it passes to the transport.
     fn unheard(&self, sent: u64) -> Option<String> {
         let members = self.members.load();
         let others = members.list.iter().filter(|one| one.is_live() && one.name.as_str() != self.gossip_name()).count();
         let counters = self.transport.as_ref()?.transport.counters().snapshot();
-        // One without either may be a transport of the application's that does not count.
+        // If both counters are zero, this may be an application's transport that does not count.
         let counts = counters.packets_out > 0 || counters.packet_errors > 0;
         (others > 0 && counts && counters.packets_out == sent).then(|| {
             format!(
@@ -139,12 +140,12 @@ impl System {
         })
     }
 
-    /// How many packets have left this host.
+    /// Returns the number of packets that the transport has sent.
     fn packets_sent(&self) -> u64 {
         self.transport.as_ref().map_or(0, |shared| shared.transport.counters().snapshot().packets_out)
     }
 
-    /// Waits until no update is left to be gossiped, or nobody is left to hear it.
+    /// Waits until no local updates are queued or no other member is live.
     async fn updates_sent(&self, membership: &Addr<Membership>) {
         loop {
             let alone = self.members.load().list.iter().filter(|member| member.is_live()).count() <= 1;
@@ -156,16 +157,16 @@ impl System {
     }
 }
 
-/// Says goodbye, again if the actor dies over it. Returns whether it was passed on.
+/// Sends the leave message, retrying if the actor crashes. Returns whether it was delivered.
 pub(crate) async fn leave(membership: &Addr<Membership>) -> bool {
     ask(membership.clone(), u32::MAX, || LeaveCluster).await.unwrap_or(false)
 }
 
-/// Gossips without waiting for the ticks, for as long as somebody waits for a broadcast to be sent.
+/// Triggers gossip rounds faster than the normal interval, until the future is dropped.
 async fn hurry(membership: &Addr<Membership>) {
     loop {
         tokio::time::sleep(HURRY).await;
-        // It may be starting again.
+        // The actor may be restarting.
         let _ = membership.send(GossipNow).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The gossip side of a node: sockets, addresses, and the three actors on top of them.
+//! Sets up gossip: the sockets, the addresses, and the transport, gossip and membership actors.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -39,7 +39,7 @@ use crate::config::{Config, Networks, TransportKind};
 use crate::env::Env;
 use crate::transport::{ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
 
-/// Most bytes of peers' states and updates that wait for the store: three of the largest states.
+/// Maximum bytes of peers' states and updates queued for the store: three states of the maximum size.
 const STATES_WAITING: usize = 3 * annulus_core::wire::stream::MAX_USER_STATE;
 
 /// The gossip side of a node: transport, membership, store.
@@ -54,7 +54,7 @@ pub(super) struct GossipSide {
     pub(super) news: Arc<News>,
 }
 
-/// Opens the sockets, unless others take their place.
+/// Binds the gossip sockets, unless the application supplies a transport in `instead`.
 pub(super) fn bind(
     config: &Config,
     instead: Option<&Arc<dyn Transport>>,
@@ -72,7 +72,7 @@ pub(super) fn bind(
     }
     let memberlist = &config.memberlist;
     let (ips, port) = (memberlist.bind_addresses(), memberlist.bind_port);
-    // All nodes of this machine dial from one address, and nobody else does.
+    // On loopback, all peers are local and share one source address, so the per-IP limit is lifted.
     let alone = ips.iter().all(IpAddr::is_loopback);
     let limits = |limits: Limits| Limits {
         max_streams_per_ip: if alone { limits.max_streams } else { limits.max_streams_per_ip },
@@ -83,7 +83,7 @@ pub(super) fn bind(
             let limits = limits(Limits::default());
             let transport = NetTransport::bind(&ips, port, limits)?;
             if transport.receive_buffer() < limits.receive_buffer {
-                // Linux grants no more than its limit, without a word.
+                // Linux silently caps the buffer size.
                 tracing::info!(
                     granted = transport.receive_buffer(),
                     wanted = limits.receive_buffer,
@@ -129,7 +129,8 @@ pub(super) fn start_gossip(
     let queue = Arc::new(PacketQueue::default());
     let name = gossip_name(config, &env);
     let (compact, to_all) = (config.memberlist.compact_gossip, config.memberlist.own_types_to_all);
-    // Where neither is wanted nobody has to know who we are, and the metadata are the application's alone.
+    // If neither feature is used, peers need not recognize this node as Annulus, and the metadata contains only the
+    // application's bytes.
     let front = config.memberlist.zone_aware_routing.place(&config.node.zone).and_then(Place::encode);
     let trailer = Trailer { compact, own_types: compact || !to_all, api: None, front: front.unwrap_or_default() };
     let store_config = GossipConfig {
@@ -198,7 +199,7 @@ pub(super) fn start_gossip(
     let transport = spawner.spawn("transport", TransportActor::new(transport_shared.clone()));
     let gossip = spawner.spawn("gossip", Gossip::new(gossip_shared.clone()));
     let membership = spawner.spawn("membership", Membership::new(membership_shared.clone()));
-    // The actors run only after this function has returned, so they never see these empty.
+    // The actors run only after this function has returned, so they never see these cells unset.
     let _ = transport_shared.requests.set(membership.clone().recipient());
     let _ = gossip_shared.broadcasts.set(membership.clone().recipient());
     let _ = gossip_shared.in_short.set(membership.clone().recipient());
@@ -222,19 +223,20 @@ pub(super) fn start_gossip(
     }
 }
 
-/// What this node is called among the members. With another name for each start, nobody has to wait for the death of
-/// the one before it.
+/// Returns this node's member name. With a random suffix, a restarted node need not wait for its predecessor to be
+/// declared dead.
 fn gossip_name(config: &Config, env: &Env) -> NodeName {
     let named = &config.memberlist.node_name;
     let name = if named.is_empty() { &config.node.id } else { named };
     match config.memberlist.randomize_node_name {
-        // As dskit does it.
+        // The same format as in dskit.
         true => format!("{name}-{:08x}", env.rng().random::<u32>()).into(),
         false => name.as_str().into(),
     }
 }
 
-/// The keys from the configuration. A wrong key is refused: to go on without it would be to go on in the clear.
+/// Builds the keyring from the configuration. An invalid key is an error, because skipping it could leave gossip
+/// unencrypted.
 fn keyring(config: &Config) -> Result<Keyring, StartError> {
     let keys = &config.memberlist.encryption_keys;
     let wrong = |error: KeyError| StartError::config("memberlist.encryption_keys", error.to_string());
@@ -243,7 +245,7 @@ fn keyring(config: &Config) -> Result<Keyring, StartError> {
     Keyring::new(keys).map_err(wrong)
 }
 
-/// The membership core's settings from the configuration.
+/// Builds the membership core's settings from the configuration.
 pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
     let memberlist = &config.memberlist;
     let label = |text: &str| Label::new(text.as_bytes()).unwrap_or_default();
@@ -260,7 +262,7 @@ pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
             compression: memberlist.compression,
             max_unpacked: match memberlist.transport {
                 TransportKind::Udp => PacketOptions::default().max_unpacked,
-                // As much as Grafana's members take.
+                // The same limit as in Grafana members.
                 TransportKind::Tcp => 2 * grafana::MAX_PACKET,
             },
         },
@@ -284,7 +286,7 @@ mod tests {
         for profile in [Profile::Lan, Profile::Wan, Profile::Local, Profile::Grafana] {
             let mut config = Config::default();
             config.memberlist.profile = profile;
-            // Its packets are too large for datagrams.
+            // This profile's packets are too large for UDP.
             if profile == Profile::Grafana {
                 config.memberlist.transport = TransportKind::Tcp;
             }

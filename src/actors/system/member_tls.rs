@@ -1,4 +1,4 @@
-//! TLS between members, as the configuration asks for it.
+//! Sets up TLS between members from the configuration.
 
 #![cfg_attr(not(feature = "tls"), allow(dead_code, reason = "it asks for none"))]
 
@@ -13,17 +13,17 @@ use crate::actors::handshakes::Handshakes;
 use crate::config::Config;
 use crate::transport::secure::Secure;
 
-/// What the node has of it.
+/// The node's gossip TLS components.
 pub(super) struct MembersOverTls {
     pub(super) handshakes: Arc<Handshakes>,
-    /// For the transport.
+    /// Secures the transport's connections.
     pub(super) secure: Arc<dyn Secure>,
     #[cfg(feature = "tls")]
     certificates: crate::actors::certificates::Certificates,
 }
 
 impl MembersOverTls {
-    /// Reads the certificates. `None` where the configuration wants no TLS.
+    /// Loads the certificates. Returns `None` if TLS is disabled.
     #[cfg(feature = "tls")]
     pub(super) fn open(config: &Config, events: &EventHub) -> Result<Option<Self>, StartError> {
         use std::net::SocketAddr;
@@ -45,7 +45,7 @@ impl MembersOverTls {
                 "the system's authorities (set memberlist.tls_ca_path to use another CA)".to_owned(),
             ),
         };
-        // The port plays no part.
+        // Only the IP address is needed, so any port will do.
         let bound = m.bind_addresses().first().copied().map_or(([0, 0, 0, 0], 0).into(), |ip| SocketAddr::new(ip, 0));
         let options = MemberTlsOptions {
             own: OwnCertificate { cert: m.tls_cert_path.clone().into(), key: m.tls_key_path.clone().into() },
@@ -63,19 +63,19 @@ impl MembersOverTls {
         Ok(Some(Self { handshakes, secure: Arc::new(secure), certificates }))
     }
 
-    /// Looks after the certificates until the node ends.
+    /// Reloads and monitors the certificates until the node ends.
     #[cfg(feature = "tls")]
     pub(super) async fn look_after(self, exit: watch::Receiver<Option<Exit>>) {
         self.certificates.look_after(exit).await;
     }
 
-    /// Not in this build: a configuration that wants TLS is refused before.
+    /// Returns `None`. Without the `tls` feature, validation has already rejected a configuration that enables TLS.
     #[cfg(not(feature = "tls"))]
     pub(super) fn open(_: &Config, _: &EventHub) -> Result<Option<Self>, StartError> {
         Ok(None)
     }
 
-    /// Nothing to look after.
+    /// Does nothing without the `tls` feature.
     #[cfg(not(feature = "tls"))]
     pub(super) async fn look_after(self, _: watch::Receiver<Option<Exit>>) {}
 }

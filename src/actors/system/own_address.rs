@@ -1,4 +1,4 @@
-//! The addresses that this node announces, for others to dial: that of gossip, and that of its instance in the rings.
+//! Determines the addresses that this node advertises for gossip and for its ring instance.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -9,13 +9,13 @@ use annulus_core::backoff::Backoff;
 use super::error::StartError;
 use crate::config::{Config, dial, interfaces};
 
-/// How long a host name may take to be in DNS: that of a pod is there a while after it started.
+/// Maximum wait for a host name to resolve. A pod's name appears in DNS some time after the pod starts.
 const NAMED_WITHIN: Duration = Duration::from_secs(30);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// Puts the address behind a host name in `memberlist.advertise_addr` into its place, and returns the name. Without a
-/// name, or without gossip, nothing is looked up.
+/// Replaces a host name in `memberlist.advertise_addr` with its address and returns the name. Does nothing if the
+/// setting is not a name or the node does not gossip.
 pub(crate) async fn look_up(config: &mut Config) -> Result<Option<String>, StartError> {
     let named = config.memberlist.advertise_addr.clone();
     if named.is_empty() || named.parse::<IpAddr>().is_ok() || !config.kv.uses_gossip() {
@@ -50,8 +50,8 @@ pub(crate) async fn look_up(config: &mut Config) -> Result<Option<String>, Start
     }
 }
 
-/// The address that this node announces, for others to dial: what is configured, or the one that is bound, or the one
-/// that this machine reaches others by.
+/// Returns the gossip address to advertise: the configured address, else the bound address, else this machine's
+/// detected address.
 pub(in crate::actors) fn advertised(config: &Config, bound: SocketAddr) -> Result<SocketAddr, StartError> {
     let memberlist = &config.memberlist;
     let port = if memberlist.advertise_port == 0 { bound.port() } else { memberlist.advertise_port };
@@ -75,8 +75,8 @@ pub(in crate::actors) fn advertised(config: &Config, bound: SocketAddr) -> Resul
     Ok(SocketAddr::new(ip, port))
 }
 
-/// The address of this node's instance where the configuration has its port alone. `gossip` is what the members are
-/// told.
+/// Returns the full address of this node's instance if `node.address` has only a port. `gossip` is the advertised
+/// gossip address.
 pub(super) fn of_instance(config: &Config, gossip: Option<SocketAddr>) -> Result<Option<String>, StartError> {
     let node = &config.node;
     let Some(port) = node.address.strip_prefix(':').and_then(|port| port.parse().ok()) else { return Ok(None) };
@@ -92,12 +92,12 @@ pub(super) fn of_instance(config: &Config, gossip: Option<SocketAddr>) -> Result
     Ok(Some(SocketAddr::new(ip, port).to_string()))
 }
 
-/// The address that this machine reaches others by, or the only one that they could reach it at.
+/// Returns the source address of the default route, or else this machine's only reachable address.
 fn own_ip(v6: bool) -> Result<IpAddr, String> {
     outgoing_address(v6).map_or_else(|| only_address(&interface_addresses(v6)), Ok)
 }
 
-/// The address of the interface that the default route uses. Connecting a datagram socket sends nothing.
+/// Returns the address of the interface that the default route uses. Connecting a UDP socket sends nothing.
 fn outgoing_address(v6: bool) -> Option<IpAddr> {
     let (any, target) = if v6 { ("[::]:0", "[2001:db8::1]:9") } else { ("0.0.0.0:0", "192.0.2.1:9") };
     let socket = UdpSocket::bind(any).ok()?;
@@ -105,8 +105,8 @@ fn outgoing_address(v6: bool) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip())
 }
 
-/// Without a default route: the only private address, or else the only other one that others could reach. An internal
-/// network has no more, and needs no setting then.
+/// Picks an address when there is no default route: the only private address or, if there is none, the only public one.
+/// A host on an internal network has just one, and so needs no configuration.
 fn only_address(all: &BTreeSet<IpAddr>) -> Result<IpAddr, String> {
     let private: Vec<IpAddr> = all.iter().copied().filter(|ip| is_private(*ip)).collect();
     let public = || all.iter().copied().filter(|ip| is_reachable(*ip) && !is_private(*ip)).collect();
@@ -122,7 +122,7 @@ fn only_address(all: &BTreeSet<IpAddr>) -> Result<IpAddr, String> {
     Err(format!("this machine's address cannot be detected: it has no default route, and {why}"))
 }
 
-/// Whether others may reach this address, as far as that can be seen from it.
+/// Returns whether the address is of a kind that other hosts could reach.
 fn is_reachable(ip: IpAddr) -> bool {
     let link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
@@ -131,7 +131,7 @@ fn is_reachable(ip: IpAddr) -> bool {
     !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || link_local)
 }
 
-/// Whether this is an address for networks of one's own: RFC 1918, RFC 6598 and RFC 4193.
+/// Returns whether the address is private according to RFC 1918, RFC 6598 or RFC 4193.
 fn is_private(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_private() || (ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64),
@@ -139,8 +139,8 @@ fn is_private(ip: IpAddr) -> bool {
     }
 }
 
-/// The addresses of this machine's interfaces. Without the feature `interfaces`, as far as the system tells without a
-/// call that would need unsafe code: on Linux, by what it shows under `/proc`.
+/// Returns the addresses of this machine's interfaces. Without the `interfaces` feature, reads them from Linux's
+/// `/proc`, which needs no unsafe code.
 fn interface_addresses(v6: bool) -> BTreeSet<IpAddr> {
     if let Some(all) = interfaces::all() {
         return all.into_iter().map(|one| one.address).filter(|ip| ip.is_ipv6() == v6).collect();
@@ -149,7 +149,7 @@ fn interface_addresses(v6: bool) -> BTreeSet<IpAddr> {
     if v6 { inet6_addresses(&read("/proc/net/if_inet6")) } else { local_addresses(&read("/proc/net/fib_trie")) }
 }
 
-/// The local addresses in `/proc/net/fib_trie`: those above a line `/32 host LOCAL`.
+/// Parses the local addresses from `/proc/net/fib_trie`: those followed by a line `/32 host LOCAL`.
 fn local_addresses(trie: &str) -> BTreeSet<IpAddr> {
     let mut found = BTreeSet::new();
     let mut last = None;
@@ -163,7 +163,7 @@ fn local_addresses(trie: &str) -> BTreeSet<IpAddr> {
     found
 }
 
-/// The addresses in `/proc/net/if_inet6`: 32 hexadecimal digits at the beginning of each line.
+/// Parses the addresses from `/proc/net/if_inet6`: 32 hexadecimal digits at the start of each line.
 fn inet6_addresses(table: &str) -> BTreeSet<IpAddr> {
     let address = |line: &str| u128::from_str_radix(line.split_whitespace().next()?, 16).ok();
     table.lines().filter_map(address).map(|bits| IpAddr::V6(Ipv6Addr::from_bits(bits))).collect()
@@ -175,7 +175,7 @@ mod tests {
 
     use super::*;
 
-    /// What a container on an internal network without a default route shows.
+    /// The routing table of a container on an internal network without a default route.
     const TRIE: &str = "Main:
   +-- 0.0.0.0/0 3 0 5
      +-- 172.30.0.0/16 2 0 2

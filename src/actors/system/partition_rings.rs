@@ -1,4 +1,4 @@
-//! The partition rings of a node, and the actor of each.
+//! Starts a node's partition rings and their actors.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -24,8 +24,7 @@ pub(crate) struct PartitionRingEntry {
     pub(super) actor: Addr<PartitionRingActor>,
 }
 
-/// Says how partition rings are merged. Those that this node is not configured with are passed on and shown all the
-/// same.
+/// Registers the codecs of partition rings. Rings that this node is not configured for are still relayed and displayed.
 pub(super) fn register_partition_rings(config: &Config, codecs: &Codecs) {
     codecs.register_guest(Arc::new(PartitionRingCodec::default()));
     for ring in &config.partition_rings {

@@ -1,4 +1,4 @@
-//! The rings of a node, and the actors of each.
+//! Starts a node's rings and their actors.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -35,17 +35,17 @@ use crate::task;
 pub(crate) struct RingEntry {
     pub(crate) config: RingConfig,
     pub(crate) shared: Arc<RingShared>,
-    /// The ring as the other store of a migration has it, when lookups are compared.
+    /// The same ring in the secondary store, if shadow lookups are enabled.
     pub(crate) shadow: Option<Arc<ShadowRing>>,
     pub(crate) heartbeat: Option<Arc<HeartbeatShared>>,
     pub(crate) heartbeat_actor: Option<Addr<Heartbeat>>,
-    /// Zones of instances that were shown in metrics: they stay there.
+    /// The zones that have appeared in metrics. Their series are never removed.
     pub(crate) zones: Mutex<BTreeSet<Arc<str>>>,
 }
 
-/// Says by which rules each ring is merged.
+/// Registers each ring's codec with its merge rules.
 pub(super) fn register_rings(config: &Config, codecs: &Codecs, clock: &ClockOffset) {
-    // Of rings with one key, the one that is joined says how it is merged, and those that only read it follow.
+    // If rings share a key, the joined ring's merge rules apply, so it is registered last.
     let (joined, read): (Vec<_>, Vec<_>) = config.rings.iter().partition(|ring| ring.join);
     for ring in read.into_iter().chain(joined) {
         let codec = rules(config, ring).codec_by(clock.clone());
@@ -53,7 +53,7 @@ pub(super) fn register_rings(config: &Config, codecs: &Codecs, clock: &ClockOffs
     }
 }
 
-/// By which rules a ring is merged, and what of other nodes it takes over.
+/// Returns the rules for merging a ring and for accepting entries from other nodes.
 fn rules(config: &Config, ring: &RingConfig) -> RingRules {
     let rules = RingRules { merge: ring.merge_strategy, ..RingRules::default() };
     match ring.auto_forget_unhealthy_periods {
@@ -99,7 +99,7 @@ pub(super) fn start_ring(
     RingEntry { config: ring.clone(), shared, shadow, heartbeat, heartbeat_actor, zones: Mutex::default() }
 }
 
-/// How a ring is read.
+/// Returns a ring's lookup options.
 pub(super) fn options(ring: &RingConfig) -> RingOptions {
     RingOptions {
         replication_factor: usize::try_from(ring.replication_factor).unwrap_or(usize::MAX),
@@ -110,26 +110,26 @@ pub(super) fn options(ring: &RingConfig) -> RingOptions {
     }
 }
 
-/// The rings in which others should appear as well.
+/// Returns the rings that this node joins, for the `unknown_ring` check.
 pub(super) fn joined_rings(rings: &[RingEntry]) -> Vec<JoinedRing> {
     let joined = rings.iter().filter(|ring| ring.config.join);
     joined.map(|ring| JoinedRing { shared: ring.shared.clone(), patience: ring.config.heartbeat_period }).collect()
 }
 
-/// How long the news of a node that nobody gossips to may take: three of its own push/pulls.
+/// Returns the maximum update delay for a node that receives no broadcasts: three push/pull intervals.
 fn news_delay(config: &Config) -> Duration {
     if config.kv.uses_gossip() { 3 * config.memberlist.settings().push_pull_interval } else { Duration::ZERO }
 }
 
-/// By which time a ring's heartbeats are judged. Of writes that do not arrive something is concluded after two periods,
-/// and before anybody can have turned unhealthy for them.
+/// Creates a ring's health clock. It treats missing writes as a store problem after about two heartbeat periods, before
+/// they could make any instance unhealthy.
 fn health_clock(ring: &RingConfig) -> HealthClock {
     let (timeout, period) = (ring.heartbeat_timeout, ring.heartbeat_period);
     let patience = (timeout / 2).min(timeout.saturating_sub(period)).max(period.mul_f64(1.5));
     HealthClock::new(timeout + period).with_write_patience(patience)
 }
 
-/// Follows the same ring in the other store of a migration.
+/// Starts watching the same ring in the secondary store.
 fn start_shadow(
     spawner: &Spawner,
     config: &Config,
@@ -145,14 +145,14 @@ fn start_shadow(
     let key = config.kv.full_key(&ring.key);
     let shared = RingShared::new(ring.name.clone(), key, options, grace, source, events.clone(), nobody);
     if let Some(members) = members {
-        // Both are judged alike, or a death would look like a difference between the stores.
+        // Evaluate both rings with the same member list, or a dead member would show up as a mismatch.
         let _ = shared.members.set(Arc::clone(members));
     }
     spawner.spawn(format!("shadow-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
     Arc::new(ShadowRing::new(events.env().clone(), shared.snapshot.clone(), config.migration.shadow_lookups))
 }
 
-/// How our instance chooses its tokens, and behind whom it joins.
+/// Returns the instance's token generator, and the instance that must join before it, if any.
 fn generator(config: &Config, ring: &RingConfig) -> (TokenGenerator, Option<String>) {
     let zone_awareness = ring.zone_awareness_enabled;
     match (ring.token_generation_strategy, spread::place(config, ring)) {
@@ -161,7 +161,7 @@ fn generator(config: &Config, ring: &RingConfig) -> (TokenGenerator, Option<Stri
             (TokenGenerator::Spread { instance, zone }, before)
         }
         (TokenStrategy::Balanced, _) => (TokenGenerator::Balanced { zone_awareness }, None),
-        // A configuration with the first and without a place is refused before.
+        // Validation has already rejected spread-minimizing tokens without a valid position.
         (TokenStrategy::Random | TokenStrategy::SpreadMinimizing, _) => (TokenGenerator::Random, None),
     }
 }

@@ -1,4 +1,4 @@
-//! Starts actors, and remembers how to make them fail.
+//! Starts supervised actors and registers them for fault injection.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::actors::protocol::{Drill, Fault};
 use crate::actors::supervisor::{Supervisor, Tree};
 use crate::env::Env;
 
-/// How to make each actor fail, by name.
+/// A fault injector for each actor, by name.
 pub(crate) type Drills = Arc<Mutex<Vec<(String, Box<dyn Fn(Fault) + Send + Sync>)>>>;
 
 /// Spawns actors into a tree.
@@ -33,7 +33,7 @@ impl Spawner {
         self.spawn_reporting(name.into(), actor, self.tree.reports())
     }
 
-    /// Starts the root of the tree. Its own guard cannot ask it when it dies too often, so that ends the node.
+    /// Starts the root of the tree. Its guard has no parent to escalate to, so an escalation ends the node.
     pub(super) fn spawn_supervisor(&self) {
         let (reports, mut reported) = mpsc::unbounded_channel();
         let tree = self.tree.clone();

@@ -1,4 +1,4 @@
-//! Builds the actors of a node, in the order in which they depend on each other.
+//! Builds a node's actors in dependency order.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -106,7 +106,7 @@ impl System {
             start_gossip(&spawner, &config, swim, &codecs, &events, &members, transport, own, meta, dns_server)
         });
         let tracker = &config.memberlist.propagation_delay_tracker;
-        // Also where it is off: what others write passes through, and counts as nothing wrong.
+        // Register the codec even if the tracker is off, so that peers' beacons are relayed and not reported as errors.
         codecs.register_apart(BEACONS_KEY, Arc::new(BeaconsCodec));
         let propagation = gossip.as_ref().filter(|_| tracker.enabled || config.migration.enabled).map(|gossip| {
             let propagation = Propagation::new(env.clone(), &config.node.id, tracker);
@@ -202,7 +202,7 @@ impl System {
     }
 }
 
-/// A node that took part in a guided migration must not go by its configuration alone while that goes on.
+/// Refuses to start with `migration.enabled` off while a guided migration that this node took part in is unfinished.
 fn still_guided(config: &Config, events: &EventHub) -> Result<(), StartError> {
     if config.kv.store != StoreKind::Multi || config.migration.enabled || config.node.data_dir.is_empty() {
         return Ok(());
@@ -224,7 +224,7 @@ fn still_guided(config: &Config, events: &EventHub) -> Result<(), StartError> {
     }
 }
 
-/// The sockets, and the address at which others reach them.
+/// Returns the bound transport and its advertised address.
 fn sockets(
     config: &Config,
     extras: &Extras,
@@ -235,7 +235,7 @@ fn sockets(
     Ok((transport, own))
 }
 
-/// The stores of a node, each by itself.
+/// The individual stores of a node.
 struct Stores<'a> {
     gossip: Option<&'a GossipSide>,
     others: Vec<(StoreKind, SharedStore)>,

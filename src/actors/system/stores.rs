@@ -1,4 +1,4 @@
-//! The stores that are not gossip.
+//! Creates the Consul, etcd and in-memory stores.
 
 use std::sync::Arc;
 #[cfg(any(feature = "consul", feature = "etcd"))]
@@ -14,7 +14,7 @@ use crate::env::Env;
 use crate::stores::memory::Memory;
 use crate::stores::timed::Requests;
 
-/// A store that is not gossip.
+/// Creates a store other than gossip.
 pub(super) fn other_store(
     kind: StoreKind,
     config: &Config,
@@ -34,27 +34,27 @@ pub(super) fn other_store(
     }
 }
 
-/// A server that works may take this long for an answer.
+/// Minimum request timeout. A healthy server may need this long.
 #[cfg(any(feature = "consul", feature = "etcd"))]
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Not even a small ring may make a watch ask more often. `config check` sees to it that this is enough.
+/// Minimum idle timeout of a watch, however short the heartbeat timeout is. `config check` verifies that this suffices.
 #[cfg(any(feature = "consul", feature = "etcd"))]
 const SHORTEST_PATIENCE: Duration = Duration::from_millis(500);
 
-/// The longest wait for one answer: a server that hangs must be noticed before its silence makes instances look dead.
+/// Returns the request timeout. A hanging server must be detected before missing heartbeats make instances look dead.
 #[cfg(any(feature = "consul", feature = "etcd"))]
 fn request_timeout(config: &Config, longest: Duration) -> Duration {
     let shortest = config.rings.iter().map(|ring| ring.heartbeat_timeout / 3).min().unwrap_or(Duration::MAX);
     longest.min(shortest.max(SHORTEST_TIMEOUT))
 }
 
-/// How long a watch may hear nothing before it looks whether the server still answers, and how long that may take.
-/// Twice this time, and then some, is over before the first heartbeat that could not come is missed: only then does the
-/// time stand still by which instances are judged. `pause` is what a watch waits between two questions.
+/// Returns how long a watch may be idle before it probes the server, which is also the probe's timeout. Twice this time
+/// plus a margin must elapse before the first blocked heartbeat times out, so that the health clock is suspended in
+/// time. `pause` is the watch's delay between requests.
 #[cfg(any(feature = "consul", feature = "etcd"))]
 fn watch_patience(config: &Config, longest: Duration, pause: Duration) -> Duration {
-    // Heartbeats come up to a tenth of their period late, and count in whole seconds.
+    // Heartbeats can be a tenth of their period late, and their timestamps have a resolution of one second.
     let beat = |ring: &RingConfig| ring.heartbeat_period.saturating_add(ring.heartbeat_period / 10);
     let late = |ring: &RingConfig| beat(ring).saturating_add(Duration::from_secs(1)).saturating_add(pause);
     let left = config.rings.iter().map(|ring| ring.heartbeat_timeout.saturating_sub(late(ring))).min();

@@ -1,4 +1,4 @@
-//! The actor of a node with two stores.
+//! Starts the mirror and guide actors of a node with two stores.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -26,10 +26,10 @@ use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::multi::MultiStore;
 use crate::config::Config;
 
-/// Time between two beacons while a move is guided; less where heartbeats time out sooner than after a minute.
+/// Interval between beacons during a guided migration. It is shortened if a heartbeat timeout is under a minute.
 const BEACONS: Duration = Duration::from_secs(5);
 
-/// Both stores of a node as one.
+/// The multi store and its mirror actor.
 pub(super) struct MirroredStores {
     pub(super) store: Arc<MultiStore>,
     pub(super) shared: Arc<MirrorShared>,
@@ -54,7 +54,7 @@ pub(super) fn start_mirror(
         mirror_enabled: multi.mirror_enabled,
         mirror_timeout: multi.mirror_timeout,
         prefixes: codecs.prefixes(),
-        // A guided migration says which store is read as the file does.
+        // A guided migration selects the primary, just as the runtime file does.
         wait_for_runtime: !config.runtime_config.file.is_empty() || config.migration.enabled,
         own: config.node.id.clone(),
         restore_patience: defaults.restore_patience.min(heartbeat_timeout),
@@ -66,7 +66,7 @@ pub(super) fn start_mirror(
         teardown: config.migration.teardown,
         rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect(),
         heartbeat_timeout,
-        // A store that is back must be found before the heartbeats in it are too old.
+        // A recovered store must be detected before the heartbeats in it become stale.
         retry_max: defaults.retry_max.min(heartbeat_timeout / 4).max(defaults.retry_min),
         ..defaults
     };
@@ -75,7 +75,7 @@ pub(super) fn start_mirror(
     Ok(MirroredStores { store: MultiStore::new(shared.clone(), &mirror), shared, mirror })
 }
 
-/// What follows and leads a guided migration.
+/// Starts the guide actor, which follows and leads guided migrations.
 pub(super) fn start_guide(
     spawner: &Spawner,
     config: &Config,
@@ -86,7 +86,7 @@ pub(super) fn start_guide(
 ) -> (Arc<GuideShared>, Addr<Guide>) {
     let (key, answers) =
         (config.kv.full_key("annulus-migration/decisions"), config.kv.full_key("annulus-migration/answers/"));
-    // Kept in both stores by the guide itself: nobody copies or compares them.
+    // The guide manages these keys itself, so they are neither mirrored nor compared.
     codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::new("annulus.migration.decisions")));
     codecs.register_prefix_apart(&answers, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
     let (mirror, multi) = (&two_stores.shared, &config.kv.multi);
@@ -94,7 +94,7 @@ pub(super) fn start_guide(
     let data_dir = (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir));
     let follower = GuideShared::remembered(data_dir.as_deref(), &mirror.events);
     let mut chain = Chain::default();
-    // What both stores may have lost.
+    // Start from the saved decision, in case both stores have lost it.
     follower.memory().into_iter().for_each(|memory| chain.push(memory.epoch.clone()));
     let shared = Arc::new(GuideShared {
         env: mirror.env.clone(),
@@ -120,19 +120,19 @@ pub(super) fn start_guide(
     (shared, guide)
 }
 
-/// A ring, as the guide looks at it.
+/// Pairs a ring with its migration gates.
 pub(super) fn judged(config: &Config, ring: &RingEntry) -> JudgedRing {
     let gates = RingGates::new(&ring.config.name, ring.config.heartbeat_period, config.migration.steady_for);
     JudgedRing { snapshot: ring.shared.snapshot.clone(), shadow: ring.shadow.clone(), gates: Mutex::new(gates) }
 }
 
-/// Which keys each of two stores can hold.
+/// Returns a check of which keys each store can hold.
 fn key_check(sides: &[SharedStore; 2]) -> KeyCheck {
     let sides = sides.clone();
     KeyCheck::new(move |side, key| sides[side.index()].refuses_key(key))
 }
 
-/// How large values would be in each of two stores.
+/// Returns a function that computes a value's size in each store.
 fn sizer(sides: &[SharedStore; 2]) -> Sizer {
     let limited = [sides[0].kind().limits_values(), sides[1].kind().limits_values()];
     let sides = sides.clone();
