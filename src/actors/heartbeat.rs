@@ -153,7 +153,8 @@ impl Heartbeat {
                     reports::forgetting(&this.shared, forgets, &findings);
                 }
                 Err(error) => {
-                    tracing::warn!(ring = %this.shared.ring, %error, "could not write this node's instance to the ring");
+                    tracing::warn!(ring = %this.shared.ring, %error,
+                        "could not write this node's instance to the ring");
                     this.last_error = Some(error.to_string());
                 }
             }

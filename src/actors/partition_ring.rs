@@ -57,7 +57,8 @@ impl PartitionRing {
                 this.look(ctx);
             }
             Err(error) => {
-                tracing::error!(ring = %this.shared.name, %error, "could not compute the tokens of this node's partitions");
+                tracing::error!(ring = %this.shared.name, %error,
+                    "could not compute the tokens of this node's partitions");
                 ctx.stop();
             }
         }));

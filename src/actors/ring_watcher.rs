@@ -136,7 +136,8 @@ impl RingWatcher {
         ctx.wait(self.shared.env.spawn_blocking(arrange).into_actor(self).map(move |next, this, ctx| match next {
             Ok(next) => this.take_over(next, now, ctx),
             Err(error) => {
-                tracing::error!(ring = %this.shared.name, %error, "could not build the ring snapshot; restarting the ring watcher");
+                tracing::error!(ring = %this.shared.name, %error,
+                    "could not build the ring snapshot; restarting the ring watcher");
                 ctx.stop();
             }
         }));

@@ -256,7 +256,8 @@ impl Supervisor {
     fn decide(&self, status: &ChildStatus, death: &Death, decision: tokio::sync::oneshot::Sender<Decision>) {
         if self.tree.bears_escalation() {
             unharmed(|| {
-                tracing::error!(actor = %status.name, ?death, "actor crashed too often; restarting it and all actors started after it");
+                tracing::error!(actor = %status.name, ?death,
+                    "actor crashed too often; restarting it and all actors started after it");
             });
             self.tree.restart_those_after(&status.name);
             let _ = decision.send(Decision::Restart);

@@ -136,7 +136,8 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
         let mut state = shared.state.lock();
         let (id, latest) = state.chain.latest().map(|(id, epoch)| (id.clone(), epoch.clone()))?;
         if latest.issuer != shared.own {
-            tracing::warn!(target: "annulus::migration", leader = %latest.issuer, "another node has taken over as migration leader");
+            tracing::warn!(target: "annulus::migration", leader = %latest.issuer,
+                "another node has taken over as migration leader");
             (state.leads, state.waits) = (false, Vec::new());
             return None;
         }
@@ -168,7 +169,8 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
         Next::Issue(epoch) => match issue(&shared, &id, checked(&shared, &latest, *epoch).await?).await {
             Ok(chain) => Some(chain),
             Err(error) => {
-                tracing::warn!(target: "annulus::migration", %error, "could not record the next migration decision; retrying");
+                tracing::warn!(target: "annulus::migration", %error,
+                    "could not record the next migration decision; retrying");
                 // The next turn retries. Until then, the status shows why there is no progress.
                 shared.state.lock().waits = vec![format!("the next decision to be recorded (last attempt: {error})")];
                 // If another node took over, the next turn detects it.
@@ -217,7 +219,8 @@ async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<
     match tokio::time::timeout(LOOK, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
         Ok(_) => {}
         Err(error @ (StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))) => {
-            tracing::warn!(target: "annulus::migration", %error, "Consul or etcd is unavailable; writing the migration decision to gossip only");
+            tracing::warn!(target: "annulus::migration", %error,
+                "Consul or etcd is unavailable; writing the migration decision to gossip only");
         }
         Err(StoreError::Aborted(reason)) => return Err(reason),
         Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.kind())),
@@ -229,7 +232,8 @@ async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<
         state.waits = Vec::new();
     }
     if let Err(error) = shared.sides[1].join(&shared.key, Value::new(chain.clone())).await {
-        tracing::warn!(target: "annulus::migration", %error, "the migration decision is recorded on this node but has not been gossiped yet");
+        tracing::warn!(target: "annulus::migration", %error,
+            "the migration decision is recorded on this node but has not been gossiped yet");
     }
     Ok(chain)
 }

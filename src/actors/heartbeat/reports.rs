@@ -110,7 +110,8 @@ pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
 /// Logs the instances that auto-forget removed, and reports those that it held back.
 pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
     if !findings.forgotten.is_empty() {
-        tracing::info!(ring = %shared.ring, forgotten = %findings.forgotten.join(", "), "removed long-dead instances from the ring (auto-forget)");
+        tracing::info!(ring = %shared.ring, forgotten = %findings.forgotten.join(", "),
+            "removed long-dead instances from the ring (auto-forget)");
     }
     let Some(held) = &findings.held_back else {
         if forgets {

@@ -33,7 +33,8 @@ pub(crate) async fn look_up(config: &mut Config) -> Result<Option<String>, Start
                         let reason = format!("{named:?} resolves to {ip}, which {reason}");
                         return Err(StartError::config("memberlist.advertise_addr", reason));
                     }
-                    tracing::info!(name = named, address = %ip, "resolved memberlist.advertise_addr; advertising this address");
+                    tracing::info!(name = named, address = %ip,
+                        "resolved memberlist.advertise_addr; advertising this address");
                     config.memberlist.advertise_addr = ip.to_string();
                     return Ok(Some(named));
                 }
