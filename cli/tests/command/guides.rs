@@ -1,5 +1,5 @@
-//! The promise: what a guide shows whole can be copied. The configuration is good as it stands and the one that the
-//! steps speak of, a node starts with it, and stages are called what commands call them.
+//! The files in `docs/migration.md` can be copied: the configuration is valid for Consul and for etcd, and a node
+//! starts with it. The guide also names and describes the stages as the commands do.
 
 #![cfg(unix)]
 
@@ -16,20 +16,32 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_annulus");
-const WHOLE: &str = "The whole configuration";
+const CONFIGURE: &str = "Configure both stores";
 
-fn guide(store: &str) -> String {
-    fs::read_to_string(root().join(format!("docs/migrate-from-{store}.md"))).unwrap()
+fn guide() -> String {
+    fs::read_to_string(root().join("docs/migration.md")).unwrap()
 }
 
-/// The blocks of YAML below a heading.
+/// Returns the YAML blocks of a section, including its subsections.
 fn blocks<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
     let (_, section) = page.split_once(&format!("\n## {heading}")).unwrap_or_else(|| panic!("no {heading:?}"));
     let section = section.split("\n## ").next().unwrap();
     section.split("```yaml\n").skip(1).map(|block| block.split_once("```").unwrap().0).collect()
 }
 
-/// A directory with this configuration in it.
+/// Returns the guide's configuration file and runtime file for a store.
+fn files(store: &str) -> (String, String) {
+    let page = guide();
+    let [consul, etcd_kv, runtime] = blocks(&page, CONFIGURE)[..] else {
+        panic!("expected a configuration, a kv section for etcd and a runtime file")
+    };
+    // `kv` is the last section of the configuration, and the guide tells etcd users to replace it.
+    let (common, _) = consul.split_once("\nkv:\n").unwrap();
+    let config = if store == "etcd" { format!("{common}\n{etcd_kv}") } else { consul.to_owned() };
+    (config, runtime.to_owned())
+}
+
+/// Writes a configuration to a temporary directory.
 fn written(text: &str) -> (TempDir, String) {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("annulus.yaml");
@@ -37,44 +49,32 @@ fn written(text: &str) -> (TempDir, String) {
     (directory, path.to_str().unwrap().to_owned())
 }
 
-/// What these say together, each over the one before.
-fn load(texts: &[&str]) -> Config {
-    let files: Vec<_> = texts.iter().map(|text| written(text)).collect();
-    let loader = files.iter().fold(Config::loader(), |loader, (_, path)| loader.file(path));
-    // A step shows what changes in it, and no node.
-    loader.set("node.id=ingester-1").load().unwrap().config
-}
-
 #[test]
-fn the_whole_configuration_is_good_and_has_what_the_steps_say() {
+fn the_configuration_is_valid_and_has_what_a_guided_migration_needs() {
     for store in ["consul", "etcd"] {
-        let page = guide(store);
-        let (_directory, path) = written(blocks(&page, WHOLE)[0]);
+        let (_directory, path) = written(&files(store).0);
         let check = ["config", "check", "--output", "json", "--config", &path];
         let output = unconfigured(PROGRAM).args(check).output().unwrap();
         let said: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!((&said["ok"], &said["warnings"]), (&json!(true), &json!([])), "{store}: {said}");
 
-        // The commands need a bit more than the step. One guide says so for both.
-        let consul = guide("consul");
-        let shown = load(&[blocks(&page, "Step 1")[0], blocks(&consul, "One person, one terminal")[0]]);
-        let whole = load(&[blocks(&page, WHOLE)[0]]);
-        assert_eq!((&whole.kv, &whole.memberlist), (&shown.kv, &shown.memberlist), "{store}");
-        assert_eq!((&whole.migration, &whole.runtime_config), (&shown.migration, &shown.runtime_config), "{store}");
-        assert_eq!((&whole.http, &whole.node.data_dir), (&shown.http, &shown.node.data_dir), "{store}");
+        // `deploy/manifests.rs` compares these settings in full with the Kubernetes manifests.
+        let config = Config::loader().file(&path).load().unwrap().config;
+        assert!(config.migration.enabled && config.migration.require_parity, "{store}");
+        assert_eq!(config.node.data_dir, "/var/lib/annulus", "{store}");
+        assert_eq!(config.http.admin_token_file, "/etc/annulus/admin.token", "{store}");
     }
 }
 
-/// Starts a node with the files of a guide and asks it, with its store at this place.
+/// Starts a node with the guide's files and queries it. `place` is the setting with the store's address.
 fn starts(store: &str, place: &str) {
-    let (page, directory) = (guide(store), TempDir::new().unwrap());
-    let [config, runtime] = blocks(&page, WHOLE)[..] else { panic!("a configuration and a runtime file are shown") };
+    let ((config, runtime), directory) = (files(store), TempDir::new().unwrap());
     let host = directory.path().to_str().unwrap();
-    let config = ["/etc/annulus", "/var/lib/annulus"].iter().fold(config.to_owned(), |config, folder| {
+    let config = ["/etc/annulus", "/var/lib/annulus"].iter().fold(config, |config, folder| {
         fs::create_dir_all(format!("{host}{folder}")).unwrap();
         config.replace(folder, &format!("{host}{folder}"))
     });
-    for (name, text) in [("annulus.yaml", &*config), ("runtime.yaml", runtime), ("admin.token", "an admin token")] {
+    for (name, text) in [("annulus.yaml", &*config), ("runtime.yaml", &*runtime), ("admin.token", "an admin token")] {
         fs::write(format!("{host}/etc/annulus/{name}"), text).unwrap();
     }
     let port = PortLease::new(1).release()[0];
@@ -109,9 +109,9 @@ fn a_node_starts_with_the_files_of_the_guide_from_etcd() {
 
 #[test]
 fn the_guide_has_every_stage_by_the_name_and_in_the_words_of_the_commands() {
-    let page = guide("consul");
+    let page = guide();
     for stage in Stage::ALL {
         let row = format!("\n| `{stage}` | {} |", stage.about());
-        assert!(page.contains(&row), "docs/migrate-from-consul.md has no row {row:?}");
+        assert!(page.contains(&row), "docs/migration.md has no row {row:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! What the manifests say, read as a cluster reads them.
+//! Renders the Kubernetes manifests and checks them against each other, the agent and the guides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -257,7 +257,7 @@ fn assert_differ(kit: &BTreeMap<String, Rendered>, before: &str, after: &str, pa
     assert_eq!(restarts(before, after), restart, "{} → {}", before.folder, after.folder);
 }
 
-/// The first block below the heading that begins so.
+/// Returns the first YAML block under a heading that starts with `heading`.
 fn block<'a>(guide: &'a Guide, heading: &str) -> &'a Value {
     let found = guide.iter().find(|(name, _)| name.starts_with(heading));
     &found.unwrap_or_else(|| panic!("the guide has no settings below {heading:?}")).1
@@ -266,41 +266,53 @@ fn block<'a>(guide: &'a Guide, heading: &str) -> &'a Value {
 #[test]
 fn each_step_of_a_move_differs_by_what_the_guide_says() {
     let Some(kit) = kit() else { return };
+    let Some(guide) = guide("docs/migration.md") else { return };
+    let whole = block(&guide, "Configuration file");
     for store in ["consul", "etcd"] {
-        let page = format!("docs/migrate-from-{store}.md");
-        let Some(guide) = guide(&page) else { return };
         let step = |name: &str| format!("from-{store}/{name}");
         let settings = |name: &str, file: &str| {
             let map = if file == "runtime.yaml" { "annulus-runtime" } else { "annulus" };
             kit[&step(name)].settings(map, file).clone()
         };
 
-        // Step 1, to the letter but for names of one's own, and the password, which is in the secret.
-        let mut wired = block(&guide, "Step 1").clone();
-        wired["memberlist"]["cluster_label"] = "prod.example".into();
-        wired["memberlist"]["join_members"] = json!(["dns+annulus-gossip:7946"]);
-        if let Some(etcd) = wired["kv"].get_mut("etcd") {
-            etcd.as_object_mut().unwrap().remove("password");
+        // Step 1 matches the guide exactly, except for the seed's name and the password, which is in the secret.
+        let mut guided = json!({});
+        for section in ["kv", "memberlist", "runtime_config", "migration"] {
+            guided[section] = whole[section].clone();
         }
+        guided["memberlist"]["join_members"] = json!(["dns+annulus-gossip:7946"]);
+        if store == "etcd" {
+            guided["kv"] = block(&guide, "Settings for etcd")["kv"].clone();
+            guided["kv"]["etcd"].as_object_mut().unwrap().remove("password");
+        }
+        assert_eq!(settings("1-guided", "store.yaml"), guided);
+        assert_differ(kit, &step("1-wire"), &step("1-guided"), &["store.yaml"], true);
+
+        // A migration with the runtime file omits `migration.enabled`.
+        let mut wired = guided;
+        assert_eq!(wired["migration"].as_object_mut().unwrap().remove("enabled"), Some(json!(true)));
         assert_eq!(settings("1-wire", "store.yaml"), wired);
         assert_eq!(settings("1-wire", "runtime.yaml"), json!({ "multi_kv_config": {} }));
+        assert_eq!(&settings("1-wire", "runtime.yaml"), block(&guide, "Runtime file"));
         assert_differ(kit, &step("0-before"), &step("1-wire"), &["runtime.yaml", "store.yaml"], true);
         let before = json!({ "kv": { "store": store, store: wired["kv"][store] } });
         assert_eq!(settings("0-before", "store.yaml"), before, "the store is the same, alone");
 
-        // Steps 2 and 3 are changes of the runtime file, which restart nothing. So is the way back.
-        for (number, name, last) in [(2, "2-mirror", "1-wire"), (3, "3-flip", "2-mirror")] {
-            assert_eq!(&settings(name, "runtime.yaml"), block(&guide, &format!("Step {number}")), "{name}");
+        // Steps 2 and 3 and the rollback change only the runtime file, and restart nothing.
+        for (heading, name, last) in [("Mirror writes", "2-mirror", "1-wire"), ("Flip reads", "3-flip", "2-mirror")] {
+            assert_eq!(&settings(name, "runtime.yaml"), block(&guide, heading), "{name}");
             assert_differ(kit, &step(last), &step(name), &["runtime.yaml"], false);
         }
         assert_differ(kit, &step("3-flip"), &step("3-back"), &["runtime.yaml"], false);
-        let back = fs::read_to_string(root().join(KIT).join(step("3-back")).join("runtime.yaml")).unwrap();
-        let text = fs::read_to_string(root().join(&page)).unwrap();
-        let said = text.lines().any(|line| line.starts_with("**Back, at any time") && line.contains(back.trim()));
-        assert!(said, "{page} has another way back than {back}");
+        let mut back = block(&guide, "Roll back the flip").clone();
+        if store == "etcd" {
+            // The guide shows the rollback for Consul.
+            back["multi_kv_config"]["primary"] = store.into();
+        }
+        assert_eq!(settings("3-back", "runtime.yaml"), back);
 
-        // Step 4: one store, and nothing that was for the move alone. The runtime file stays.
-        wired["kv"] = block(&guide, "Step 4")["kv"].clone();
+        // Step 4 leaves one store and removes the migration settings. The runtime file stays.
+        wired["kv"] = block(&guide, "Remove the old store")["kv"].clone();
         wired["memberlist"].as_object_mut().unwrap().remove("ready_without_seeds");
         wired.as_object_mut().unwrap().remove("migration");
         assert_eq!(settings("4-tear-down", "store.yaml"), wired);
@@ -308,22 +320,15 @@ fn each_step_of_a_move_differs_by_what_the_guide_says() {
         let without_credentials = [&sets[..], &["store.yaml"]].concat();
         assert_differ(kit, &step("3-flip"), &step("4-tear-down"), &without_credentials, true);
 
-        // Step 5: what is there for good.
+        // Step 5 ends at the base configuration.
         assert_differ(kit, &step("4-tear-down"), &step("5-clean"), &["runtime.yaml"], false);
         assert_differ(kit, &step("5-clean"), "base", &[], false);
-
-        // The same for one person in one terminal: `annulus migrate` asks for a bit more, and the rest is there.
-        let mut guided = settings("1-wire", "store.yaml");
-        guided["migration"]["enabled"] = true.into();
-        assert_eq!(settings("1-guided", "store.yaml"), guided);
-        assert_differ(kit, &step("1-wire"), &step("1-guided"), &["store.yaml"], true);
     }
-    let wanted = guide("docs/migrate-from-consul.md").unwrap();
-    let wanted = block(&wanted, "One person, one terminal");
+    // The other settings that a guided migration needs are in the file that all steps share.
     let common = kit["from-consul/1-guided"].settings("annulus", "annulus.yaml");
-    assert_eq!(common["node"], wanted["node"]);
+    assert_eq!(common["node"], json!({ "data_dir": whole["node"]["data_dir"] }));
     for key in ["listen", "admin_token_file"] {
-        assert_eq!(common["http"][key], wanted["http"][key]);
+        assert_eq!(common["http"][key], whole["http"][key]);
     }
 }
 

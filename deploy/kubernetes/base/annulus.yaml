@@ -1,11 +1,11 @@
-# What stays as it is while the ring moves from store to store: those settings are in store.yaml, which goes over this
-# file. `node.id`, `node.zone`, addresses and keys come from the environment (../zone/nodes.yaml).
-# Every setting: docs/reference/configuration.md.
+# Settings that do not depend on the store. Store settings are in store.yaml, which overrides this file. `node.id`,
+# `node.zone`, addresses and keys come from the environment (../zone/nodes.yaml).
+# All settings are listed in docs/reference/configuration.md.
 node:
   data_dir: /var/lib/annulus
 
 rings:
-  # The name and the key are those of Mimir's ingesters. All nodes of the fleet must say the same.
+  # The name and key match those of Mimir's ingester ring. They must be the same on all nodes.
   - name: ingester
     zone_awareness_enabled: true
     tokens_file_path: /var/lib/annulus/ingester.tokens
@@ -13,5 +13,5 @@ rings:
 http:
   listen: "0.0.0.0:8080"
   admin_token_file: /etc/annulus/admin.token
-  # Names of the service `annulus`. Addresses and localhost (`kubectl port-forward`) need no entry.
+  # Host names of the `annulus` service. IP addresses and localhost (`kubectl port-forward`) are always allowed.
   allowed_hosts: [annulus, "*.svc", "*.svc.cluster.local"]

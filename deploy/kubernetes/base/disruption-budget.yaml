@@ -1,11 +1,11 @@
-# Machines that are drained take one node of the ring at a time.
+# Draining machines evicts at most one node of the ring at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: annulus
 spec:
   maxUnavailable: 1
-  # A pod that is not ready may always go: it must not hold up the machine that it fails on.
+  # An unready pod can always be evicted, so that it does not block draining a faulty machine.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:

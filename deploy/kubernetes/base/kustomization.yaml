@@ -1,4 +1,4 @@
-# A ring in gossip: three zones of one node each. Runs as it is; ../sidecar and ../embedded put your server into it.
+# A ring in gossip, with one node in each of three zones. Runs as is; ../sidecar or ../embedded adds your server.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -13,10 +13,10 @@ images:
 labels:
   - pairs: { app.kubernetes.io/part-of: annulus }
 configMapGenerator:
-  # Named by its content, so pods with an older one are known, and restarted by ../roll.
+  # The name includes a content hash, which lets ../roll find and restart pods with outdated settings.
   - name: annulus
     files: [annulus.yaml, store.yaml]
-  # Always of this name: running pods see a change within a minute or two, and nothing restarts.
+  # The name is fixed, so running pods see a change within a minute or two, without a restart.
   - name: annulus-runtime
     files: [runtime.yaml]
     options: { disableNameSuffixHash: true }

@@ -1,6 +1,5 @@
-# Who may call the nodes. Gossip can change the ring, so only nodes have it; the API can be asked by who scrapes metrics
-# as well, and by pods with the label `annulus/client`. Calls from the pod's own machine (probes) are always let
-# through.
+# Gossip can change the ring, so only other nodes may reach its port. The API is also open to Prometheus and to pods
+# with the label `annulus/client`. Kubernetes always allows traffic from the pod's own machine, such as probes.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

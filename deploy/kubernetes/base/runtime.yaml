@@ -1,3 +1,3 @@
-# Read every ten seconds, by running nodes: `multi_kv_config` stands here during a move. Other sections are passed over,
-# so it may be the runtime file of Mimir or Loki as well.
+# Running nodes reload this file every ten seconds. It holds `multi_kv_config` during a migration. Other sections are
+# ignored, so the file can be shared with Mimir or Loki.
 {}

@@ -1,20 +1,20 @@
-# By this name nodes find each other. Headless: every pod's own address.
+# Nodes discover each other through this headless service, which resolves to every pod's address.
 apiVersion: v1
 kind: Service
 metadata:
   name: annulus-gossip
 spec:
   clusterIP: None
-  # Pods that start need each other to become ready.
+  # Starting pods must find each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: annulus
   ports:
-    # Meshes read the protocol from the name or from `appProtocol`. They carry no UDP, and TCP as it is.
+    # Service meshes read the protocol from the name or `appProtocol`. They pass TCP through and do not carry UDP.
     - { name: tcp-gossip, port: 7946, targetPort: tcp-gossip, protocol: TCP, appProtocol: tcp }
     - { name: udp-gossip, port: 7946, targetPort: udp-gossip, protocol: UDP }
 ---
-# Pages, API and metrics of any node that is ready.
+# Web pages, API and metrics, served by any ready node.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,6 @@
-# Where the ring is, and by which label its members know each other: what a move or a change of label changes.
+# The store and the cluster label. A migration or label change replaces this file.
 kv: { store: memberlist }
 memberlist:
-  cluster_label: prod.example              # your cluster's own: docs/labels.md
+  cluster_label: prod.example              # must be unique to your cluster; see docs/labels.md
   join_members: ["dns+annulus-gossip:7946"]
 runtime_config: { file: [/etc/annulus/runtime.yaml] }

@@ -1,5 +1,5 @@
-# Your server in the place of the agent, with the node in its process: for servers in Rust. It reads the same files and
-# variables, and answers at the same port as the agent does:
+# Replaces the agent with your Rust server, which embeds the node. The server reads the same files and environment
+# variables as the agent, and serves the API on the same port:
 #
 #   let files = Config::loader().file("/etc/annulus/annulus.yaml").file("/etc/annulus/store.yaml");
 #   let node = Node::builder(files.environment().load()?.config).serve().await?;

@@ -8,7 +8,7 @@ spec:
       containers:
         - name: annulus
           image: your-server
-          # The agent's. What your image starts by itself, or arguments of yours.
+          # Removes the agent's arguments, so that your image's default command runs. Or set your own.
           args: null
           ports:
             - { name: server, containerPort: 9095, protocol: TCP }

@@ -1,5 +1,5 @@
-# Your server in the pods, with the agent beside it: for servers in any language. It asks the agent at
-# http://127.0.0.1:8080 (docs/reference/http.md), and others reach it at port 9095, which the ring names.
+# Adds your server, written in any language, beside the agent. The server queries the agent at http://127.0.0.1:8080
+# (docs/reference/http.md). The ring advertises the server's port, 9095, to other instances.
 #
 #   resources: [../base]
 #   components: [../sidecar]

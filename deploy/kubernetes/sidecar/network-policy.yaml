@@ -1,4 +1,4 @@
-# Who may call your server: pods of its namespace.
+# Allows pods in the same namespace to reach your server.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

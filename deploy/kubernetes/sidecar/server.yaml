@@ -6,18 +6,18 @@ spec:
   template:
     spec:
       containers:
-        # Two ordinary containers: an agent that Kubernetes knows as a sidecar (`restartPolicy: Always`) would leave the
-        # ring last, when this server is gone.
+        # Both are ordinary containers. A native sidecar (`restartPolicy: Always`) is stopped last, so the agent would
+        # leave the ring only after this server had exited.
         - name: server
           image: your-server
           ports:
             - { name: server, containerPort: 9095, protocol: TCP }
           lifecycle:
-            # The agent signs off meanwhile. Then nobody asks this server any more, and it gets its SIGTERM.
+            # Delays SIGTERM while the agent leaves the ring, so that requests stop arriving first.
             preStop: { sleep: { seconds: 10 } }
-          # The ring names this server seconds after the agent starts, whether it answers yet or not; with
-          # ANNULUS_WAIT_FOR_PORT the agent waits for it (deploy/README.md). Until it answers, the pod is not ready, and
-          # neither `roll` nor a drained machine takes the next one with other copies of its keys.
+          # The ring advertises this server seconds after the agent starts, unless ANNULUS_WAIT_FOR_PORT is set (see
+          # deploy/README.md). This probe keeps the pod unready until the server listens, so that neither `roll` nor a
+          # drain takes down another replica of its keys.
           readinessProbe:
             tcpSocket: { port: server }
             periodSeconds: 5

@@ -1,4 +1,4 @@
-# The nodes of one zone. Not applied by itself: base/zone-a, zone-b and zone-c each make one of it.
+# The nodes of one zone. Do not apply this directly: base/zone-a, zone-b and zone-c each instantiate it.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [nodes.yaml]

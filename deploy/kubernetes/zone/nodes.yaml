@@ -5,10 +5,10 @@ metadata:
 spec:
   serviceName: annulus-gossip
   replicas: 1
-  # All at once: one after the other, each ready before the next begins, the first would wait minutes for a second.
+  # Start all pods together. With ordered startup, the first pod would wait minutes for a peer before becoming ready.
   podManagementPolicy: Parallel
-  # Kubernetes would restart a pod of every zone at the same time, and with them all copies of some keys. So a change
-  # waits until a pod goes, and `deploy/kubernetes/roll` lets them go one by one.
+  # A rolling update would restart one pod in every zone at once, taking down all replicas of some keys. With OnDelete,
+  # a change applies only when a pod is deleted, and `deploy/kubernetes/roll` deletes them one at a time.
   updateStrategy:
     type: OnDelete
   selector:
@@ -20,22 +20,22 @@ spec:
         app.kubernetes.io/name: annulus
       annotations:
         kubectl.kubernetes.io/default-container: annulus
-        # For a Prometheus that finds its targets by these, without an operator.
+        # For Prometheus setups that discover targets by annotation, without the operator.
         prometheus.io/scrape: "true"
         prometheus.io/port: "8080"
         prometheus.io/path: /metrics
     spec:
-      # Four steps of leaving have `memberlist.leave_timeout` each, 20 s, and answers over HTTP 5 s more. A quiet ring
-      # takes a fraction of a second. Add the largest `rings[].final_sleep`, and `hand_over_timeout` where you use it.
+      # Shutdown has four steps of up to `memberlist.leave_timeout` (20 s) each, plus 5 s for HTTP responses. On a quiet
+      # ring it takes under a second. Add the largest `rings[].final_sleep`, and `hand_over_timeout` if you use it.
       terminationGracePeriodSeconds: 90
-      # Nodes ask Kubernetes nothing, and need no variables for each service of the namespace.
+      # Nodes do not use the Kubernetes API or the environment variables for services.
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
-        # Lets the process write to its volume, and read the admin token, which others may not.
+        # Lets the process write to its volume and read the admin token, which is not world-readable.
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
@@ -43,16 +43,16 @@ spec:
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            # Two zones of the ring are never in one zone of the cloud, or its failure would take two copies. No names
-            # of zones are needed for that. Where machines have no zone (kind, minikube) it asks for nothing; a cloud
-            # with fewer than three leaves pods Pending: see "What to change" in deploy/README.md.
+            # Keeps ring zones in separate availability zones, so that one outage cannot take two replicas. The rule
+            # needs no zone names, and has no effect on machines without a zone (kind, minikube). With fewer than three
+            # availability zones, pods stay Pending: see "What to change" in deploy/README.md.
             - topologyKey: topology.kubernetes.io/zone
               labelSelector:
                 matchExpressions: [{ key: app.kubernetes.io/name, operator: In, values: [annulus] }]
               mismatchLabelKeys: [annulus/zone]
         podAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            # The second node of a zone goes to the first one's, or nothing might be left for another zone.
+            # Keeps a ring zone's pods in one availability zone. Otherwise none might be left for another ring zone.
             - weight: 100
               podAffinityTerm:
                 topologyKey: topology.kubernetes.io/zone
@@ -60,7 +60,7 @@ spec:
                   matchExpressions: [{ key: app.kubernetes.io/name, operator: In, values: [annulus] }]
                 matchLabelKeys: [annulus/zone]
       topologySpreadConstraints:
-        # Nor two nodes on one machine, if there are others.
+        # Spreads pods across machines where possible.
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
@@ -69,7 +69,7 @@ spec:
       containers:
         - name: annulus
           image: annulus
-          # Later files go over earlier ones, and the variables below over all files.
+          # Later files override earlier ones, and the environment variables below override all files.
           args: [agent, --config, /etc/annulus/annulus.yaml, --config, /etc/annulus/store.yaml, --log-format, json]
           env:
             - name: POD_IP
@@ -78,36 +78,36 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: ANNULUS__NODE__ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['annulus/zone']" } }
-            # Where other instances reach your server. IPv6: "[$(POD_IP)]:9095".
+            # The address at which other instances reach your server. For IPv6, use "[$(POD_IP)]:9095".
             - name: ANNULUS__NODE__ADDRESS
               value: $(POD_IP):9095
             - name: ANNULUS__MEMBERLIST__ADVERTISE_ADDR
               value: $(POD_IP)
             - name: ANNULUS__MEMBERLIST__ENCRYPTION_KEYS
               valueFrom: { secretKeyRef: { name: annulus-keys, key: gossip } }
-            # For commands that are run in here: `kubectl exec … -- annulus migrate flip`.
+            # For commands run inside the pod, such as `kubectl exec … -- annulus migrate flip`.
             - name: ANNULUS_TOKEN_FILE
               value: /etc/annulus/admin.token
           ports:
             - { name: tcp-gossip, containerPort: 7946, protocol: TCP }
             - { name: udp-gossip, containerPort: 7946, protocol: UDP }
             - { name: http, containerPort: 8080, protocol: TCP }
-          # 503 until the instance serves in its rings, and again as soon as it leaves.
+          # Returns 503 until the instance serves in its rings, and again once it starts to leave.
           readinessProbe:
             httpGet: { path: /ready, port: http }
             periodSeconds: 5
             timeoutSeconds: 3
-          # 503 when the node has failed, or its thread is held up. Never for what a restart does not mend, such as a
-          # Consul that is away.
+          # Returns 503 if the node has failed or its thread is stalled. Faults that a restart cannot fix, such as a
+          # Consul outage, do not fail this probe.
           livenessProbe:
             httpGet: { path: /live, port: http }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
           resources:
-            # No limit for the processor: a node that is throttled answers probes late, and others take it for dead.
+            # No CPU limit: a throttled node answers gossip probes late, and its peers declare it dead.
             requests: { cpu: 100m, memory: 128Mi }
-            # Above what others can make it hold: `memberlist.max_bytes`, 512 MiB, and 256 MiB for streams.
+            # Above the most that peers can make it hold: `memberlist.max_bytes` (512 MiB) plus 256 MiB for streams.
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false
@@ -117,8 +117,8 @@ spec:
             - { name: settings, mountPath: /etc/annulus, readOnly: true }
             - { name: data, mountPath: /var/lib/annulus }
       volumes:
-        # One folder, so that the paths are those of docs/. Mounted whole: a file by itself (subPath) would never
-        # follow a change of its ConfigMap.
+        # One directory, so that the paths match the manual. It is mounted whole, because a file mounted with subPath
+        # does not receive ConfigMap updates.
         - name: settings
           projected:
             sources:
@@ -128,8 +128,7 @@ spec:
                   name: annulus-keys
                   items: [{ key: admin-token, path: admin.token, mode: 0400 }]
   volumeClaimTemplates:
-    # Tokens, the last good runtime file, and what was decided in a guided migration: what a pod needs to come back as
-    # the same instance.
+    # Holds the tokens, the last good runtime file and migration decisions, so that a pod restarts as the same instance.
     - metadata:
         name: data
       spec:

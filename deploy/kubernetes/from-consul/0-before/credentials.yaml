@@ -1,4 +1,4 @@
-# The token for Consul, if it wants one: `consul-token` in the secret annulus-keys.
+# The Consul ACL token, if Consul requires one: `consul-token` in the secret annulus-keys.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,4 +1,4 @@
-# Where the move begins: the ring is in consul alone. Your fleet as it is, or close to it; docs/migrate-from-consul.md.
+# Starting point: the ring is only in Consul. This stands in for your existing fleet. See docs/migration.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]

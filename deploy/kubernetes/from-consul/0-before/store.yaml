@@ -1,3 +1,3 @@
 kv:
   store: consul
-  consul: { host: "consul:8500" }    # or https://consul:8501, with tls_ca_path and the like
+  consul: { host: "consul:8500" }    # for TLS: https://consul:8501 and tls_ca_path

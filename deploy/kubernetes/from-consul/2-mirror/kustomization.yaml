@@ -1,4 +1,4 @@
-# Step 2: both stores are written. Restarts nothing.
+# Step 2 (stage `dual`): nodes write to both stores. Needs no restart.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../1-wire]

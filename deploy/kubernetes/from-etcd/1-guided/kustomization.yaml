@@ -1,6 +1,5 @@
-# Step 1 for a move that `annulus migrate` leads ("One person, one terminal" in docs/migrate-from-consul.md): it takes
-# the place of 1-wire, 2-mirror and 3-flip. After `annulus migrate finish` comes ../5-clean. Restarts the nodes:
-# ../../roll.
+# Step 1 of a guided migration ("Migrate with commands" in docs/migration.md). Replaces 1-wire, 2-mirror and 3-flip.
+# Run ../../roll after applying it. After `annulus migrate finish`, apply ../5-clean and run ../../roll again.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../1-wire]

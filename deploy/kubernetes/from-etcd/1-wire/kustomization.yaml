@@ -1,4 +1,4 @@
-# Step 1: nodes know both stores, and gossip. Restarts them: ../../roll.
+# Step 1 (stage `wired`): configures both stores and starts gossip. Run ../../roll after applying it.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../0-before]

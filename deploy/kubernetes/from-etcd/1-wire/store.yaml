@@ -6,7 +6,7 @@ kv:
     username: annulus
 memberlist:
   cluster_label: prod.example
-  ready_without_seeds: always        # for this rollout only: the first node finds nobody
+  ready_without_seeds: always        # only during the migration: the first node has no peers
   join_members: ["dns+annulus-gossip:7946"]
 runtime_config: { file: [/etc/annulus/runtime.yaml] }
-migration: { require_parity: true }  # a node flips only when it is safe
+migration: { require_parity: true }  # flip only while the gates are open

@@ -1,5 +1,5 @@
-# The way back from step 3: the ring is read from etcd again, and both stores are written. Applying ../2-mirror instead
-# would change nothing: a node goes to another store only when the file names it. Restarts nothing.
+# Rolls back step 3: nodes read from etcd again and still write to both stores. Needs no restart. Applying ../2-mirror
+# instead would have no effect, because a node changes its primary only when the runtime file names another one.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../2-mirror]

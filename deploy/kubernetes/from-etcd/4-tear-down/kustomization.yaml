@@ -1,5 +1,5 @@
-# Step 4: nodes know gossip alone. Restarts them: ../../roll. The runtime file stays as it is until the last one has:
-# a node that crashed and came back with the old settings would begin in etcd without it.
+# Step 4: removes etcd from the configuration. Run ../../roll after applying it. The runtime file is kept until
+# all nodes have restarted: without it, a node that crashed and returned with the old settings would read from etcd.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]

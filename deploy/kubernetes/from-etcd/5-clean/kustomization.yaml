@@ -1,4 +1,4 @@
-# Step 5: nothing is left of the move. This is ../../base, and from now on you can apply that.
+# Step 5: removes the remaining migration settings. This is identical to ../../base, which you can apply from now on.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]

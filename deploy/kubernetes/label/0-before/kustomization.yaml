@@ -1,4 +1,4 @@
-# A cluster without a label, as it begins: docs/labels.md, "Giving a running cluster a label".
+# Starting point: a cluster without a label. See "Giving a running cluster a label" in docs/labels.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]

@@ -1,5 +1,5 @@
-# Round 1: every node accepts any label, and sends none. Before it: `annulus label plan --to prod.example`. Then
-# ../../roll.
+# Round 1: nodes accept any label and send none.
+# Run `annulus label plan --to prod.example` before applying this, and ../../roll afterwards.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]

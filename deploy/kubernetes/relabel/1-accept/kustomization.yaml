@@ -1,5 +1,5 @@
-# Round 1 of a change from prod.example to prod.new: both are accepted. Before it: `annulus label plan --to prod.new`.
-# Then ../../roll.
+# Round 1 of changing the label from prod.example to prod.new: nodes accept both.
+# Run `annulus label plan --to prod.new` before applying this, and ../../roll afterwards.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]

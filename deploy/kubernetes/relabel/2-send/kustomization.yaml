@@ -1,4 +1,5 @@
-# Round 2: the new label is sent, and both are accepted. Before it: `annulus label plan --to prod.new`. Then ../../roll.
+# Round 2: nodes send the new label and accept both.
+# Run `annulus label plan --to prod.new` before applying this, and ../../roll afterwards.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]
