@@ -1,4 +1,4 @@
-//! Pauses that grow while something keeps failing.
+//! Exponential backoff.
 //!
 //! ```
 //! use annulus_core::backoff::Backoff;
@@ -13,40 +13,41 @@
 
 use std::time::Duration;
 
-/// Pauses between attempts: the first, then twice the one before, up to the longest.
+/// Delays between attempts that double after each failure, up to a maximum.
 ///
-/// A pause is exact. Where many wait for the same thing, each multiplies it by a random number, so that they do not
-/// come back together: `backoff.next_pause().mul_f64(rng.random_range(0.5..=1.0))`.
+/// The delays have no jitter. To keep many clients from retrying together, multiply each delay by a random factor:
+/// `backoff.next_pause().mul_f64(rng.random_range(0.5..=1.0))`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     first: Duration,
     longest: Duration,
-    /// Failures since the start or the last success.
+    /// The number of failures since creation or the last reset.
     failures: u32,
 }
 
 impl Backoff {
-    /// Pauses from `first` to `longest`. If `longest` is the shorter one, all pauses have its length.
+    /// Creates a backoff that grows from `first` to `longest`. If `longest` is shorter, every delay equals `longest`.
     #[must_use]
     pub const fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest, failures: 0 }
     }
 
-    /// One more failure: the pause before the next attempt.
+    /// Records a failure and returns the delay before the next attempt.
     #[must_use]
     pub fn next_pause(&mut self) -> Duration {
         self.failures = self.failures.saturating_add(1);
         self.pause_after(self.failures)
     }
 
-    /// The pause after this many failures in a row, for callers that count them themselves. No failure counts as one.
+    /// Returns the delay after `failures` consecutive failures, for callers that keep their own count. Zero counts as
+    /// one.
     #[must_use]
     pub fn pause_after(&self, failures: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(31);
         self.first.saturating_mul(1 << doublings).min(self.longest)
     }
 
-    /// It worked: the next pause is the first again.
+    /// Resets the delay to its initial value, typically after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

@@ -1,7 +1,7 @@
-//! The only way a core learns the time.
+//! The time input of the state machines.
 //!
-//! Cores never read a clock: their caller hands them a [`Now`] with every input. The running system reads the real
-//! clocks in its actors; a test or a simulation makes its own [`Now`] and moves it forward as it likes.
+//! State machines never read a clock. The caller passes a [`Now`] with every input. In production the actors read the
+//! real clocks, while tests and simulations create a [`Now`] and advance it freely.
 //!
 //! ```
 //! use annulus_core::clock::Now;
@@ -15,10 +15,10 @@
 use std::ops::Add;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A moment on both clocks that the protocols need.
+/// A point in time on both the monotonic clock and the wall clock.
 ///
-/// `mono` never goes back and drives every timer. `unix` is the wall clock; it may jump, and is used only where the
-/// wire carries wall time (heartbeats, tombstones).
+/// `mono` never decreases and drives all timers. `unix` may jump, and is used only where the protocols carry wall-clock
+/// time, such as heartbeats and tombstones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
     /// Monotonic time, for deadlines and durations.
@@ -28,24 +28,24 @@ pub struct Now {
 }
 
 impl Now {
-    /// Reads both clocks. For actors and tests; a core is given its `Now`.
+    /// Reads both clocks. For actors and tests; state machines receive a `Now` from their caller.
     #[must_use]
-    #[allow(clippy::disallowed_methods, reason = "the one place")]
+    #[allow(clippy::disallowed_methods, reason = "the only place that reads the clocks")]
     pub fn read() -> Self {
         Self {
             mono: Instant::now(),
-            // A wall clock before 1970 reads as 1970: every comparison stays defined.
+            // Clamp a wall clock before 1970 to the epoch, so that comparisons stay defined.
             unix: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
         }
     }
 
-    /// Whole seconds since the Unix epoch, the unit of heartbeats in a ring value.
+    /// Returns whole seconds since the Unix epoch, the unit of ring heartbeats.
     #[must_use]
     pub fn unix_secs(&self) -> i64 {
         i64::try_from(self.unix.as_secs()).unwrap_or(i64::MAX)
     }
 
-    /// Milliseconds since the Unix epoch, the unit of key tombstones on the wire.
+    /// Returns milliseconds since the Unix epoch, the unit of key tombstones on the wire.
     #[must_use]
     pub fn unix_millis(&self) -> i64 {
         i64::try_from(self.unix.as_millis()).unwrap_or(i64::MAX)
@@ -55,7 +55,7 @@ impl Now {
 impl Add<Duration> for Now {
     type Output = Self;
 
-    /// The same moment, later on both clocks.
+    /// Advances both clocks by `by`.
     fn add(self, by: Duration) -> Self {
         Self { mono: self.mono + by, unix: self.unix + by }
     }

@@ -1,9 +1,9 @@
-//! The hash map of the cores.
+//! A deterministic hash map for the state machines.
 //!
-//! The standard one draws its keys from the system, so that two runs with the same seed go different ways. A fixed
-//! hasher would let others choose names that all collide. So the keys come from the generator that the core was given.
+//! The standard hasher takes its keys from the operating system, so runs with the same seed would diverge. A fixed
+//! hasher would let an attacker choose colliding names. These keys come from the state machine's own random generator.
 
-// This is where it is allowed.
+// This is the only module that may use `HashMap` directly.
 #![allow(clippy::disallowed_types)]
 
 use std::collections::HashMap;
@@ -12,10 +12,10 @@ use std::hash::BuildHasher;
 use rand::{Rng, RngExt};
 use siphasher::sip::SipHasher13;
 
-/// A hash map with keys of its own. Make it by `Map::with_hasher(HashKeys::draw(rng))`.
+/// A hash map with explicit hash keys. Create it with `Map::with_hasher(HashKeys::draw(rng))`.
 pub(crate) type Map<K, V> = HashMap<K, V, HashKeys>;
 
-/// What the hashes of one map depend on.
+/// The SipHash keys of one map.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HashKeys(u64, u64);
 
@@ -24,7 +24,7 @@ impl HashKeys {
         Self(rng.random(), rng.random())
     }
 
-    /// For whoever has no generator, but a secret of its own.
+    /// Creates keys from a secret, for callers without a random generator.
     pub(crate) const fn of(secret: u128) -> Self {
         Self((secret >> 64) as u64, secret as u64)
     }

@@ -1,20 +1,20 @@
-//! The pure state machines of [Annulus](https://docs.rs/annulus): no socket, no clock, no task, no file.
+//! The pure state machines of Annulus. They use no sockets, clocks, tasks or files.
 //!
-//! **This is an implementation crate.** It changes with every release of `annulus`, which depends on exactly one
-//! version of it and re-exports what is meant for use. Depend on `annulus`.
+//! **This is an implementation crate; depend on `annulus` instead.** Its API may change in every release. `annulus`
+//! depends on exactly one version of it and re-exports the public parts.
 //!
-//! | room | what is in it |
+//! | Module | Contents |
 //! |---|---|
-//! | [`ring`] | the ring value and its merge, tokens, lookup, replication, an instance's life |
-//! | [`kv`] | the contract of a store, mergeable values, and the gossip store's core |
-//! | [`migration`] | the multi store's core: mirroring by join, backfill, flip |
-//! | [`guide`] | the guided migration: decisions, who follows them, what comes next |
+//! | [`ring`] | ring values and merging, tokens, lookups, replication, instance lifecycle |
+//! | [`kv`] | the store contract, mergeable values, the gossip store |
+//! | [`migration`] | the multi store: mirroring, backfill, flip |
+//! | [`guide`] | guided migration: decisions, followers, the leader |
 //! | [`swim`] | membership: probes, suspicion, gossip, push/pull |
-//! | [`wire`] | bytes to messages and back, as memberlist writes them |
-//! | [`clock`] | the only way a core learns the time |
-//! | [`shared_map`] | a map whose copies share what they have in common |
-//! | [`backoff`], [`rate`] | when to try again, and how often others may come |
-//! | [`names`] | the answer to a name that stands for nothing |
+//! | [`wire`] | encoding and decoding of memberlist's wire format |
+//! | [`clock`] | the time input of the state machines |
+//! | [`shared_map`] | an ordered map with structural sharing |
+//! | [`backoff`], [`rate`] | retry delays and rate limits |
+//! | [`names`] | the error for an unknown name |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]

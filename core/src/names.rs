@@ -1,24 +1,23 @@
-//! What is answered to a name that stands for nothing.
+//! The error for an unknown name.
 
-/// A name that is not one of those that there are. Whoever reads one from a file, an argument or a request shows this
-/// error: it says which names there are.
+/// The error returned when a name in a file, argument or request is not recognised. Its message lists the valid names.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown {what} {name:?}: it must be one of {}", .known.join(", "))]
 pub struct UnknownName {
-    /// What it should name, for example a store.
+    /// The kind of thing being named, such as "store".
     what: &'static str,
     name: String,
     known: &'static [&'static str],
 }
 
 impl UnknownName {
-    /// `name` is none of `known`, the names of a `what`.
+    /// Creates the error for a `name` that is not in `known`. `what` is the kind of thing being named.
     #[must_use]
     pub fn new(what: &'static str, name: &str, known: &'static [&'static str]) -> Self {
         Self { what, name: name.to_owned(), known }
     }
 
-    /// The name that was given.
+    /// Returns the unrecognised name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name

@@ -1,10 +1,10 @@
-//! Waiting for many places in memory at once.
+//! Memory prefetching without `unsafe`.
 //!
-//! A processor waits for several reads at the same time only if few instructions lie between them. So a loop that does
-//! nothing but read brings into its caches what slower code would wait for one by one. An instruction for that needs
-//! `unsafe`; a read whose result counts as used does not.
+//! A CPU overlaps cache misses only if few instructions separate the reads. A loop that does nothing but read therefore
+//! loads data in parallel that slower code would wait for serially. A prefetch instruction would need `unsafe`, but a
+//! read whose result counts as used does not.
 
-/// Makes these reads.
+/// Performs the reads and keeps the compiler from optimising them away.
 #[inline]
 pub(crate) fn prefetch(reads: impl Iterator<Item = usize>) {
     std::hint::black_box(reads.fold(0, usize::wrapping_add));

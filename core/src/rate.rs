@@ -1,4 +1,4 @@
-//! How often something may happen: a rate, and the token bucket that holds others to it.
+//! Rate limiting with a token bucket.
 //!
 //! ```
 //! use annulus_core::rate::{Rate, TokenBucket};
@@ -13,36 +13,36 @@
 
 use std::time::{Duration, Instant};
 
-/// So many events a second on average, and so many at once when there were none for a while.
+/// A rate limit: an average rate and a burst size.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Rate {
-    /// Events a second on average.
+    /// The average number of events per second.
     pub per_second: f64,
-    /// Events at once.
+    /// The maximum number of events at once.
     pub burst: u32,
 }
 
 impl Rate {
-    /// The rate of several that share one bucket.
+    /// Returns the combined limit for `sharers` clients that share one bucket.
     #[must_use]
     pub fn times(self, sharers: u32) -> Self {
         Self { per_second: self.per_second * f64::from(sharers), burst: self.burst.saturating_mul(sharers) }
     }
 }
 
-/// Tokens that are taken one by one and come back with time. A new bucket is full.
+/// A token bucket. A new bucket is full.
 ///
-/// The rate comes with each call, as it may change, and as thousands of buckets have the same one.
+/// The rate is passed to each call, because it may change and because thousands of buckets share the same rate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokenBucket {
-    /// Tokens that were taken and had not come back at `at`.
+    /// The number of tokens missing from the bucket at time `at`.
     taken: f64,
     /// `None` before the first token is taken.
     at: Option<Instant>,
 }
 
 impl TokenBucket {
-    /// Takes a token if there is one.
+    /// Takes a token if one is available. Returns whether it did.
     #[must_use]
     pub fn try_acquire(&mut self, now: Instant, rate: Rate) -> bool {
         self.refill(now, rate);
@@ -53,7 +53,7 @@ impl TokenBucket {
         free
     }
 
-    /// Takes a token in any case. Returns how long to wait before making use of it.
+    /// Reserves a token, even if none is available. Returns how long the caller must wait before using it.
     #[must_use]
     pub fn acquire(&mut self, now: Instant, rate: Rate) -> Duration {
         self.refill(now, rate);
@@ -65,7 +65,7 @@ impl TokenBucket {
         Duration::try_from_secs_f64(ahead / rate.per_second).unwrap_or(Duration::MAX)
     }
 
-    /// Whether all tokens are back, so that the bucket is as good as a new one.
+    /// Returns whether the bucket is full, and so equivalent to a new one.
     #[must_use]
     pub fn is_full(&self, now: Instant, rate: Rate) -> bool {
         self.taken_at(now, rate) <= 0.0
@@ -78,7 +78,7 @@ impl TokenBucket {
 
     fn refill(&mut self, now: Instant, rate: Rate) {
         self.taken = self.taken_at(now, rate);
-        // `None` is less than any time. A clock that was read earlier earns nothing twice.
+        // `None` sorts before any time. Never move `at` backwards, which would credit the same interval twice.
         self.at = self.at.max(Some(now));
     }
 }

@@ -1,13 +1,15 @@
-//! An ordered map whose copies share what they have in common.
+//! An ordered map with structural sharing.
 //!
-//! A copy is one reference count. A change after it copies the way to one entry, which is a few nodes of sixteen, and
-//! never all of the map; while nobody else holds the map it changes in place. And of two copies
-//! [`SharedMap::changes_since`] finds what is different without a look at what is not: that is why this is no library's
-//! map. So what hangs on a value (a store, its watchers, a mirror) pays for what changed in it, however large it is.
+//! Cloning increments one reference count. A later change copies only the path to one entry, a few nodes of up to 16
+//! children. An unshared map is modified in place.
 //!
-//! It is a B+ tree: entries in leaves, all at the same depth. An inner node keeps a key with each child, which is not
-//! greater than any in it; the first of them counts for nothing, since there is no other child to go to below it. Its
-//! copies share these keys, since a change of a value leaves them as they are.
+//! [`SharedMap::changes_since`] compares two versions without visiting the parts that they share, which is why this map
+//! is not taken from a library. The work of a store, its watchers and a mirror is therefore proportional to the size of
+//! a change, not the size of the value.
+//!
+//! The map is a B+ tree: all entries are in leaves at the same depth. An inner node stores a lower bound for each
+//! child's keys. The first bound is ignored, because smaller keys also go to the first child. Copies of a node share
+//! its bounds, which do not change when a value does.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -26,16 +28,16 @@ use self::changes::Changes;
 pub use self::cursor::{Cursor, Iter};
 use crate::prefetch::prefetch;
 
-/// Most entries or children of a node.
+/// Maximum number of entries or children in a node.
 const MOST: usize = 16;
 
-/// Most entries of a leaf. A copy of a leaf touches everything that its entries share with others, so it has fewer
-/// where they are large enough to share something.
+/// Returns the maximum number of entries in a leaf. Cloning a leaf touches every reference count in its entries, so
+/// leaves are smaller when entries are large enough to hold shared pointers.
 const fn most_entries<K, V>() -> usize {
     if size_of::<(K, V)>() > 16 { MOST / 2 } else { MOST }
 }
 
-/// An ordered map whose copies share what they have in common. See the [module documentation](self).
+/// An ordered map with cheap clones and structural sharing. See the [module documentation](self).
 #[derive(Clone)]
 pub struct SharedMap<K, V> {
     root: Option<Arc<Node<K, V>>>,
@@ -44,14 +46,14 @@ pub struct SharedMap<K, V> {
 
 enum Node<K, V> {
     Leaf(Vec<(K, V)>),
-    /// The keys, and the children.
+    /// The children's lower bounds, and the children.
     Inner(Arc<[K]>, Vec<Arc<Self>>),
 }
 
-/// A node that several maps may have.
+/// A node that several maps may share.
 type SharedNode<K, V> = Arc<Node<K, V>>;
 
-/// A child with its key.
+/// A child with its lower bound.
 type Child<K, V> = (K, Arc<Node<K, V>>);
 
 impl<K: Clone, V: Clone> Clone for Node<K, V> {
@@ -59,7 +61,7 @@ impl<K: Clone, V: Clone> Clone for Node<K, V> {
         match self {
             Self::Leaf(entries) => Self::Leaf(entries.clone()),
             Self::Inner(keys, children) => {
-                // Counts are raised by atomic additions, which wait for their memory one after the other.
+                // Atomic increments would take their cache misses one at a time.
                 prefetch(children.iter().map(Arc::strong_count));
                 Self::Inner(keys.clone(), children.clone())
             }
@@ -95,7 +97,7 @@ impl<K, V> Node<K, V> {
     }
 }
 
-/// The place of the child that a key is in, or belongs into, by the keys of all.
+/// Returns the index of the child that contains `key` or would contain it.
 fn child_of<K: Borrow<Q>, Q: Ord + ?Sized>(keys: &[K], key: &Q) -> usize {
     keys.partition_point(|lowest| lowest.borrow() <= key).saturating_sub(1)
 }
@@ -105,31 +107,31 @@ fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(entries: &[(K, V)], key: &Q) -> Result
 }
 
 impl<K, V> SharedMap<K, V> {
-    /// An empty map.
+    /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Self {
         Self { root: None, len: 0 }
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is none.
+    /// Returns whether the map has no entries.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// All entries, in the order of their keys.
+    /// Returns an iterator over all entries, in key order.
     #[must_use]
     pub fn iter(&self) -> Iter<'_, K, V> {
         Iter::new(Cursor::of(self.root.as_deref()), self.len)
     }
 
-    /// The entries from a key on, in order.
+    /// Returns an iterator over the entries with keys greater than or equal to `key`, in key order.
     #[must_use]
     pub fn iter_from<Q: Ord + ?Sized>(&self, key: &Q) -> Cursor<'_, K, V>
     where
@@ -138,35 +140,35 @@ impl<K, V> SharedMap<K, V> {
         Cursor::from(self.root.as_deref(), key)
     }
 
-    /// All keys, in order.
+    /// Returns an iterator over the keys, in order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
     }
 
-    /// All values, in the order of their keys.
+    /// Returns an iterator over the values, in key order.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The entry with the smallest key.
+    /// Returns the entry with the smallest key.
     #[must_use]
     pub fn first(&self) -> Option<(&K, &V)> {
         self.iter().next()
     }
 
-    /// The entry with the greatest key.
+    /// Returns the entry with the greatest key.
     #[must_use]
     pub fn last(&self) -> Option<(&K, &V)> {
         self.root.as_deref()?.last()
     }
 
-    /// The last entry before a key.
+    /// Returns the entry with the greatest key less than `key`.
     #[must_use]
     pub fn last_before<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
     {
-        // Beside the way down: all of it is before the key.
+        // `beside` is the nearest subtree to the left of the search path. All its keys are smaller.
         let (mut node, mut beside) = (self.root.as_deref()?, None);
         loop {
             match node {
@@ -184,7 +186,7 @@ impl<K, V> SharedMap<K, V> {
         }
     }
 
-    /// The value of a key.
+    /// Returns the value of `key`.
     #[must_use]
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
@@ -193,7 +195,7 @@ impl<K, V> SharedMap<K, V> {
         self.get_entry(key).map(|(_, value)| value)
     }
 
-    /// The key, as the map has it, and its value.
+    /// Returns the stored key and its value.
     #[must_use]
     pub fn get_entry<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
@@ -202,7 +204,7 @@ impl<K, V> SharedMap<K, V> {
         self.get_entry_among(key, |_| ())
     }
 
-    /// The same, and first a `look` at the entries that it is among: those that a change of it would copy.
+    /// Like `get_entry`, but first calls `look` with the entries of the leaf, which a change of this key would copy.
     pub(crate) fn get_entry_among<Q: Ord + ?Sized>(&self, key: &Q, look: impl FnOnce(&[(K, V)])) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
@@ -220,7 +222,7 @@ impl<K, V> SharedMap<K, V> {
         }
     }
 
-    /// Whether there is such a key.
+    /// Returns whether the map contains `key`.
     #[must_use]
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
@@ -229,8 +231,10 @@ impl<K, V> SharedMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// Where the two maps may differ, in the order of keys. What both share is passed over unseen, so this costs what
-    /// changed since one became a copy of the other. Neighbours of what changed are among it, with equal values.
+    /// Returns the entries that may differ between this map and `earlier`, in key order.
+    ///
+    /// Shared subtrees are skipped, so the cost is proportional to the changes since one map was cloned from the other.
+    /// The result may include unchanged neighbours of changed entries.
     pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Change<'a, K, V>>
     where
         K: Ord,
@@ -238,7 +242,7 @@ impl<K, V> SharedMap<K, V> {
         Changes::between(earlier.root.as_ref(), self.root.as_ref(), |_, _| false)
     }
 
-    /// The same without entries that are known to be `same` in both, which is asked of neighbours of what changed.
+    /// Like [`changes_since`](Self::changes_since), but skips unchanged neighbours for which `same` returns `true`.
     pub fn changes_since_but<'a>(
         &'a self,
         earlier: &'a Self,
@@ -260,12 +264,12 @@ impl<'a, K, V> IntoIterator for &'a SharedMap<K, V> {
     }
 }
 
-/// The value of a key that is known to be there.
+/// Returns the value of a key. Panics if the key is absent.
 impl<K: Borrow<Q>, Q: Ord + ?Sized, V> Index<&Q> for SharedMap<K, V> {
     type Output = V;
 
     fn index(&self, key: &Q) -> &V {
-        self.get(key).expect("an entry of this key")
+        self.get(key).expect("no entry found for key")
     }
 }
 

@@ -1,9 +1,9 @@
-//! The Consul store: values as plain bytes under Consul's key-value HTTP API, readable and writable by every other
-//! program that uses the same codec.
+//! A store backed by Consul's key-value HTTP API. Values are plain bytes, so any program with the same codec can read
+//! and write them.
 //!
-//! Writes are conditional on the `ModifyIndex` that was read, so no concurrent write is ever lost. Consul itself has no
-//! idea of merging; by default a removed entry is therefore removed for good, which is what the programs of the Grafana
-//! family expect of a ring in Consul. See [`ConsulOptions::keep_tombstones`] for the other way.
+//! Writes are conditional on the `ModifyIndex` that was read, so concurrent writes are never lost. Consul does not
+//! merge values. By default a removed entry is therefore dropped without a tombstone, as the Grafana databases expect
+//! of a ring in Consul. See [`ConsulOptions::keep_tombstones`] to change this.
 //!
 //! ```no_run
 //! use annulus::kv::{Codecs, Store};
@@ -47,74 +47,74 @@ use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, Store, StoreError, StoreKind, Value, ValueSize, Watch,
 };
 
-/// The largest value that Consul takes with its default settings, in bytes.
+/// Consul's default limit on the size of a value, in bytes.
 pub const VALUE_LIMIT: usize = 512 * 1024;
 
-/// The first pause after a lost compare-and-swap is at most this long; it doubles up to the configured delay.
+/// Upper bound of the first delay after a compare-and-swap conflict. It doubles up to `cas_retry_delay`.
 const FIRST_CAS_DELAY: Duration = Duration::from_millis(20);
 
-/// How to reach Consul and how to treat it.
+/// Connection and retry settings for a [`ConsulStore`].
 #[derive(Clone, Debug)]
 pub struct ConsulOptions {
-    /// Host and port of the HTTP API. `https://` before them asks for TLS, as [`ConsulOptions::tls`] does;
-    /// `unix:///run/consul.sock` is a socket of this machine. Proxies from the environment are not used. Default:
-    /// `localhost:8500`.
+    /// The host and port of the HTTP API, or a Unix socket such as `unix:///run/consul.sock`. An `https://` prefix
+    /// enables TLS, as [`ConsulOptions::tls`] does. Proxy environment variables are ignored. Default: `localhost:8500`.
     pub host: String,
-    /// Data centre whose store is used. Empty, the default: that of the server that is asked.
+    /// The datacenter to use. Default: empty, which selects the datacenter of the contacted server.
     pub datacenter: String,
-    /// Namespace of the keys, in Consul Enterprise. Empty, the default: that of the token.
+    /// The namespace of the keys (Consul Enterprise). Default: empty, which selects the token's namespace.
     pub namespace: String,
-    /// Admin partition of the keys, in Consul Enterprise. Empty, the default: that of the server that is asked.
+    /// The admin partition of the keys (Consul Enterprise). Default: empty, which selects the partition of the
+    /// contacted server.
     pub partition: String,
-    /// How to speak TLS. `None` does not, unless the host asks for it; then it is the default. Needs the feature
-    /// `consul-tls`. Default: `None`.
+    /// TLS settings. `None` disables TLS unless `host` starts with `https://`, which uses the default settings.
+    /// Requires the `consul-tls` feature. Default: `None`.
     pub tls: Option<ConsulTls>,
-    /// Sent as `X-Consul-Token` when not empty. Never logged. Default: empty.
+    /// The ACL token, sent as `X-Consul-Token` unless empty. Never logged. Default: empty.
     pub acl_token: Secret,
-    /// A file with the token, read again when it changes, in place of `acl_token`. It must be there when the store is
-    /// opened; later, while it is missing or empty, the last token is sent. Default: `None`.
+    /// A file containing the ACL token, used instead of `acl_token` and reloaded when it changes. It must exist when
+    /// the store is opened. If it is later missing or empty, the last token stays in use. Default: `None`.
     pub acl_token_file: Option<PathBuf>,
-    /// Whether reads and watches ask the leader to confirm that it leads (`?consistent`), instead of taking any
-    /// server's answer (`?stale`). A compare-and-swap always reads from the leader, and so does what copies and
-    /// compares during a move. Default: false.
+    /// Whether reads and watches use `?consistent` (the leader confirms its leadership) instead of `?stale` (any server
+    /// responds). Compare-and-swap and a migration's copies and comparisons always read from the leader. Default:
+    /// false.
     pub consistent_reads: bool,
-    /// The longest time that one request may take. A watch asks Consul to hold its answer back for half of it, at most
-    /// 10 s. Default: 20 s.
+    /// The timeout for one request. A watch's blocking query waits for at most half of it, and at most 10 s. Default:
+    /// 20 s.
     pub http_client_timeout: Duration,
-    /// How long a watch lets Consul hold its answer back at most, and how much longer the answer may take: a server
-    /// that hangs is noticed within little more than twice this time. Default: 10 s.
+    /// The maximum wait of a blocking query, and also the extra time allowed for its response. A hung server is
+    /// detected within slightly more than twice this time. Default: 10 s.
     pub watch_patience: Duration,
-    /// How many times a second one watch may ask, on average; 0 or less: as often as something changes. Default: 1.
+    /// The average number of requests per second that one watch may send. Zero or less disables the limit. Default: 1.
     pub watch_rate_limit: f64,
-    /// How many requests a watch may send in a row before the rate limit holds it back; 0 counts as 1. Default: 1.
+    /// The number of requests that a watch may send in a burst before the rate limit applies. Zero counts as 1.
+    /// Default: 1.
     pub watch_burst_size: u32,
-    /// The longest pause before a lost compare-and-swap is tried again; the actual pause is random. Default: 1 s.
+    /// The maximum delay before retrying a compare-and-swap after a conflict. The actual delay is random. Default: 1 s.
     pub cas_retry_delay: Duration,
-    /// How often a compare-and-swap is tried before it fails with [`StoreError::Conflict`]; 0 counts as 1.
-    /// Default: 10.
+    /// The number of compare-and-swap attempts before [`StoreError::Conflict`] is returned. Zero counts as 1. Default:
+    /// 10.
     pub max_cas_retries: u32,
-    /// Whether tombstones are written to Consul. With `false`, removed entries are physically absent, as other
-    /// programs that keep rings in Consul know it. Default: false.
+    /// Whether to write tombstones to Consul. If `false`, removed entries are simply absent, as other programs that
+    /// keep rings in Consul expect. Default: false.
     pub keep_tombstones: bool,
-    /// How long tombstones are kept when they are kept at all (0: for ever), and how long a watch holds on to newer
-    /// content after Consul was restored from an older state. Default: 5 min.
+    /// How long tombstones are kept if `keep_tombstones` is set (zero: forever). Also how long a watch retains newer
+    /// data after Consul is restored from an older snapshot. Default: 5 min.
     pub left_timeout: Duration,
 }
 
-/// How to speak TLS with Consul. Files are PEM; they are read when the store is opened, and again for every new
-/// connection.
+/// TLS settings for Consul. The PEM files are read when the store is opened and again for every new connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsulTls {
-    /// Authorities that sign Consul's certificates. `None`: those of the system.
+    /// The CA certificates that verify Consul's certificate. `None` uses the system's trust store.
     pub ca_path: Option<PathBuf>,
-    /// Our own certificate, where Consul wants one (`verify_incoming`).
+    /// The client certificate, needed if Consul sets `verify_incoming`.
     pub cert_path: Option<PathBuf>,
-    /// The private key of that certificate.
+    /// The client certificate's private key.
     pub key_path: Option<PathBuf>,
-    /// The name in Consul's certificate, such as `server.dc1.consul`. `None`: the host.
+    /// The name expected in Consul's certificate, such as `server.dc1.consul`. `None` uses the host.
     pub server_name: Option<String>,
-    /// Accept any certificate. Whoever can redirect the connection can then read the token and change the ring; said in
-    /// the log when the store is opened. Default: no.
+    /// Whether to accept any server certificate. An attacker who can redirect the connection can then read the token
+    /// and modify the ring, so a warning is logged when the store is opened. Default: false.
     pub insecure_skip_verify: bool,
 }
 
@@ -146,12 +146,12 @@ impl ConsulOptions {
         if self.consistent_reads { Consistency::Consistent } else { Consistency::Stale }
     }
 
-    /// That of a read which must not miss what was written before it.
+    /// Returns the consistency mode for reads that must see all earlier writes.
     fn latest_consistency(&self) -> Consistency {
         if self.consistent_reads { Consistency::Consistent } else { Consistency::Leader }
     }
 
-    /// How often one watch may ask, if there is a limit.
+    /// Returns the request rate limit for one watch, if any.
     fn watch_rate(&self) -> Option<Rate> {
         let rate = Rate { per_second: self.watch_rate_limit, burst: self.watch_burst_size.max(1) };
         (rate.per_second > 0.0).then_some(rate)
@@ -162,19 +162,20 @@ impl ConsulOptions {
     }
 }
 
-/// A [`Store`] in Consul. All operations must be called, and watches polled, within a tokio runtime.
+/// A [`Store`] backed by Consul. Operations must be called, and watches polled, within a tokio runtime.
 ///
-/// Consul does not say which `ModifyIndex` a write got, so it is read afterwards: the version in
-/// [`CasOutcome::Written`] may be that of a write that followed at once. After a join it is not read, and the version
-/// only a lower bound. After Consul was restored from an older state, a watch goes on counting from the last version
-/// that it delivered.
+/// Consul does not return the `ModifyIndex` of a write, so the store reads it afterwards. The version in
+/// [`CasOutcome::Written`] may therefore belong to an immediately following write. After a join the store skips that
+/// read, and the version is only a lower bound.
+///
+/// After Consul is restored from an older snapshot, a watch's versions keep increasing from the last one delivered.
 #[derive(Debug)]
 pub struct ConsulStore {
     shared: Arc<Shared>,
     writers: Writers,
 }
 
-/// What operations and watch tasks have in common.
+/// State shared by operations and watch tasks.
 #[derive(Debug)]
 struct Shared {
     env: Env,
@@ -182,7 +183,7 @@ struct Shared {
     config: ConsulOptions,
     codecs: Arc<Codecs>,
     watches: Arc<Watches>,
-    /// How long requests took, but for those by which a watch waits.
+    /// Request durations, excluding the requests of watches.
     times: Arc<Times>,
 }
 
@@ -195,29 +196,29 @@ impl Shared {
         self.times.of(&self.env, operation, request).await
     }
 
-    /// What is under one key.
+    /// Reads one key.
     async fn read(&self, key: &str, consistency: Consistency) -> Result<Reply, StoreError> {
         self.timed(Operation::Get, self.client.read(&Target::Key(key.into()), consistency, None)).await
     }
 }
 
 impl ConsulStore {
-    /// A store at the configured address. Does not connect yet.
+    /// Creates a store for the configured address. It connects on first use.
     ///
     /// # Errors
-    /// [`StoreError::Unavailable`] when host, token or timeout cannot be used as they are configured.
+    /// Returns [`StoreError::Unavailable`] if the host, token, timeout or TLS settings are invalid.
     pub fn new(config: ConsulOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
         Self::new_in(Env::default(), config, codecs)
     }
 
-    /// The same for a node with a time of its own.
+    /// Like `new`, but uses the clock of `env`.
     pub(crate) fn new_in(env: Env, config: ConsulOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
         let client = Client::new(&config)?;
         let shared = Arc::new(Shared { env, client, config, codecs, watches: Arc::default(), times: Arc::default() });
         Ok(Arc::new(Self { shared, writers: Writers::default() }))
     }
 
-    /// How long Consul takes to answer.
+    /// Returns the histograms of Consul request durations.
     pub(crate) fn times(&self) -> Arc<Times> {
         self.shared.times.clone()
     }
@@ -247,7 +248,7 @@ impl ConsulStore {
         for attempt in 1..=attempts {
             let reply = shared.read(key, Consistency::Leader).await?;
             let found = reply.pairs.into_iter().next();
-            // A key that vanished between two attempts must be created, not compared with the index it once had.
+            // Index 0 creates the key, which is also needed if it was deleted between two attempts.
             let index = found.as_ref().map_or(0, |pair| pair.version);
             let Some(Prepared { bytes, delta, joins }) =
                 edit.prepare(&self.shared.env, key, &*codec, found.as_ref(), &config.tombstones(), &mut turn).await?
@@ -255,9 +256,9 @@ impl ConsulStore {
                 return Ok(CasOutcome::Unchanged);
             };
             if shared.timed(Operation::Cas, client.write(key, bytes, index)).await? {
-                // Consul does not return the new index. Asking for it may fail, but the write has happened.
+                // Consul does not return the new index. Reading it may fail, but the write has succeeded.
                 let at_least = reply.index.unwrap_or(0).max(index).saturating_add(1);
-                // Asking for one is a third request, and all that mirror would make it with every heartbeat.
+                // Skip that third request for joins: every mirroring node would send it on every heartbeat.
                 if joins {
                     return Ok(CasOutcome::Written { delta, version: at_least });
                 }

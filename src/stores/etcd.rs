@@ -1,10 +1,11 @@
-//! The etcd store: values as plain bytes under etcd's version 3 API, readable and writable by every other program that
-//! uses the same codec.
+//! A store backed by etcd's v3 API. Values are plain bytes, so any program with the same codec can read and write them.
 //!
-//! Reads are linearizable. Writes are conditional on the `mod_revision` that was read, which grows with every write of
-//! the whole store; etcd's other counter, `version`, begins anew when a key is deleted and created, and a write that
-//! compares it can overwrite what it has never seen. etcd has no idea of merging; by default a removed entry is removed
-//! for good. See [`EtcdOptions::keep_tombstones`] for the other way.
+//! Reads are linearizable. Writes are conditional on the `mod_revision` that was read, which increases with every write
+//! to the store. etcd's per-key `version` is not used: it restarts when a key is deleted and recreated, so comparing it
+//! could overwrite an unseen value.
+//!
+//! etcd does not merge values. By default a removed entry is dropped without a tombstone. See
+//! [`EtcdOptions::keep_tombstones`] to change this.
 //!
 //! ```no_run
 //! use annulus::kv::{Codecs, Store};
@@ -47,60 +48,61 @@ use annulus_core::kv::{
     Watch,
 };
 
-/// The largest request that etcd takes with its default settings, in bytes. A value must be smaller by its key, which
-/// is sent twice, and less than 200 bytes.
+/// etcd's default limit on the size of a request, in bytes. Besides the value, a write request contains the key twice
+/// and less than 200 bytes of overhead.
 pub const REQUEST_LIMIT: usize = 3 * 512 * 1024;
 
-/// The first pause after a lost compare-and-swap is at most this long; it doubles up to the configured delay.
+/// Upper bound of the first delay after a compare-and-swap conflict. It doubles up to `cas_retry_delay`.
 const FIRST_CAS_DELAY: Duration = Duration::from_millis(20);
 
-/// How to reach etcd and how to treat it.
+/// Connection and retry settings for an [`EtcdStore`].
 #[derive(Clone, Debug)]
 pub struct EtcdOptions {
-    /// Host and port of each server. One is asked until it fails, then the next. Default: none.
+    /// The host and port of each server. The store uses one server until it fails, then moves to the next. Default:
+    /// none.
     pub endpoints: Vec<String>,
-    /// The account at etcd; empty for none. Default: empty.
+    /// The etcd user name. Default: empty, which disables authentication.
     pub username: String,
-    /// Its password. Never logged. Default: empty.
+    /// The user's password. Never logged. Default: empty.
     pub password: Secret,
-    /// A file with the password, in place of `password`. It must be there when the store is opened, and is read again
-    /// for a log-in when it changes. Default: `None`.
+    /// A file containing the password, used instead of `password`. It must exist when the store is opened. A changed
+    /// password is picked up at the next login. Default: `None`.
     pub password_file: Option<PathBuf>,
-    /// How to speak TLS; `None` does not. Needs the feature `etcd-tls`. Default: `None`.
+    /// TLS settings. Requires the `etcd-tls` feature. Default: `None`, which disables TLS.
     pub tls: Option<EtcdTls>,
-    /// The longest wait for a connection. Default: 10 s.
+    /// The timeout for establishing a connection. Default: 10 s.
     pub dial_timeout: Duration,
-    /// The longest time that one request may take, tries on other servers included. Default: 10 s.
+    /// The timeout for one request, including retries on other servers. Default: 10 s.
     pub request_timeout: Duration,
-    /// How long a watch hears nothing before it looks whether the server still answers, and how long that may take: a
-    /// server that hangs is noticed within twice this time. Default: 10 s.
+    /// How long a watch may be idle before it probes the server, and also the timeout of that probe. A hung server is
+    /// detected within twice this time. Default: 10 s.
     pub watch_patience: Duration,
-    /// How often a compare-and-swap is tried before it fails with [`StoreError::Conflict`]; 0 counts as 1.
-    /// Default: 10.
+    /// The number of compare-and-swap attempts before [`StoreError::Conflict`] is returned. Zero counts as 1. Default:
+    /// 10.
     pub max_retries: u32,
-    /// The largest request that the servers take: their `--max-request-bytes`. Values are a little smaller. Default:
-    /// [`REQUEST_LIMIT`], as theirs.
+    /// The servers' `--max-request-bytes`. The limit for a value is slightly lower. Default: [`REQUEST_LIMIT`], which
+    /// is etcd's default.
     pub max_request_bytes: usize,
-    /// The longest pause before a lost compare-and-swap is tried again; the actual pause is random. Default: 1 s.
+    /// The maximum delay before retrying a compare-and-swap after a conflict. The actual delay is random. Default: 1 s.
     pub cas_retry_delay: Duration,
-    /// Whether tombstones are written to etcd. With `false`, removed entries are physically absent, as other programs
-    /// that keep rings in etcd know it. Default: false.
+    /// Whether to write tombstones to etcd. If `false`, removed entries are simply absent, as other programs that keep
+    /// rings in etcd expect. Default: false.
     pub keep_tombstones: bool,
-    /// How long tombstones are kept when they are kept at all (0: for ever), and how long a watch holds on to newer
-    /// content after etcd was restored from an older state. Default: 5 min.
+    /// How long tombstones are kept if `keep_tombstones` is set (zero: forever). Also how long a watch retains newer
+    /// data after etcd is restored from an older backup. Default: 5 min.
     pub left_timeout: Duration,
 }
 
-/// How to speak TLS with etcd. Files are PEM, and are read when the store is opened.
+/// TLS settings for etcd. The PEM files are read when the store is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdTls {
-    /// Authorities that sign etcd's certificates. `None`: those of the system.
+    /// The CA certificates that verify etcd's certificates. `None` uses the system's trust store.
     pub ca_path: Option<PathBuf>,
-    /// Our own certificate, where etcd wants one.
+    /// The client certificate, if etcd requires one.
     pub cert_path: Option<PathBuf>,
-    /// The private key of that certificate.
+    /// The client certificate's private key.
     pub key_path: Option<PathBuf>,
-    /// The name in etcd's certificates. `None`: the host of the endpoint.
+    /// The name expected in etcd's certificates. `None` uses the endpoint's host.
     pub server_name: Option<String>,
 }
 
@@ -130,17 +132,17 @@ impl EtcdOptions {
     }
 }
 
-/// A [`Store`] in etcd. All operations must be called, and watches polled, within a tokio runtime.
+/// A [`Store`] backed by etcd. Operations must be called, and watches polled, within a tokio runtime.
 ///
-/// Versions are etcd's revisions. After etcd was restored from an older state, a watch goes on counting from the last
-/// version that it delivered.
+/// Versions are etcd revisions. After etcd is restored from an older backup, a watch's versions keep increasing from
+/// the last one delivered.
 #[derive(Debug)]
 pub struct EtcdStore {
     shared: Arc<Shared>,
     writers: Writers,
 }
 
-/// What operations and watch tasks have in common.
+/// State shared by operations and watch tasks.
 #[derive(Debug)]
 struct Shared {
     env: Env,
@@ -151,15 +153,15 @@ struct Shared {
 }
 
 impl EtcdStore {
-    /// A store at the configured servers. Does not connect yet.
+    /// Creates a store for the configured servers. It connects on first use.
     ///
     /// # Errors
-    /// [`StoreError::Unavailable`] when the settings cannot be used as they are.
+    /// Returns [`StoreError::Unavailable`] if the settings are invalid.
     pub fn new(config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
         Self::new_in(Env::default(), config, codecs)
     }
 
-    /// The same for a node with a time of its own.
+    /// Like `new`, but uses the clock of `env`.
     pub(crate) fn new_in(env: Env, config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
         let client = Client::new(&config)?;
         let shared = Arc::new(Shared { env, client, config, codecs, watches: Arc::default() });
@@ -175,7 +177,7 @@ impl EtcdStore {
         let attempts = config.max_retries.max(1);
         for attempt in 1..=attempts {
             let found = client.read(&Target::Key(key.into())).await?.pairs.into_iter().next();
-            // A key that vanished between two attempts must be created, not compared with the revision it once had.
+            // Revision 0 creates the key, which is also needed if it was deleted between two attempts.
             let revision = found.as_ref().map_or(0, |pair| pair.version);
             let Some(Prepared { bytes, delta, .. }) =
                 edit.prepare(&self.shared.env, key, &*codec, found.as_ref(), &config.tombstones(), &mut turn).await?

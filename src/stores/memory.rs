@@ -1,7 +1,8 @@
-//! A store in this process: for tests, drills, and servers that run alone.
+//! An in-process store for tests, fault injection and single-node servers.
 //!
-//! It behaves like Consul seen from several nodes: the data is bytes, each node brings its own codecs, a write
-//! succeeds only if nobody wrote in between, and the store can go out of reach ([`Memory::set_available`]).
+//! It behaves like a Consul server shared by several nodes. Data is stored as bytes, each node supplies its own codecs,
+//! and a write succeeds only if the key has not changed since it was read. [`Memory::set_available`] simulates an
+//! outage.
 //!
 //! ```
 //! use annulus::kv::{Codecs, Kv, LwwMap};
@@ -40,34 +41,34 @@ use crate::env::Env;
 use crate::stores::target::Target;
 use crate::stores::writers::{Turn, Writers};
 
-/// How often a write is tried against other writers.
+/// Maximum attempts for a write that conflicts with other writers.
 const ATTEMPTS: u32 = 10;
 
-/// The same where the callback is waited for: others have more time to write in between.
+/// Maximum attempts with an async callback, which leaves more time for conflicts.
 const WAITING_ATTEMPTS: u32 = 100;
 
-/// How long a write waits for those before it, until it competes with them.
+/// How long a write queues behind other local writers before it competes with them.
 const TURN_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long tombstones of entries stay inside the stored values.
+/// How long entry tombstones are kept in stored values.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(5 * 60);
 
-/// The shared data. Clones share it; [`Memory::store`] makes the client of one node.
+/// An in-process store. Clones share the same data, and [`Memory::store`] creates a client for one node.
 #[derive(Clone, Default)]
 pub struct Memory(Arc<Shared>);
 
 struct Shared {
     data: Mutex<Data>,
-    /// Counts changes, to wake the watches.
+    /// A change counter that wakes the watches.
     changes: watch::Sender<u64>,
 }
 
 #[derive(Default)]
 struct Data {
     keys: BTreeMap<Arc<str>, Cell>,
-    /// Of the last write to any key, like Consul's.
+    /// The index of the last write to any key, as in Consul.
     index: u64,
-    /// Since when it is out of reach.
+    /// When the simulated outage began.
     out_of_reach: Option<Instant>,
 }
 
@@ -84,31 +85,31 @@ impl Default for Shared {
 }
 
 impl Memory {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A node's client of this store, with the node's codecs.
+    /// Returns a client of this store that uses the given codecs.
     #[must_use]
     pub fn store(&self, codecs: Arc<Codecs>) -> SharedStore {
         self.store_in(Env::default(), codecs)
     }
 
-    /// The same for a node with a time of its own.
+    /// Like `store`, but uses the clock of `env`.
     pub(crate) fn store_in(&self, env: Env, codecs: Arc<Codecs>) -> SharedStore {
         Arc::new(Client { env, shared: self.0.clone(), codecs, writers: Arc::default(), decoded: Arc::default() })
     }
 
-    /// Puts the store out of reach, or back. While it is, every operation fails with [`StoreError::Unavailable`], and
-    /// watches report once that what they know is no longer fresh.
+    /// Starts (`false`) or ends (`true`) a simulated outage. During an outage every operation fails with
+    /// [`StoreError::Unavailable`], and watches report once that their values are no longer fresh.
     pub fn set_available(&self, available: bool) {
         let now = Env::default().instant();
         self.0.change(|data| data.out_of_reach = (!available).then(|| data.out_of_reach.unwrap_or(now)));
     }
 
-    /// Stores bytes as they are, as somebody else might who uses the same store.
+    /// Stores raw bytes under `key`, bypassing the codecs, as another client of the store might.
     pub fn put_bytes(&self, key: &str, bytes: impl Into<Bytes>) {
         self.0.change(|data| {
             data.index += 1;
@@ -116,7 +117,7 @@ impl Memory {
         });
     }
 
-    /// The stored bytes of a key.
+    /// Returns the raw bytes stored under `key`.
     #[must_use]
     pub fn bytes(&self, key: &str) -> Option<Bytes> {
         self.0.lock().keys.get(key).map(|cell| cell.bytes.clone())
@@ -131,7 +132,7 @@ impl fmt::Debug for Memory {
 }
 
 impl Shared {
-    /// Held for map operations only, so a poisoned lock still guards whole data.
+    /// Locks the data. The lock is held only for map operations.
     fn lock(&self) -> MutexGuard<'_, Data> {
         self.data.lock()
     }
@@ -139,7 +140,7 @@ impl Shared {
     fn reach(&self) -> Result<MutexGuard<'_, Data>, StoreError> {
         let data = self.lock();
         if data.out_of_reach.is_some() {
-            let reason = "it was put out of reach".to_owned();
+            let reason = "simulated outage".to_owned();
             return Err(StoreError::Unavailable { store: StoreKind::InMemory, reason });
         }
         Ok(data)
@@ -151,7 +152,7 @@ impl Shared {
         result
     }
 
-    /// Writes if the key still has this index (0: does not exist). Returns the new index.
+    /// Writes if the key's index is still `expected` (0: the key must not exist). Returns the new index.
     fn put(&self, key: &str, bytes: Vec<u8>, expected: u64) -> Result<Option<u64>, StoreError> {
         let mut data = self.reach()?;
         if data.keys.get(key).map_or(0, |cell| cell.index) != expected {
@@ -166,19 +167,19 @@ impl Shared {
     }
 }
 
-/// One node's view of the shared data.
+/// One node's client of the shared data.
 #[derive(Clone)]
 struct Client {
     env: Env,
     shared: Arc<Shared>,
     codecs: Arc<Codecs>,
-    /// Who of this node waits to write which key.
+    /// This node's per-key write queues.
     writers: Arc<Writers>,
-    /// What was read last of each key.
+    /// The last decoded value of each key.
     decoded: Arc<Mutex<BTreeMap<Arc<str>, Entry>>>,
 }
 
-/// What an operation does to the value that it read: the new value and the difference, or nothing to write.
+/// The effect of an operation: the new value and its delta, or `None` if there is nothing to write.
 type Change = Result<Option<(Value, Value)>, StoreError>;
 
 impl Client {
@@ -208,7 +209,7 @@ impl Client {
         cell.map(|cell| self.decode(key, &cell)).transpose()
     }
 
-    /// Writes a change over what was read. `None` when somebody wrote in between.
+    /// Writes a change on top of `read`. Returns `None` on a conflict.
     fn write(
         &self,
         key: &str,
@@ -249,7 +250,7 @@ impl Client {
 
     async fn cas_asking(&self, key: &str, mut decide: Decide) -> CasResult {
         let codec = self.codec(key)?;
-        // Elsewhere than on a node's runtime there may be no timer, and so no turns.
+        // Queueing needs a timer, which may not exist outside a node's runtime.
         let turn = match tokio::runtime::Handle::try_current() {
             Ok(_) => self.writers.turn(key, TURN_PATIENCE).await,
             Err(_) => None,
@@ -280,7 +281,7 @@ impl Client {
 
 type CasResult = Result<CasOutcome, StoreError>;
 
-/// What a callback's decision changes.
+/// Converts a callback's action into a change.
 fn decided(codec: &dyn Codec, key: &str, current: Option<&Value>, action: CasAction, now: Now) -> Change {
     match action {
         CasAction::Keep => Ok(None),
@@ -293,14 +294,14 @@ fn decided(codec: &dyn Codec, key: &str, current: Option<&Value>, action: CasAct
     }
 }
 
-/// `delta` joined into what is stored: the new value, and what changed.
+/// Merges `delta` into the stored value.
 fn joined(codec: &dyn Codec, key: &str, current: Option<&Value>, delta: Value, now: Now) -> Change {
     let Some(current) = current else { return Ok(Some((delta.clone(), delta))) };
     let joined = codec.join(current, &delta, now).map_err(|error| StoreError::of_value(key, error))?;
     Ok(joined.change.map(|change| (joined.value, change)))
 }
 
-/// The same for a join from outside, which may be of nothing.
+/// Like `joined`, for a caller-supplied delta, which may be empty.
 fn joined_or_first(codec: &dyn Codec, key: &str, current: Option<&Value>, delta: &Value, now: Now) -> Change {
     if current.is_some() {
         return joined(codec, key, current, delta.clone(), now);
@@ -371,7 +372,7 @@ impl Store for Client {
         false
     }
 
-    /// In reach every watch is up to date.
+    /// Watches are always up to date, except during an outage.
     fn watch_age(&self, now: Now) -> Option<Duration> {
         let since = self.shared.lock().out_of_reach;
         Some(since.map_or(Duration::ZERO, |since| now.mono.saturating_duration_since(since)))

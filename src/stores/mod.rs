@@ -1,6 +1,6 @@
-//! Stores that live elsewhere than in the gossip: Consul, etcd, and a process-local one for tests and single nodes.
+//! Stores other than gossip: Consul, etcd, and an in-process store for tests and single nodes.
 //!
-//! They all keep the contract of [`annulus_core::kv::Store`], so a ring does not notice which one it is kept in.
+//! All of them implement [`Store`](crate::kv::Store), so a ring works the same way in each.
 
 #[cfg(all(test, any(feature = "consul", feature = "etcd")))]
 mod arbitrary;

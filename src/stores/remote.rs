@@ -1,8 +1,7 @@
-//! What the stores on servers of their own have in common: a write that is conditional on what was read, and a watch
-//! that never shows its reader anything older than before.
+//! Code shared by the remote stores (Consul and etcd): conditional writes, and watches that never go back in time.
 //!
-//! Such a server stores bytes with a version and has no idea of merging. A compare-and-swap therefore reads, decides,
-//! and writes only if the version is still the one that was read.
+//! These servers store versioned bytes and cannot merge values. A compare-and-swap therefore reads the value, computes
+//! the new one, and writes it only if the version is unchanged.
 
 pub(super) mod mailbox;
 #[cfg(test)]
@@ -20,26 +19,26 @@ use crate::env::Env;
 use annulus_core::clock::Now;
 use annulus_core::kv::{CasAction, CasFn, Codec, Codecs, Decide, Panicked, StoreError, Value};
 
-/// A key with its value, as the server stores it.
+/// A key and its value as stored on the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pair {
     pub(super) key: String,
     pub(super) value: Vec<u8>,
-    /// Of the last write to this key, in the order of all writes. Never 0.
+    /// The store-wide sequence number of the key's last write. Never 0.
     pub(super) version: u64,
 }
 
-/// Which tombstones are written.
+/// The policy for writing tombstones.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tombstones {
-    /// Whether any are.
+    /// Whether tombstones are written at all.
     pub(super) keep: bool,
-    /// For how long; zero is for ever.
+    /// How long they are kept. Zero means forever.
     pub(super) lifetime: Duration,
 }
 
 impl Tombstones {
-    /// The value as it is written: without tombstones, or without those that everybody has seen by now.
+    /// Returns the value to write: without expired tombstones, or without any if they are not kept.
     fn stored_form(&self, value: &Value, now: Now) -> Result<Value, Panicked> {
         let before = if !self.keep {
             None
@@ -53,24 +52,24 @@ impl Tombstones {
     }
 }
 
-/// What a write operation does to the value it finds.
+/// The change that a write operation applies to the current value.
 pub(super) enum StoreEdit {
     Cas(CasFn),
-    /// A callback that is waited for.
+    /// An async callback.
     Decide(Decide),
     Join(Value),
 }
 
-/// Bytes to be written, and what they change.
+/// An encoded value to write, and its delta.
 pub(super) struct Prepared {
     pub(super) bytes: Vec<u8>,
     pub(super) delta: Value,
-    /// Whether it is a join. Whoever joins does not compare versions afterwards.
-    #[cfg_attr(not(feature = "consul"), expect(dead_code, reason = "only Consul has to be asked for the version"))]
+    /// Whether the write is a join. Callers of a join do not need the exact resulting version.
+    #[cfg_attr(not(feature = "consul"), expect(dead_code, reason = "only Consul needs a request for the version"))]
     pub(super) joins: bool,
 }
 
-/// A value to be written, and what it changes.
+/// A value to write, and its delta.
 struct Write {
     value: Value,
     delta: Value,
@@ -78,8 +77,8 @@ struct Write {
 }
 
 impl StoreEdit {
-    /// What to write over what was found, or `None` when nothing is to be changed. A callback that takes long gives up
-    /// its turn among the writers of the key.
+    /// Returns the bytes to write over `found`, or `None` if nothing changes. A slow callback loses its turn among the
+    /// key's writers.
     pub(super) async fn prepare(
         &mut self,
         env: &Env,
@@ -106,14 +105,14 @@ impl StoreEdit {
         }
         let bytes = codec.encode(&value).map_err(|error| StoreError::of_encoding(key, &error))?;
         if found.is_some_and(|pair| pair.value == bytes) {
-            // The change was a tombstone of what is not there, and tombstones are not kept.
+            // The change only added a tombstone for an absent entry, and tombstones are not kept.
             return Ok(None);
         }
         Ok(Some(Prepared { bytes, delta, joins }))
     }
 }
 
-/// What to write over `base`, or `None` when nothing is to be changed.
+/// Returns the value to write over `base`, or `None` if nothing changes.
 fn decided(
     action: CasAction,
     key: &str,
@@ -132,7 +131,7 @@ fn decided(
         },
     };
     let Some(base) = base else {
-        // What the codec's join leaves out of a stored value does not come in with the first one either.
+        // Merge into an empty value, so that the codec filters the first write like any later one.
         let first = match codec.empty() {
             Some(empty) => codec.join(&empty, &delta, now).map_err(of_key)?.change,
             None => (!delta.is_empty()).then_some(delta),
@@ -148,13 +147,13 @@ pub(super) async fn pause(backoff: &mut Backoff) {
     tokio::time::sleep(next_delay(backoff)).await;
 }
 
-/// Any part of the next pause ("full jitter"), so that many clients do not come back at the same moment.
-#[allow(clippy::disallowed_methods, reason = "no simulation has a server to ask again")]
+/// Returns a random fraction of the next delay ("full jitter"), so that clients do not retry in step.
+#[allow(clippy::disallowed_methods, reason = "simulations do not use remote stores")]
 fn next_delay(backoff: &mut Backoff) -> Duration {
     backoff.next_pause().mul_f64(rand::rng().random_range(0.0..=1.0))
 }
 
-/// Bytes that a value would have, written now.
+/// Returns the size in bytes that the value would have if written now.
 pub(super) fn stored_size(
     codecs: &Codecs,
     key: &str,

@@ -1,8 +1,8 @@
-//! A token or password in a file that is read again.
+//! A token or password that is reloaded from a file.
 //!
-//! By content and not by time, because what mounts secrets swaps links. A file that is missing, empty or unreadable for
-//! a while keeps the secret that was read last: that is what a file being replaced looks like. So does one on a file
-//! system that hangs.
+//! Changes are detected by content rather than modification time, because secret mounts swap symlinks. The last secret
+//! stays in use while the file is missing, empty or unreadable, as it may be during a replacement, and while its file
+//! system hangs.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -15,24 +15,24 @@ use tokio::time::Instant;
 use crate::config::Secret;
 use crate::env::Reread;
 
-/// How often the file is read while it is asked for.
+/// Minimum interval between reads of the file.
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// How often it is logged that it cannot be.
+/// Minimum interval between warnings about an unusable file.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// Far more than any secret has.
+/// Size limit for the file, far above any real secret.
 const MAX_BYTES: u64 = 64 * 1024;
 
-/// The file, and what was read last.
+/// A secret file and its last valid content.
 pub(super) struct SecretFile {
     file: Arc<File>,
     reading: Reread,
 }
 
 struct File {
-    /// What is in it, for messages: `Consul's ACL token`.
+    /// The secret's name in messages, such as `Consul's ACL token`.
     what: &'static str,
     path: PathBuf,
-    /// Refuses what could not be sent.
+    /// Rejects a secret that cannot be sent.
     check: fn(&str) -> Result<(), String>,
     last: Mutex<Last>,
 }
@@ -40,27 +40,27 @@ struct File {
 struct Last {
     secret: Secret,
     read: Instant,
-    /// When it was logged that the file cannot be read, if it still cannot.
+    /// When the last warning was logged. `None` while the file is usable.
     logged: Option<Instant>,
 }
 
 impl SecretFile {
-    /// A file that must be there now.
+    /// Reads the file, which must already exist.
     ///
     /// # Errors
-    /// In words, when it cannot be read or holds nothing that could be sent.
+    /// Returns a message if the file is unreadable or holds no valid secret.
     pub(super) fn open(what: &'static str, path: &Path, check: fn(&str) -> Result<(), String>) -> Result<Self, String> {
         let secret =
-            read(path, check).map_err(|reason| format!("the file with {what}, {}: {reason}", path.display()))?;
+            read(path, check).map_err(|reason| format!("cannot load {what} from {}: {reason}", path.display()))?;
         let last = Mutex::new(Last { secret, read: Instant::now(), logged: None });
         Ok(Self { file: Arc::new(File { what, path: path.to_owned(), check, last }), reading: Reread::default() })
     }
 
-    /// The secret to send now. Waits for the file where it is time to read it, but not for long.
+    /// Returns the current secret. If a reload is due, waits briefly for it.
     pub(super) async fn current(&self) -> Secret {
         let (file, now) = (self.file.clone(), Instant::now());
         if file.is_due(now) {
-            // What comes too late counts when it comes.
+            // A read that outlasts the wait still takes effect when it finishes.
             let reading = self.reading.run(move || file.take(now, read(&file.path, file.check)));
             if let Err(reason) = reading.await {
                 self.file.take(now, Err(reason));
@@ -71,7 +71,7 @@ impl SecretFile {
 }
 
 impl File {
-    /// Whether the file is to be read now, by whoever asks.
+    /// Returns whether a reload is due and, if so, assigns it to the caller.
     fn is_due(&self, now: Instant) -> bool {
         let mut last = self.last.lock();
         let is_due = now.saturating_duration_since(last.read) >= READ_EVERY;
@@ -81,20 +81,20 @@ impl File {
         is_due
     }
 
-    /// Goes by what was read, if it can be used.
+    /// Stores a newly read secret, or logs the read error.
     fn take(&self, now: Instant, read: Result<Secret, String>) {
         let (what, path, mut last) = (self.what, self.path.display(), self.last.lock());
         match read {
             Ok(secret) => {
                 if secret != last.secret {
-                    tracing::info!(%path, "the file with {what} has another one, which is used from now on");
+                    tracing::info!(%path, "reloaded {what} from its file; using the new value");
                     last.secret = secret;
                 }
                 last.logged = None;
             }
             Err(reason) if last.logged.is_none_or(|logged| now.saturating_duration_since(logged) >= LOG_EVERY) => {
                 last.logged = Some(now);
-                tracing::warn!(%path, reason, "the file with {what} cannot be used; what it had last is sent");
+                tracing::warn!(%path, reason, "cannot reload {what} from its file; keeping the previous value");
             }
             Err(_) => {}
         }
@@ -128,7 +128,7 @@ mod tests {
         SecretFile::open("a token", path, check)
     }
 
-    /// What is sent so many seconds later.
+    /// Advances the clock and returns the current secret.
     async fn after(seconds: u64, file: &SecretFile) -> String {
         tokio::time::advance(Duration::from_secs(seconds)).await;
         file.current().await.expose().to_owned()

@@ -1,8 +1,8 @@
-//! What a question to a store is about.
+//! The target of a read or watch.
 
 use std::sync::Arc;
 
-/// What is read or watched.
+/// A single key, or all keys under a prefix.
 #[derive(Clone, Debug)]
 pub(super) enum Target {
     Key(Arc<str>),

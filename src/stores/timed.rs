@@ -1,7 +1,7 @@
-//! How long a store takes to answer, counted as Grafana's databases count theirs, so that their dashboards fit.
+//! Store latency metrics, recorded as the Grafana databases record theirs so that their dashboards work.
 //!
-//! A [`TimedStore`] stands in front of another store, one for each who uses it: the keeper of an instance, the reader
-//! of a ring, the application. What they ask is the same store; only the name under which it is counted is theirs.
+//! Each client of a store (an instance's lifecycle, a ring reader, the application) gets its own [`TimedStore`]
+//! wrapper. The wrappers share the underlying store and differ only in the name under which they record.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use crate::env::Env;
 use crate::histogram::{Histogram, REQUESTS, Spread};
 
-/// What is asked of a store, by dskit's names.
+/// A store operation, as named by dskit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     List,
@@ -44,10 +44,10 @@ impl Operation {
     }
 }
 
-/// The codes by which dskit counts what went well and what did not.
+/// dskit's status codes for success and failure.
 const STATUS: [&str; 2] = ["200", "500"];
 
-/// How long each operation took, by how it ended.
+/// Duration histograms by operation and status.
 #[derive(Debug)]
 pub(crate) struct Times([[Histogram; STATUS.len()]; Operation::ALL.len()]);
 
@@ -58,13 +58,13 @@ impl Default for Times {
 }
 
 impl Times {
-    /// Notes an operation that began at this moment, and is over.
+    /// Records a finished operation.
     fn note(&self, operation: Operation, took: Duration, went_well: bool) {
         self.0[operation as usize][usize::from(!went_well)].observe(took);
     }
 
-    /// Waits for an operation and notes how long it took; of one that nobody waits for any more, as failed: whoever
-    /// gave it a time and gave up saw no answer.
+    /// Awaits an operation and records its duration. A cancelled operation counts as failed, because its caller timed
+    /// out without a response.
     pub(crate) async fn of<T>(
         &self,
         env: &Env,
@@ -73,12 +73,12 @@ impl Times {
     ) -> Result<T, StoreError> {
         let mut running = Running { times: self, env, operation, begun: env.instant(), went_well: false };
         let result = work.await;
-        // Who decided not to write was served well.
+        // A callback that aborts is not a failure of the store.
         running.went_well = matches!(result, Ok(_) | Err(StoreError::Aborted(_)));
         result
     }
 
-    /// What was counted: operation, status, durations. What never happened is left out.
+    /// Returns the operation, status and durations of each non-empty histogram.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, Spread)> {
         let of_operation = Operation::ALL.into_iter().zip(&self.0).flat_map(|(operation, by_status)| {
             STATUS.into_iter().zip(by_status).map(move |(status, times)| (operation.as_str(), status, times.spread()))
@@ -87,7 +87,7 @@ impl Times {
     }
 }
 
-/// An operation that is not over.
+/// An operation in progress. Records its duration when dropped.
 struct Running<'a> {
     times: &'a Times,
     env: &'a Env,
@@ -103,34 +103,34 @@ impl Drop for Running<'_> {
     }
 }
 
-/// The role of the only store, and of the first of two; and that of the second.
+/// The role labels: `primary` for the only store or the first of two, and `secondary` for the second.
 pub(crate) const PRIMARY: &str = "primary";
 pub(crate) const SECONDARY: &str = "secondary";
 
-/// The name of what is asked of either of two stores: of those there is one pair for all parts of a node.
+/// The client name for requests to the two stores of a migration, which all parts of a node share.
 pub(crate) const BOTH_STORES: &str = "multi";
 
-/// Who asks which store.
+/// The labels that identify one client of one store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Client {
-    /// Who it is.
+    /// The client's name.
     pub(crate) name: String,
-    /// [`PRIMARY`] or [`SECONDARY`], by the configuration: a flip does not change it, as in dskit.
+    /// [`PRIMARY`] or [`SECONDARY`], as configured. As in dskit, a flip does not change it.
     pub(crate) role: &'static str,
     /// The kind of the store.
     pub(crate) kind: &'static str,
 }
 
-/// Everything that a node asks of its stores.
+/// The latency metrics of all of a node's store requests.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     clients: Mutex<BTreeMap<Client, Arc<Times>>>,
-    /// What Consul's own API was asked.
+    /// The durations of Consul HTTP API requests.
     consul: OnceLock<Arc<Times>>,
 }
 
 impl Requests {
-    /// The store as somebody of this name uses it.
+    /// Wraps `store` so that its operations are recorded under `name` and `role`.
     pub(crate) fn timed(
         &self,
         env: &Env,
@@ -143,24 +143,24 @@ impl Requests {
         Arc::new(TimedStore { env: env.clone(), store: store.clone(), times })
     }
 
-    /// Adds what a store counts by itself that asks Consul. There is one in a node.
+    /// Registers the Consul store's own request metrics. A node has at most one Consul store.
     #[cfg(feature = "consul")]
     pub(crate) fn add_consul(&self, times: Arc<Times>) {
         let _ = self.consul.set(times);
     }
 
-    /// How long Consul's own API took to answer; `None` where nobody asks it.
+    /// Returns the durations of Consul HTTP API requests, or `None` if the node does not use Consul.
     pub(crate) fn consul(&self) -> Option<&Times> {
         self.consul.get().map(|times| &**times)
     }
 
-    /// What was counted, by who asked.
+    /// Returns the metrics of each client.
     pub(crate) fn all(&self) -> Vec<(Client, Arc<Times>)> {
         self.clients.lock().iter().map(|(client, times)| (client.clone(), times.clone())).collect()
     }
 }
 
-/// The store that all parts of a node use.
+/// The store that all parts of a node share.
 pub(crate) struct NodeStore {
     pub(crate) env: Env,
     pub(crate) store: SharedStore,
@@ -168,13 +168,13 @@ pub(crate) struct NodeStore {
 }
 
 impl NodeStore {
-    /// The store as this part uses it.
+    /// Returns the store, with its operations recorded under `name`.
     pub(crate) fn used_by(&self, name: impl Into<String>) -> SharedStore {
         self.requests.timed(&self.env, &self.store, name, PRIMARY)
     }
 }
 
-/// A store whose answers are timed.
+/// A store wrapper that records the duration of each operation.
 struct TimedStore {
     env: Env,
     store: SharedStore,
@@ -190,7 +190,7 @@ impl TimedStore {
         Box::pin(self.times.of(&self.env, operation, work))
     }
 
-    /// Of a watch its first answer counts. (dskit counts how long it was open.)
+    /// Records the time to a watch's first response. dskit instead records how long the watch stays open.
     fn watched(&self, operation: Operation, watch: Watch) -> Watch {
         let (env, times, mut begun) = (self.env.clone(), self.times.clone(), Some(self.env.instant()));
         Box::pin(watch.inspect(move |change| {

@@ -1,4 +1,4 @@
-//! One compare-and-swap at a time for each key of a store: operations of one process must not make each other lose.
+//! Serialises compare-and-swap operations per key, so that writers in one process do not conflict with each other.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -8,28 +8,28 @@ use annulus_core::kv::{CasAction, Decide, Value};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
-/// How long a callback may take before others get its turn. It then competes with them, and decides anew when it loses.
+/// How long a callback may hold the turn. After that it competes with other writers and is rerun on a conflict.
 const TURN: Duration = Duration::from_millis(500);
 
-/// The locks of the keys that are being written. Whoever waits for one is served in order.
+/// FIFO locks for the keys that are being written.
 #[derive(Debug, Default)]
 pub(crate) struct Writers(Mutex<Locks>);
 
 #[derive(Debug, Default)]
 struct Locks {
     by_key: HashMap<String, Weak<tokio::sync::Mutex<()>>>,
-    /// How many there were in use when the others were last taken out.
+    /// The number of locks in use after the last cleanup.
     used: usize,
 }
 
 impl Writers {
-    /// Waits for the turn of a key, but not longer than this; `None` then.
+    /// Waits for the turn to write `key`. Returns `None` if that takes longer than `patience`.
     pub(crate) async fn turn(&self, key: &str, patience: Duration) -> Option<Turn> {
         let turn = tokio::time::timeout(patience, self.of(key).lock_owned()).await.ok()?;
         Some(Turn(Some(turn)))
     }
 
-    /// Whether somebody has the turn of a key, or waits for it.
+    /// Returns whether any writer holds or awaits the turn for `key`.
     pub(crate) fn is_busy(&self, key: &str) -> bool {
         self.0.lock().by_key.get(key).is_some_and(|lock| lock.strong_count() > 0)
     }
@@ -39,7 +39,7 @@ impl Writers {
         if let Some(lock) = writers.by_key.get(key).and_then(Weak::upgrade) {
             return lock;
         }
-        // Now and then, so that it costs the same for each key however many there are.
+        // Clean up only when the map has doubled, for constant amortised cost per key.
         if writers.by_key.len() >= 2 * writers.used + 16 {
             writers.by_key.retain(|_, lock| lock.strong_count() > 0);
             writers.used = writers.by_key.len();
@@ -50,17 +50,18 @@ impl Writers {
     }
 }
 
-/// The right to write a key before others of this process do. Nothing depends on it but who loses against whom.
+/// The right to write a key before other writers in this process. It only reduces conflicts; correctness does not
+/// depend on it.
 #[derive(Debug)]
 pub(crate) struct Turn(Option<OwnedMutexGuard<()>>);
 
 impl Turn {
-    /// Not having it.
+    /// Returns a turn that holds no lock.
     pub(crate) const fn none() -> Self {
         Self(None)
     }
 
-    /// Lets a callback decide. One that takes long gives up the turn.
+    /// Runs a callback, releasing the turn if it takes too long.
     pub(crate) async fn decide(&mut self, decide: &mut Decide, current: Option<Value>) -> CasAction {
         let mut deciding = decide(current);
         if self.0.is_some() {

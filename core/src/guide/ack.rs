@@ -1,4 +1,4 @@
-//! What nodes answer to a decision.
+//! Acknowledgements: each node's response to a migration decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,51 +11,53 @@ use super::words::few;
 use crate::kv::StoreKind;
 use crate::migration::{MigrationStatus, Objection};
 
-/// By how many milliseconds a clock may differ from the leader's: merges go by dates in whole seconds.
+/// Limit on the offset between a node's clock and the leader's. Merges compare timestamps in whole seconds.
 const MAX_SKEW_MS: u64 = 1000;
 
-/// What a node says about itself after a decision, and again when that changes.
+/// A node's status report, sent after each decision and again whenever the status changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ack {
-    /// The decision that it follows.
+    /// The decision that the node follows.
     pub epoch: EpochId,
-    /// Where it is.
+    /// The stage that the node has reached.
     pub stage: Stage,
-    /// Whether it took up this decision without a memory of the ones before, and so does not carry it out: see
+    /// Whether the node found this commit without a record of earlier decisions, and therefore does not apply it. See
     /// [`Follower`](super::Follower).
     pub fresh: bool,
-    /// What keeps it from going to the next stage: gates that are closed, with the reasons.
+    /// The closed gates that block the node's next stage, by gate name.
     pub closed: BTreeMap<String, Objection>,
-    /// Whether it would object to a rollback. It says so while the fleet rests after a flip.
+    /// Whether the node would block a rollback. Reported while the fleet is at rest after a flip.
     #[serde(default)]
     pub no_way_back: bool,
-    /// Whether it leads.
+    /// Whether the node leads the migration.
     pub leads: bool,
-    /// The store that it reads.
+    /// The store that the node reads.
     pub primary: StoreKind,
-    /// Whether it writes to the other one as well.
+    /// Whether the node mirrors writes to the secondary store.
     pub mirror: bool,
-    /// The version of the program.
+    /// The node's Annulus version.
     pub version: String,
-    /// Its time, in milliseconds since the Unix epoch.
+    /// The node's wall-clock time, in milliseconds since the Unix epoch.
     pub unix_ms: i64,
 }
 
-/// Who has to answer.
+/// The participants in a guided migration, as seen from one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
-    /// The live nodes of Annulus, and what they last said.
+    /// The live Annulus nodes, each with its latest acknowledgement.
     pub nodes: BTreeMap<String, Option<Ack>>,
-    /// Live members that never answer, such as the Grafana databases. Somebody changes their files by hand.
+    /// Live members that do not take part in guided migrations, such as the Grafana databases. An operator must edit
+    /// their runtime files manually.
     pub others: BTreeSet<String>,
-    /// Nodes of Annulus that lived a while ago and are not seen any more: dead, or cut off together with the rest of
-    /// the fleet from whoever looks.
+    /// Annulus nodes that were recently live but are no longer visible. They are either dead or on the other side of a
+    /// network partition.
     #[serde(default)]
     pub gone: BTreeSet<String>,
 }
 
 impl Fleet {
-    /// Whom a decision waits for, each with the reason that `missing` gives.
+    /// Lists the nodes that block a decision: those that have not acknowledged it, and those for which `missing`
+    /// returns a reason.
     pub(super) fn waits<'a>(
         &'a self,
         epoch: &'a EpochId,
@@ -68,18 +70,20 @@ impl Fleet {
         self.nodes.iter().filter_map(answer).collect()
     }
 
-    /// Why an order with this canary and these overrides makes no sense: it names a node or a gate that there is not.
+    /// Validates a command's canaries and overrides. Returns an error message if they name an unknown node or gate.
     #[must_use]
     pub fn misnamed(&self, canary: &BTreeSet<String>, overrides: &BTreeMap<String, String>) -> Option<String> {
         if let Some(unknown) = canary.iter().find(|id| !self.nodes.contains_key(*id)) {
-            return Some(format!("no live node is called {unknown}"));
+            return Some(format!("no live node is named {unknown}"));
         }
         let unknown = overrides.keys().find(|gate| gates().all(|known| known != *gate))?;
-        Some(format!("there is no gate {unknown}; gates are {}", gates().collect::<Vec<_>>().join(", ")))
+        Some(format!("there is no gate {unknown}; valid gates are {}", gates().collect::<Vec<_>>().join(", ")))
     }
 
-    /// Why whoever sees this must not decide for all: it sees no more than half of them, and the others may live on
-    /// where it does not see them. `None` where it sees more, and where somebody took that upon himself.
+    /// Returns an error message if this node sees at most half of the fleet. It must not make decisions then, because
+    /// the missing nodes may be alive behind a partition.
+    ///
+    /// Returns `None` if it sees a majority or the `majority` gate is overridden.
     #[must_use]
     pub fn minority(&self, overrides: &BTreeMap<String, String>) -> Option<String> {
         let (seen, gone) = (self.nodes.len(), self.gone.len());
@@ -88,19 +92,21 @@ impl Fleet {
         }
         let names = few(&self.gone.iter().cloned().collect::<Vec<_>>());
         Some(format!(
-            "{MAJORITY}: this node sees {seen} of {} nodes, and may be the one that is cut off: give the command to a node that \
-             sees more or, if the others are dead, with --override {MAJORITY}=REASON: {names}",
+            "{MAJORITY}: this node sees {seen} of {} nodes and may be cut off from the rest. Run the command on a node \
+             that sees a majority, or add --override {MAJORITY}=REASON if these nodes are dead: {names}",
             seen + gone
         ))
     }
 }
 
-/// Adds to the answers the gates that no node can judge alone: whether its version and its clock are like those of the
-/// node that looks. `clocks`: by how many milliseconds each is ahead at least, as far as that was measured.
+/// Adds the `versions` and `skew` gates to the acknowledgements, by comparing each node's version and clock with those
+/// of the local node.
+///
+/// `clocks` holds the measured lower bound of each node's clock offset in milliseconds. Positive means ahead.
 pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, clocks: &BTreeMap<String, i64>) {
-    // Patch versions break nothing.
+    // Patch versions are compatible.
     let is_alike = |other: &str| other.split('.').take(2).eq(version.split('.').take(2));
-    // At its goal, the next order may be tried out.
+    // At the goal, evaluate the next stage so that a dry run of the next command can report its blockers.
     let on_its_way = latest.filter(|epoch| epoch.step != Step::Rest || epoch.stage != epoch.goal);
     let goal = on_its_way.map_or(Stage::Clean, |epoch| epoch.goal);
     for (node, ack) in fleet.nodes.iter_mut().filter_map(|(node, ack)| Some((node, ack.as_mut()?))) {
@@ -117,8 +123,10 @@ pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, c
 }
 
 impl Ack {
-    /// What a node has to say that follows decisions so, between these stores. `own`: what it is called; `besides`:
-    /// its closed gates that are not in `status`. Whether it leads, its version and its time are for the caller to add.
+    /// Builds the acknowledgement of the node named `own` for a migration between `stores`.
+    ///
+    /// `besides` lists closed gates that are not part of `status`. The caller fills in `leads`, `version` and
+    /// `unix_ms`.
     #[must_use]
     pub fn of(
         follower: &Follower,
@@ -129,7 +137,7 @@ impl Ack {
     ) -> Self {
         let mut ack = Self {
             epoch: EpochId::default(),
-            // Whoever wants to lead has to know where everybody is.
+            // A prospective leader needs every node's stage, even before the first decision.
             stage: reached(status, Stage::Wired, stores),
             fresh: false,
             closed: BTreeMap::new(),
@@ -143,7 +151,7 @@ impl Ack {
         let held = |passage: Option<Passage>| passage.map(|way| closed(status, besides, way)).unwrap_or_default();
         let no_way_back = |stage| stage == Stage::Flipped && !held(Some(Passage::Back)).is_empty();
         let Some(memory) = follower.memory() else {
-            // Who plans a move is told beforehand what is in its way.
+            // Report blockers before the migration starts, so that the operator can plan it.
             let next = ack.stage.toward(Stage::Clean);
             ack.closed = held(next.and_then(|next| Passage::between(ack.stage, next)));
             ack.no_way_back = no_way_back(ack.stage);
@@ -153,12 +161,12 @@ impl Ack {
         let is_ours = [stores, (stores.1, stores.0)].contains(&(epoch.from, epoch.to));
         ack.stage = match follower.target(own).filter(|_| is_ours) {
             Some(target) => reached(status, target, (epoch.from, epoch.to)),
-            // The file counts again, whatever it says.
+            // The runtime file applies again, whichever stage it selects.
             None => epoch.stage,
         };
         let next = match &epoch.step {
             Step::Prepare { next } | Step::Commit { next, .. } => Some(*next),
-            // At its goal, likewise: the next order may be tried out first.
+            // At the goal, evaluate the next stage for a dry run of the next command.
             Step::Rest | Step::Return => ack.stage.toward(epoch.goal).or_else(|| ack.stage.toward(Stage::Clean)),
         };
         ack.closed = held(match follower.goes_first(own) {
@@ -170,12 +178,12 @@ impl Ack {
         ack
     }
 
-    /// The gates that keep this node from the next stage, without those that somebody took upon himself.
+    /// Returns the closed gates that are not overridden.
     pub(super) fn holding(&self, epoch: &Epoch) -> impl Iterator<Item = (&String, &Objection)> {
         self.closed.iter().filter(|(gate, _)| !epoch.overrides.contains_key(*gate))
     }
 
-    /// The same in words.
+    /// Formats the result of `holding` as one message.
     pub(super) fn objections(&self, epoch: &Epoch) -> Option<String> {
         let held: Vec<String> = self.holding(epoch).map(|(gate, reason)| format!("{gate}: {reason}")).collect();
         (!held.is_empty()).then(|| held.join("; "))

@@ -1,4 +1,4 @@
-//! What whoever leads decides next.
+//! Computes the leader's next decision.
 
 use std::collections::BTreeSet;
 
@@ -8,38 +8,40 @@ use super::gates::OTHERS;
 use super::words::few;
 use crate::migration::RuntimeMulti;
 
-/// What comes after the last decision.
+/// The leader's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// The fleet is where it was to go.
+    /// The fleet has reached its goal.
     Done,
-    /// Somebody has to do something first; each in words.
+    /// Progress is blocked. Holds a description of each blocker.
     Wait(Vec<String>),
-    /// Those who went first are there and well, and have to stay so for a while longer.
+    /// The canaries have flipped and are healthy, but their soak time has not elapsed.
     Watch,
-    /// This decision. Who, why and when are left to whoever issues it.
+    /// Issue this decision. The caller sets its issuer, reason and timestamp.
     Issue(Box<Epoch>),
 }
 
-/// Says what the next decision is, by the last one and the answers to it. `late`: the fleet had its time for this step.
-/// `soaked`: those who went first have been well for long enough.
+/// Returns the next action, given the latest decision and the fleet's acknowledgements.
+///
+/// `late` means that the current step has timed out. `soaked` means that the canaries have been healthy for the soak
+/// time.
 #[must_use]
 pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, late: bool, soaked: bool) -> Next {
     let (stage, goal) = (latest.stage, latest.goal);
     if fleet.nodes.is_empty() {
-        // Nobody would object to anything.
-        return Next::Wait(vec!["no node is seen that could answer".to_owned()]);
+        // With no nodes, every check would pass vacuously.
+        return Next::Wait(vec!["no live node is visible to acknowledge the decision".to_owned()]);
     }
     let issue = |stage, step, goal| Next::Issue(Box::new(latest.then(id, stage, step, goal)));
     match &latest.step {
         Step::Rest => match (stage.toward(goal), fleet.waits(id, |_, ack| away(ack, stage))) {
             (Some(next), _) => issue(stage, Step::Prepare { next }, goal),
             (None, waits) if waits.is_empty() => Next::Done,
-            // Somebody took up another decision of this number, and will never take up this one.
+            // A node adopted a rival decision with this number and will never adopt this one.
             (None, _) if late && fleet.nodes.values().flatten().any(|ack| is_rival(&ack.epoch, id)) => {
                 issue(stage, Step::Rest, goal)
             }
-            // Who says nothing is asked before the next step.
+            // Unresponsive nodes are checked again before the next step.
             (None, _) if late => Next::Done,
             (None, waits) => Next::Wait(waits),
         },
@@ -58,24 +60,24 @@ pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, late: bool, soak
         }
         Step::Commit { next, only } => {
             let goes = |node: &str| only.as_ref().is_none_or(|only| only.contains(node));
-            // One that was to go first and died may have died of it.
+            // A canary that died may have been killed by the flip.
             let gone = only.iter().flatten().filter(|node| !fleet.nodes.contains_key(*node));
-            let gone: Vec<String> = gone.map(|node| format!("{node} was to go first, and does not live")).collect();
-            // Those who go first have to stay well.
+            let gone: Vec<String> = gone.map(|node| format!("canary {node} is not alive")).collect();
+            // Canaries must stay healthy.
             let unwell = |ack: &Ack| only.as_ref().and_then(|_| ack.objections(latest));
             let missing = |node: &str, ack: &Ack| match goes(node) {
                 true => away(ack, *next).or_else(|| unwell(ack)),
                 false => away(ack, stage),
             };
             let mut waits = fleet.waits(id, missing);
-            // Who had no memory waits to be told once more, and everybody else is there.
+            // If only `fresh` nodes are missing, the commit is reissued under a new number so that they apply it.
             let mut but_fresh = fleet.waits(id, |node, ack| missing(node, ack).filter(|_| !(goes(node) && ack.fresh)));
             waits.extend(gone.iter().cloned());
             but_fresh.extend(gone);
             match (waits.is_empty(), only) {
                 (true, None) => issue(*next, Step::Rest, goal),
                 (true, Some(_)) => {
-                    // The others said long ago that they could go.
+                    // Check the remaining nodes again: their prepare acknowledgements are old by now.
                     let held = fleet.waits(id, |_, ack| ack.objections(latest));
                     match soaked {
                         true if held.is_empty() => issue(stage, Step::Commit { next: *next, only: None }, goal),
@@ -91,15 +93,15 @@ pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, late: bool, soak
         }
         Step::Return => match fleet.waits(id, |_, ack| away(ack, stage)) {
             waits if waits.is_empty() => issue(stage, Step::Rest, goal),
-            // As above.
+            // Reissue, in case a node adopted a rival decision with this number.
             _ if late => issue(stage, Step::Return, goal),
             waits => Next::Wait(waits),
         },
     }
 }
 
-/// What somebody has to do first for members that follow no decisions. If they stayed behind, they would be two stages
-/// away after this step: one side would write only to a store that the other does not read.
+/// Returns the manual step required for members that do not follow decisions. Without it they would be two stages
+/// behind after this step, and one group would write only to a store that the other does not read.
 fn by_hand(latest: &Epoch, next: Stage, others: &BTreeSet<String>) -> Option<String> {
     let leaves_behind = matches!(
         (latest.stage, next),
@@ -112,12 +114,13 @@ fn by_hand(latest: &Epoch, next: Stage, others: &BTreeSet<String>) -> Option<Str
     let (primary, mirror) = (primary.unwrap_or(latest.from), mirror_enabled.unwrap_or_default());
     let others = few(&others.iter().cloned().collect::<Vec<_>>());
     Some(format!(
-        "{OTHERS}: give the command with --override {OTHERS}=REASON once the runtime file of those who follow no \
-         decisions has multi_kv_config: {{ mirror_enabled: {mirror}, primary: {primary} }}: {others}"
+        "{OTHERS}: some members do not follow guided migrations. Set multi_kv_config: {{ mirror_enabled: {mirror}, \
+         primary: {primary} }} in their runtime file, then repeat the command with --override {OTHERS}=REASON. \
+         Members: {others}"
     ))
 }
 
-/// Whether this is another decision under the same number.
+/// Returns whether `one` is a different decision with the same number as `id`.
 fn is_rival(one: &EpochId, id: &EpochId) -> bool {
     one.number == id.number && one != id
 }
@@ -126,25 +129,22 @@ fn away(ack: &Ack, stage: Stage) -> Option<String> {
     (ack.stage != stage).then(|| format!("is at {}, not at {stage}", ack.stage))
 }
 
-/// The decision by which the fleet has another goal.
+/// Returns the decision that changes the fleet's goal to `goal`.
 ///
 /// # Errors
-/// In words, when there is no way there.
+/// Returns a message if `goal` is an earlier stage and the fleet is sealed or is committing the seal.
 pub fn aim((id, latest): (&EpochId, &Epoch), goal: Stage) -> Result<Epoch, String> {
     let Epoch { stage, step, .. } = latest;
-    // The last store that is written by all is the one that is gone to.
+    // A commit in progress counts as done: some nodes may already have stopped writing the old store.
     let furthest = match step {
         Step::Commit { next, .. } => (*stage).max(*next),
         _ => *stage,
     };
     if goal < furthest && furthest >= Stage::Sealed {
-        return Err(format!(
-            "the fleet is at {furthest}: {} is not written any more, so there is no way back",
-            latest.from
-        ));
+        return Err(format!("cannot roll back: the fleet is at {furthest} and no longer writes to {}", latest.from));
     }
     let step = match step {
-        // On the way there already.
+        // The current commit already moves toward the new goal.
         Step::Commit { next, .. } if (*stage < *next) == (*stage < goal) && *stage != goal => step.clone(),
         Step::Commit { .. } | Step::Return => Step::Return,
         Step::Prepare { .. } | Step::Rest => Step::Rest,

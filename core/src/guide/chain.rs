@@ -1,4 +1,4 @@
-//! The last decisions: what holds, and the log of how it came to that.
+//! The log of recent migration decisions. The latest one is in effect.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,20 @@ use super::epoch::{Epoch, EpochId};
 use crate::clock::Now;
 use crate::kv::Mergeable;
 
-/// How many decisions are kept.
+/// Maximum number of decisions kept.
 const KEPT: usize = 100;
 
-/// The last hundred decisions about a move. Two copies join to the last hundred of both.
+/// The last 100 decisions of a migration. Merging two chains keeps the last 100 of their union.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<Epoch>", into = "Vec<Epoch>")]
 pub struct Chain(BTreeMap<EpochId, Epoch>);
 
-/// A place where the log does not hold together.
+/// An inconsistency in the decision log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Break {
-    /// The decision that follows nothing.
+    /// The affected decision.
     pub at: EpochId,
-    /// What is wrong with it.
+    /// A description of the inconsistency.
     pub reason: String,
 }
 
@@ -40,13 +40,14 @@ impl From<Chain> for Vec<Epoch> {
 }
 
 impl Chain {
-    /// The last decision, with its name.
+    /// Returns the latest decision and its ID.
     #[must_use]
     pub fn latest(&self) -> Option<(&EpochId, &Epoch)> {
         self.0.last_key_value()
     }
 
-    /// When the fleet came to where it is now, in milliseconds since the Unix epoch, as far as the log goes back.
+    /// Returns when the fleet reached its current stage, in milliseconds since the Unix epoch. Only decisions still in
+    /// the log are considered.
     #[must_use]
     pub fn since(&self) -> Option<i64> {
         let (_, latest) = self.latest()?;
@@ -54,12 +55,12 @@ impl Chain {
         here.last().map(|epoch| epoch.unix_ms)
     }
 
-    /// All that are kept, the oldest first.
+    /// Returns the decisions, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&EpochId, &Epoch)> {
         self.0.iter()
     }
 
-    /// Adds a decision.
+    /// Adds a decision, dropping the oldest one if the log is full.
     pub fn push(&mut self, epoch: Epoch) {
         self.0.insert(epoch.id(), epoch);
         self.prune();
@@ -71,8 +72,10 @@ impl Chain {
         }
     }
 
-    /// Where a decision does not follow the one that it names: somebody changed the log, or two led at once, without a
-    /// store that would have kept them from it. The oldest one may follow what is not kept any more.
+    /// Returns the decisions that have no predecessor in the log or that share a number.
+    ///
+    /// Either the log was modified, or two nodes led at once without a store that could exclude one of them. The oldest
+    /// decision needs no predecessor, because that may have been pruned.
     #[must_use]
     pub fn breaks(&self) -> Vec<Break> {
         let mut found = Vec::new();
@@ -82,13 +85,13 @@ impl Chain {
             if !self.0.contains_key(&before) {
                 found.push(Break {
                     at: at.clone(),
-                    reason: "the decision that it follows is not in the log".to_owned(),
+                    reason: "the preceding decision is missing from the log".to_owned(),
                 });
             }
         }
         self.0.keys().for_each(|at| *numbers.entry(at.number).or_default() += 1);
         for at in self.0.keys().filter(|at| numbers[&at.number] > 1) {
-            found.push(Break { at: at.clone(), reason: "somebody else decided under the same number".to_owned() });
+            found.push(Break { at: at.clone(), reason: "another decision has the same number".to_owned() });
         }
         found
     }

@@ -1,4 +1,4 @@
-//! A decision about a move, and its place among the others.
+//! Migration stages, steps and decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use sha2::{Digest, Sha256};
 use crate::kv::StoreKind;
 use crate::migration::RuntimeMulti;
 
-/// Where a fleet is on its way from one store to another. Live nodes are one stage apart at most.
+/// A stage of a migration from one store to another. Live nodes are at most one stage apart.
 ///
-/// These names, and [what they mean](Stage::about), are the ones that people read everywhere: of a node that goes by
-/// its runtime file as of a fleet that is led. [`Phase`](crate::migration::Phase) has some of them for metrics.
+/// User-facing output shows these names and [their descriptions](Stage::about), both in guided migrations and in those
+/// driven by the runtime file. Metrics use [`Phase`](crate::migration::Phase), which shares some of the names.
 #[derive(
     Clone,
     Copy,
@@ -31,26 +31,26 @@ use crate::migration::RuntimeMulti;
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase", parse_err_ty = UnknownStage, parse_err_fn = unknown)]
 pub enum Stage {
-    /// Both stores are there, and only the old one is used.
+    /// Both stores are configured, but only the old one is used.
     Wired,
-    /// Both are written, the old one is read.
+    /// Nodes write to both stores and read the old one.
     Dual,
-    /// The same, and the new one has everything: a flip is safe.
+    /// Like `Dual`, and the new store has all the data, so a flip is safe.
     Shadow,
-    /// Both are written, the new one is read.
+    /// Nodes write to both stores and read the new one.
     Flipped,
-    /// The new one alone is used. There is no way back from here.
+    /// Only the new store is used. Rollback is no longer possible.
     Sealed,
-    /// The old one is needed by nobody: configurations may forget it. It is `clean` in JSON, and people read `finished`
-    /// after the command that leads there.
+    /// The old store can be removed from the configuration. This stage is `clean` in JSON and is displayed as
+    /// `finished`, after the command that reaches it.
     #[serde(alias = "finished")]
     #[strum(to_string = "finished", serialize = "clean")]
     Clean,
 }
 
-/// No stage is called that.
+/// The error returned when parsing an unknown stage name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no stage {0:?}: stages are wired, dual, shadow, flipped, sealed and finished")]
+#[error("there is no stage {0:?}: valid stages are wired, dual, shadow, flipped, sealed and finished")]
 pub struct UnknownStage(String);
 
 fn unknown(name: &str) -> UnknownStage {
@@ -58,30 +58,31 @@ fn unknown(name: &str) -> UnknownStage {
 }
 
 impl Stage {
-    /// All of them, in their order.
+    /// All stages, in migration order.
     pub const ALL: [Self; 6] = [Self::Wired, Self::Dual, Self::Shadow, Self::Flipped, Self::Sealed, Self::Clean];
 
-    /// The name.
+    /// Returns the stage's display name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// What a node does with its stores there, in words that follow the name.
+    /// Returns a short description of how nodes use the stores in this stage.
     #[must_use]
     pub const fn about(self) -> &'static str {
         match self {
             Self::Wired => "only the old store is used",
             Self::Dual => "both stores are written, the old one is read",
-            Self::Shadow => "both stores are written, the old one is read, and the new one has everything",
+            Self::Shadow => "both stores are written, the old one is read, and the new one has all the data",
             Self::Flipped => "both stores are written, the new one is read",
             Self::Sealed => "only the new store is used",
-            Self::Clean => "only the new store is used, and configurations may forget the old one",
+            Self::Clean => "only the new store is used, and the old one can be removed from the configuration",
         }
     }
 
-    /// The next one on the way to another; `None` when this is it, or there is no way: back from where the old store is
-    /// not written any more.
+    /// Returns the adjacent stage in the direction of `goal`.
+    ///
+    /// Returns `None` if this stage is the goal, or if the goal would need a rollback from `Sealed` or later.
     #[must_use]
     pub fn toward(self, goal: Self) -> Option<Self> {
         let at = self as usize;
@@ -92,7 +93,7 @@ impl Stage {
         }
     }
 
-    /// What a node does with its stores here.
+    /// Returns the primary store and mirror setting for this stage of a migration from `from` to `to`.
     #[must_use]
     pub fn runtime(self, from: StoreKind, to: StoreKind) -> RuntimeMulti {
         let (primary, mirror) = match self {
@@ -105,84 +106,83 @@ impl Stage {
     }
 }
 
-/// What a fleet does next.
+/// The fleet's current step in the transition between two stages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Step {
-    /// Nothing: all are at the stage.
+    /// No transition is in progress.
     Rest,
-    /// Every live node says whether it could go to the next stage.
+    /// Every live node reports whether it can enter the next stage.
     Prepare {
-        /// That stage.
+        /// The proposed stage.
         next: Stage,
     },
-    /// Nodes go there.
+    /// Nodes enter the next stage.
     Commit {
-        /// That stage.
+        /// The stage to enter.
         next: Stage,
-        /// Only these, to see how they fare; without names all.
+        /// The canary nodes to which the commit is limited. `None` means all nodes.
         only: Option<BTreeSet<String>>,
     },
-    /// Whoever has left the stage comes back.
+    /// Nodes that have left the current stage return to it.
     Return,
 }
 
-/// One decision. It holds until there is a later one.
+/// One decision in a guided migration. It stays in effect until a later one replaces it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Epoch {
-    /// One more than that of the decision before.
+    /// The sequence number: the previous decision's number plus one.
     pub number: u64,
-    /// The [hash](EpochId::hash) of the decision before; empty for the first one.
+    /// The [hash](EpochId::hash) of the previous decision. Empty for the first decision.
     pub previous: String,
     /// The old store.
     pub from: StoreKind,
     /// The new store.
     pub to: StoreKind,
-    /// Where the fleet is.
+    /// The fleet's current stage.
     pub stage: Stage,
-    /// What it does.
+    /// The step in progress.
     pub step: Step,
-    /// Where it is to go, one stage after the other.
+    /// The target stage, which the fleet approaches one stage at a time.
     pub goal: Stage,
-    /// Who is to flip before all others.
+    /// The nodes that flip before all others.
     pub canary: Option<BTreeSet<String>>,
-    /// For how many milliseconds those are watched before the others follow.
+    /// How long the canaries are observed before the other nodes flip, in milliseconds.
     pub soak_ms: u64,
-    /// Gates that count as open, each with the reason that was given.
+    /// The gates to treat as open, each with the operator's reason.
     pub overrides: BTreeMap<String, String>,
-    /// Who decided: a node, and for whom.
+    /// The node that issued the decision, and on whose behalf.
     pub issuer: String,
-    /// Why.
+    /// The reason for the decision.
     pub reason: String,
-    /// When, in milliseconds since the Unix epoch, by the clock of that node.
+    /// When the decision was issued, in milliseconds since the Unix epoch by the issuer's clock.
     pub unix_ms: i64,
-    /// Whether the file of the runtime configuration counts again when the goal is reached: the move is called off.
+    /// Whether reaching the goal cancels the guided migration and returns control to the runtime file.
     pub releases: bool,
 }
 
-/// The name of a decision. Of two with one number the greater hash comes later in the order.
+/// The identifier of a decision. IDs are ordered by number, then by hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EpochId {
-    /// Its number.
+    /// The decision's sequence number.
     pub number: u64,
-    /// The first half of a SHA-256 over all that it says, in hexadecimal digits.
+    /// The first 16 bytes of the SHA-256 of the decision's JSON, in hexadecimal.
     pub hash: String,
 }
 
 impl Epoch {
-    /// Its name.
+    /// Computes the decision's ID.
     #[must_use]
     pub fn id(&self) -> EpochId {
-        // It cannot fail: all keys are strings, and nothing is written but memory.
+        // Cannot fail: all map keys are strings and the output is in memory.
         let text = serde_json::to_vec(self).unwrap_or_default();
         let hash = Sha256::digest(text).iter().take(16).map(|byte| format!("{byte:02x}")).collect();
         EpochId { number: self.number, hash }
     }
 
-    /// The decision after this one, which has this name, of the same move. Who, why and when are still those of this
-    /// one.
+    /// Returns the successor of this decision, whose ID is `id`. The issuer, reason and timestamp are copied unchanged.
     pub(super) fn then(&self, id: &EpochId, stage: Stage, step: Step, goal: Stage) -> Self {
-        // Who gives up on the way was not called off where it stands.
+        // If the fleet gives up before the goal, control does not return to the runtime file.
         let releases = self.releases && goal == self.goal;
         Self {
             number: id.number.saturating_add(1),
@@ -195,7 +195,7 @@ impl Epoch {
         }
     }
 
-    /// Whether the move was called off, and nothing of it counts any more.
+    /// Returns whether the guided migration was cancelled and the runtime file applies again.
     #[must_use]
     pub fn is_released(&self) -> bool {
         self.releases && self.step == Step::Rest && self.stage == self.goal

@@ -1,4 +1,4 @@
-//! How a node follows decisions.
+//! Tracks the decision that a node follows.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -7,48 +7,50 @@ use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, EpochId, Stage, Step};
 
-/// What a node keeps on its disk.
+/// The follower state that a node persists to disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
-    /// The name of the decision that it follows.
+    /// The ID of the decision that the node follows.
     pub id: EpochId,
-    /// The decision.
+    /// The decision that the node follows.
     pub epoch: Epoch,
-    /// Whether it is not to carry it out.
+    /// Whether the decision is a commit that the node must not apply. See [`Follower::see`].
     pub fresh: bool,
 }
 
 impl Hash for Memory {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // The name has all of the decision in it.
+        // The ID includes a hash of the whole decision.
         (&self.id, self.fresh).hash(state);
     }
 }
 
-/// Which decision a node follows, and where that leads it.
+/// Tracks the decision that a node follows and the stage that it should be in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Follower {
     memory: Option<Arc<Memory>>,
 }
 
 impl Follower {
-    /// With what an earlier life has left on the disk, if anything.
+    /// Creates a follower from the state that a previous process persisted, if any.
     #[must_use]
     pub fn resume(memory: Option<Memory>) -> Self {
         Self { memory: memory.map(Arc::new) }
     }
 
-    /// What has to be on the disk before anybody learns that a decision was taken up.
+    /// Returns the state that must be persisted before the node acknowledges the decision.
     #[must_use]
     pub fn memory(&self) -> Option<&Memory> {
         self.memory.as_deref()
     }
 
-    /// A decision was seen in one of the stores. Returns whether the node follows it from now on.
+    /// Handles a decision found in either store. Returns whether the node adopted it.
     ///
-    /// It does if the number is higher, and of one number it takes the first that it sees: whoever leads counts on what
-    /// it answered. A node without a memory may have answered another one of this number. So what it finds it does not
-    /// carry out, if that is a commit, but stays with those who have not gone yet, and says so.
+    /// The node adopts only decisions with a higher number. It therefore keeps the first one that it sees for each
+    /// number, because the leader relies on its acknowledgement.
+    ///
+    /// A node without persisted state may have acknowledged a rival decision before it restarted. If the first decision
+    /// it finds is a commit, it stays in the current stage and reports itself as `fresh`.
     pub fn see(&mut self, id: &EpochId, epoch: &Epoch) -> bool {
         let is_later = self.memory().is_none_or(|known| id.number > known.id.number);
         if is_later {
@@ -58,7 +60,8 @@ impl Follower {
         is_later
     }
 
-    /// Where the node is to be; `None` while nobody has decided anything, and when the move is called off.
+    /// Returns the stage that the node named `own` should be in, or `None` if there is no decision or the guided
+    /// migration was cancelled.
     #[must_use]
     pub fn target(&self, own: &str) -> Option<Stage> {
         let Memory { epoch, fresh, .. } = self.memory().filter(|memory| !memory.epoch.is_released())?;
@@ -68,7 +71,7 @@ impl Follower {
         })
     }
 
-    /// Whether the node of this name is one of those who flip first, and are watched.
+    /// Returns whether the node named `own` is a canary of the current commit.
     #[must_use]
     pub fn goes_first(&self, own: &str) -> bool {
         let step = self.memory().map(|memory| &memory.epoch.step);

@@ -1,4 +1,4 @@
-//! What a node's migration says about a stage: whether it is there, and whether it could go to the next one.
+//! Derives a node's stage from its migration status, and selects the gates that apply to each transition.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::epoch::Stage;
 use crate::kv::StoreKind;
 use crate::migration::{MigrationStatus, Objection, Rollback, RuntimeMulti};
 
-/// The gate of a node that is not ready to serve.
+/// The name of the gate that is closed while a node is not ready to serve.
 pub const READY: &str = "ready";
 pub(super) const ISLANDS: &str = "islands";
 pub(super) const STEADY: &str = "steady";
@@ -21,21 +21,21 @@ pub(super) const MAJORITY: &str = "majority";
 pub(super) const LEFTOVERS: &str = "leftovers";
 const ROLLBACK: &str = "rollback";
 
-/// What a gate may hold up.
+/// A transition that gates can block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Passage {
     Mirror,
     Shadow,
     Flip,
-    /// The time after the flip of those who go first: what closes there sends all back.
+    /// The observation period after the canaries flip. A gate that stays closed here rolls the flip back.
     Soak,
     Seal,
     Finish,
-    /// From the new store to the old one. All other ways back are open.
+    /// The rollback from the new store to the old one. No other backward transition has gates.
     Back,
 }
 
-/// Every gate, with what it holds up.
+/// Every gate, with the transitions that it blocks.
 const TABLE: &[(&str, &[Passage])] = {
     use Passage::{Back, Finish, Flip, Mirror, Seal, Shadow, Soak};
     &[
@@ -47,7 +47,7 @@ const TABLE: &[(&str, &[Passage])] = {
         ("outbox", &[Shadow, Flip, Soak, Back]),
         ("lag", &[Shadow, Flip, Soak, Back]),
         ("parity", &[Shadow, Flip, Soak, Back]),
-        // An old store that takes no writes is a reason to leave it; a new one, to come back.
+        // An old store that rejects writes is a reason to flip. A new store that does is a reason to roll back.
         ("primary", &[Soak]),
         ("members", &[Mirror, Shadow, Flip, Soak, Seal]),
         ("propagation", &[Mirror, Shadow, Flip, Soak, Seal]),
@@ -59,22 +59,22 @@ const TABLE: &[(&str, &[Passage])] = {
         (WATCH, &[Soak]),
         (SKEW, &[Flip, Seal]),
         (VERSIONS, &[Mirror, Shadow, Flip, Seal]),
-        // Stands for all that hold up the way back.
+        // Summarises all gates that block a rollback.
         (ROLLBACK, &[]),
-        // No node's: see `advance`, `Fleet::minority` and `seal`.
+        // Evaluated for the whole fleet: see `advance`, `Fleet::minority` and `seal`.
         (OTHERS, &[]),
         (MAJORITY, &[]),
         (LEFTOVERS, &[]),
     ]
 };
 
-/// All gates. Each can be overridden.
+/// Returns the names of all gates. Any of them can be overridden.
 pub fn gates() -> impl Iterator<Item = &'static str> {
     TABLE.iter().map(|(name, _)| *name)
 }
 
 impl Passage {
-    /// `None` where no gate stands between the two.
+    /// Returns `None` if the transition has no gates.
     pub(super) const fn between(stage: Stage, next: Stage) -> Option<Self> {
         Some(match (stage, next) {
             (Stage::Wired, Stage::Dual) => Self::Mirror,
@@ -92,8 +92,9 @@ impl Passage {
     }
 }
 
-/// Where a node is that was told to be at `target`, in a move between these stores. Stages that do the same with the
-/// stores cannot be told apart, so it is where it was told to be as soon as it could be there.
+/// Returns the stage that a node has reached in a migration from `from` to `to`.
+///
+/// Some stages use the stores identically, so this returns `target` as soon as the node's settings match it.
 #[must_use]
 pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreKind, StoreKind)) -> Stage {
     let is = |stage: Stage| {
@@ -104,7 +105,7 @@ pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreKind, 
     if is_there { target } else { Stage::ALL.into_iter().find(|stage| is(*stage)).unwrap_or(Stage::Wired) }
 }
 
-/// What holds a node up: of the multi store's closed gates and of those `besides`, the ones that count here.
+/// Returns the closed gates, from `status` and `besides`, that block `passage`.
 pub(super) fn closed(
     status: &MigrationStatus,
     besides: &[(&str, Objection)],
@@ -117,8 +118,8 @@ pub(super) fn closed(
         return closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect();
     }
     let age_ms = match status.rollback {
-        // Where the configuration names the new store first, the multi store takes it for the old one and says that
-        // the way back is safe. So the gates are asked as well.
+        // If the configuration lists the new store first, the multi store treats it as the old one and reports rollback
+        // as safe. Check the gates too.
         Rollback::Safe if closed.next().is_none() => return BTreeMap::new(),
         Rollback::Stale { age_ms } => Some(age_ms),
         Rollback::Safe | Rollback::Impossible => None,

@@ -1,4 +1,4 @@
-//! Leading: what to decide now, by the clock of the node that leads.
+//! Applies timeouts to the leader's decisions, using the leader's own clock.
 
 use std::time::{Duration, Instant};
 
@@ -8,15 +8,15 @@ use super::epoch::{Epoch, EpochId, Step};
 use super::words::few;
 use crate::migration::Objection;
 
-/// How long one of those who go first may be unwell, before all go back.
+/// How long a canary may be unhealthy before the flip is rolled back.
 const UNWELL: Duration = Duration::from_secs(15);
 
-/// How long a fleet may take for a step, before it stays where it is or goes back.
+/// Timeouts for the steps of a guided migration. After a timeout the fleet stays in, or returns to, its current stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patience {
-    /// To say whether it could go; a backfill is part of that.
+    /// Time for all nodes to report that they can proceed, including any backfill. Default: 10 min.
     pub prepare: Duration,
-    /// To go.
+    /// Time for all nodes to enter the stage. Default: 1 min.
     pub commit: Duration,
 }
 
@@ -26,10 +26,10 @@ impl Default for Patience {
     }
 }
 
-/// What whoever leads remembers of the last decision: how long it has held, and for how long those who go first have
-/// been well.
+/// The leader's timers: how long the latest decision has been in effect, and how long the canaries have been healthy.
 ///
-/// That is measured by its own steady clock. The wall clocks of others may be hours off, and its own may be set.
+/// They use the leader's monotonic clock, because other nodes' wall clocks may be hours off and its own may be
+/// adjusted.
 #[derive(Clone, Debug, Default)]
 pub struct Leader(Option<Held>);
 
@@ -38,20 +38,21 @@ struct Held {
     id: EpochId,
     step: Step,
     since: Instant,
-    /// When each of those who go first said something last, by its own clock: what counts is whether that changes.
+    /// The timestamp of each canary's latest acknowledgement. It is from the canary's clock, so only changes matter.
     said: Vec<Option<i64>>,
     changed: Instant,
-    /// Whether all of them have flipped.
+    /// Whether all canaries have flipped.
     arrived: bool,
-    /// Since when one of them is not there, or not well; from their flip on, once they have flipped.
+    /// Since when a canary has been unhealthy or not flipped. Reset once, when all canaries have flipped.
     unwell: Option<Instant>,
-    /// Since when anybody is waited for.
+    /// Since when the step has been blocked.
     waits: Option<Instant>,
 }
 
 impl Leader {
-    /// Says what the next decision is. When the fleet gives up, the decision says for whom it waited. Whoever sees only
-    /// a [minority](Fleet::minority) decides nothing, however long that lasts.
+    /// Returns the next action. If a step times out, the resulting decision's reason names the blockers.
+    ///
+    /// A leader that sees only a [minority](Fleet::minority) of the fleet waits indefinitely.
     #[must_use]
     pub fn decide(
         &mut self,
@@ -62,7 +63,7 @@ impl Leader {
     ) -> Next {
         let before = self.0.take();
         if let Some(reason) = fleet.minority(&latest.overrides) {
-            // Nothing is remembered: the fleet has its time again when it is seen again.
+            // The timers were dropped above, so they restart when a majority is visible again.
             return Next::Wait(vec![reason]);
         }
         let held = self.0.insert(Held::after(before, (id, latest), now));
@@ -80,8 +81,8 @@ impl Leader {
         }
         match advance((id, latest), fleet, true, soaked) {
             Next::Issue(epoch) if epoch.goal != latest.goal => {
-                let waited = waits.map_or_else(|| "those who went first to stay well".to_owned(), |waits| few(&waits));
-                Next::Issue(Box::new(Epoch { reason: format!("given up, as it waited for: {waited}"), ..*epoch }))
+                let waited = waits.map_or_else(|| "the canaries to stay healthy".to_owned(), |waits| few(&waits));
+                Next::Issue(Box::new(Epoch { reason: format!("timed out waiting for: {waited}"), ..*epoch }))
             }
             next => next,
         }
@@ -89,11 +90,12 @@ impl Leader {
 }
 
 impl Held {
-    /// What is remembered of a decision, when this was remembered before.
+    /// Returns the timers for the latest decision, given the previous timers.
     fn after(before: Option<Self>, (id, latest): (&EpochId, &Epoch), now: Instant) -> Self {
         let since = match before {
             Some(same) if same.id == *id => return same,
-            // Those who go first are told once more when one of them had forgotten it. Over and over is no way on.
+            // A canary commit is reissued when a canary loses its state. Keep the start time so that repeated reissues
+            // still time out.
             Some(before) if before.step == latest.step && before.goes_first() => before.since,
             _ => now,
         };
@@ -101,12 +103,12 @@ impl Held {
         Self { id, step, since, said: Vec::new(), changed: now, arrived: false, unwell: None, waits: None }
     }
 
-    /// Whether some go before all others.
+    /// Returns whether the step is a canary commit.
     const fn goes_first(&self) -> bool {
         matches!(self.step, Step::Commit { only: Some(_), .. })
     }
 
-    /// Notes how those are who go first.
+    /// Updates the canaries' health timers.
     fn look(&mut self, (id, latest): (&EpochId, &Epoch), fleet: &Fleet, patience: Patience, now: Instant) {
         let Step::Commit { next, only: Some(only) } = &latest.step else { return };
         let answers: Vec<Option<&Ack>> = only.iter().map(|node| fleet.nodes.get(node)?.as_ref()).collect();
@@ -118,7 +120,7 @@ impl Held {
         if !self.arrived && answers.iter().all(|ack| ack.is_some_and(is_there)) {
             (self.arrived, self.unwell) = (true, None);
         }
-        // After every flip a node copies and compares the stores anew. That is part of going, and has its time.
+        // Every flip triggers a new backfill and comparison. Tolerate their closed gates until the commit timeout.
         let settles = now.saturating_duration_since(self.since) <= patience.commit;
         let is_usual = |why: &Objection| matches!(why, Objection::BackfillRuns { .. } | Objection::NotCompared { .. });
         let is_well = |ack: &Ack| is_there(ack) && ack.holding(latest).all(|(_, why)| settles && is_usual(why));
@@ -126,16 +128,15 @@ impl Held {
         self.unwell = self.unwell.or(Some(now)).filter(|_| !all_are_well);
     }
 
-    /// Whether the fleet had its time for this step.
+    /// Returns whether the step has timed out.
     fn is_late(&self, soak: Duration, patience: Patience, now: Instant) -> bool {
         let lasts = |since: Instant| now.saturating_duration_since(since);
         let held = lasts(self.since);
         match &self.step {
             Step::Prepare { .. } => held > patience.prepare,
             _ if !self.goes_first() => held > patience.commit,
-            // One of those who go first that is unwell for a moment is no reason to go back, and neither is a node that
-            // has just started and not answered yet. But who is unwell again and again must not keep the fleet apart
-            // for ever.
+            // Neither a briefly unhealthy canary nor a newly started node that has not answered causes a rollback. The
+            // overall limit stops a flapping canary from keeping the fleet split forever.
             _ => {
                 let is_unwell = self.unwell.is_some_and(|since| lasts(since) > UNWELL);
                 let is_held = self.waits.is_some_and(|since| lasts(since) > patience.prepare);

@@ -1,26 +1,27 @@
-//! The guided migration: one person moves a fleet, stage by stage, and the fleet says whether it can go on.
+//! Guided migration: an operator moves a whole fleet between stores, one stage at a time, and every node reports
+//! whether it can proceed.
 //!
-//! A decision about the move is an [`Epoch`]: where the fleet is, and what it does next. The last ones are a [`Chain`],
-//! a value that is kept in both stores. Nodes follow the newest decision that they see ([`Follower`]) and answer each
-//! with an [`Ack`]. Whoever leads looks at the last decision and at the answers, and [`advance`] says what the next
-//! decision is. All that it needs is in the stores, so who leads may die at any moment, and anybody can go on.
+//! An [`Epoch`] is one decision: the fleet's current stage and its next step. Recent decisions form a [`Chain`], which
+//! is kept in both stores. Each node follows the newest decision that it sees ([`Follower`]) and responds with an
+//! [`Ack`]. The leader passes the latest decision and the acknowledgements to [`advance`] to get the next decision. The
+//! leader's inputs are all in the stores, so it may die at any time and any node can take over.
 //!
 //! ```text
-//! Rest(dual) ─► Prepare(shadow) ─► every live node says it could ─► Commit(shadow) ─► all are there ─► Rest(shadow)
-//!                     │ a gate stays closed                                   │ one does not come
-//!                     ▼                                                       ▼
-//!                Rest(dual)                                      Return ─► all are back ─► Rest(dual)
+//! Rest(dual) ─► Prepare(shadow) ─► all live nodes agree ─► Commit(shadow) ─► all arrive ─► Rest(shadow)
+//!                     │ a gate stays closed                      │ a node does not arrive
+//!                     ▼                                          ▼
+//!                Rest(dual)                                   Return ─► all are back ─► Rest(dual)
 //! ```
 //!
-//! # What is promised
+//! # Guarantees
 //! - Two live nodes are never more than one stage apart.
-//! - A node goes nowhere while one of its gates is closed, unless somebody took that upon himself.
-//! - Whoever leads and sees no more than half of the fleet decides nothing for the rest, with the same exception.
-//! - From everywhere there is a way on: to the goal, or back to where the fleet was.
+//! - A node does not change stage while a gate for that transition is closed, unless an operator overrides the gate.
+//! - A leader that sees at most half of the fleet makes no decisions, unless an operator overrides `majority`.
+//! - From every state the fleet can either reach the goal or return to its previous stage.
 //!
-//! Two may lead at once, and without Consul or etcd nobody can keep them from deciding differently under one number. So
-//! a node takes the first decision of each number that it sees, and no other one; for a commit all live nodes must have
-//! taken the same prepare. `tests/model.rs` has all orders tried out.
+//! Two nodes may lead at once. Without Consul or etcd, nothing stops them from issuing different decisions with the
+//! same number. A node therefore adopts only the first decision that it sees for each number, and a commit requires all
+//! live nodes to have adopted the same prepare. `tests/model.rs` checks all interleavings.
 
 mod ack;
 mod advance;

@@ -1,4 +1,4 @@
-//! The gates of a guided move that a node judges by a ring, as its lookups see it.
+//! Gates of a guided migration that each node evaluates from its own view of a ring.
 
 use std::time::{Duration, Instant};
 
@@ -9,55 +9,56 @@ use crate::migration::{Objection, millis};
 use crate::ring::Snapshot;
 use crate::swim::Member;
 
-/// What a node sees at one moment.
+/// A node's observation of one ring at one moment: the input to [`RingGates::look`].
 #[derive(Clone, Copy, Debug)]
 pub struct RingSight<'a> {
-    /// What the node is called.
+    /// The local node's name.
     pub own: &'a str,
-    /// The ring.
+    /// The current ring snapshot.
     pub ring: &'a Snapshot,
-    /// The members, in the order of their names.
+    /// The gossip members, sorted by name.
     pub members: &'a [std::sync::Arc<Member>],
-    /// Lookups so far that the two stores answered differently.
+    /// The number of lookups so far for which the two stores gave different results.
     pub mismatches: u64,
-    /// How long it takes until all nodes follow a decision, and the other store has what they wrote meanwhile.
+    /// The time until all nodes follow a decision and their writes from that period have been mirrored.
     pub window: Duration,
-    /// Whether the node is one of those who flip first.
+    /// Whether the local node is a canary.
     pub goes_first: bool,
 }
 
-/// Judges one ring, and remembers how it was.
+/// Evaluates the gates for one ring and keeps the history that they need.
 #[derive(Clone, Debug)]
 pub struct RingGates {
     name: String,
-    /// A heartbeat of this age was missed twice. Dates are whole seconds, hence one more.
+    /// The age at which two heartbeats have been missed, plus one second because timestamps are whole seconds.
     overdue: Duration,
     steady_for: Duration,
-    /// The ring's digest, and since when it is that.
+    /// The ring's digest and when it last changed.
     digest: Option<(u128, Instant)>,
-    /// How many lookups differed, and when the last one did.
+    /// The number of mismatched lookups and when it last changed.
     mismatches: (u64, Option<Instant>),
-    /// The heartbeats before this node went first.
+    /// The heartbeat summary from before this node flipped as a canary.
     before: Option<Beats>,
 }
 
-/// The heartbeats of a ring, in short.
+/// A summary of a ring's heartbeats.
 #[derive(Clone, Copy, Debug)]
 struct Beats {
     unhealthy: usize,
-    /// Age of the newest one that is not the node's own.
+    /// The age of the newest heartbeat from another instance.
     newest: Option<Duration>,
 }
 
 impl RingGates {
-    /// For a ring whose instances write a heartbeat each `period`, and that must not have changed for `steady_for`.
+    /// Creates the gates for a ring with heartbeat interval `period`. The `steady` gate opens once the ring has been
+    /// unchanged for `steady_for`.
     #[must_use]
     pub fn new(name: &str, period: Duration, steady_for: Duration) -> Self {
         let overdue = period.saturating_mul(2).saturating_add(Duration::from_secs(1));
         Self { name: name.to_owned(), overdue, steady_for, digest: None, mismatches: (0, None), before: None }
     }
 
-    /// The gates that are closed now, whichever step they are for. Visits each instance and member.
+    /// Returns all closed ring gates, regardless of the transition that they block. Visits every instance and member.
     pub fn look(&mut self, sight: &RingSight<'_>, now: Now) -> Vec<(&'static str, Objection)> {
         let beats = Beats::of(sight, now);
         let before = self.before.filter(|_| sight.goes_first).unwrap_or(beats);
@@ -73,8 +74,8 @@ impl RingGates {
         gates.into_iter().filter_map(|(gate, objection)| Some((gate, objection?))).collect()
     }
 
-    /// Consul hides a split of gossip: all sides write their heartbeats there. Whoever does so and is no member here
-    /// is on another side, however few they are, and would not be asked.
+    /// Detects a gossip partition, which Consul hides because all sides write heartbeats to it. An instance with fresh
+    /// heartbeats that is not a member here is on another side. However small that side is, it would miss the decision.
     fn islands(&self, sight: &RingSight<'_>, now: Now) -> Option<Objection> {
         let RingSight { ring, members, .. } = sight;
         let is_member = |id: &str| {
@@ -83,14 +84,15 @@ impl RingGates {
         let beating = ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);
         let apart: Vec<String> =
             beating.filter(|(one, _)| !is_member(&one.id)).map(|(one, _)| one.id.to_string()).collect();
-        // Grafana's members are not called as their instances are: each may stand for one.
+        // The Grafana databases name members and instances differently, so each unmatched member may account for one
+        // instance.
         let foreign = members.iter().filter(|member| member.is_live() && !member.reads_own_types());
         let unmatched = foreign.filter(|member| ring.instance(member.name.as_str()).is_none()).count();
         let instances = apart.len().saturating_sub(unmatched);
         (instances > 0).then(|| Objection::Islands { ring: self.name.clone(), instances, such_as: few(&apart) })
     }
 
-    /// A rollout or a change of size is under way. The node's own start is a sign of one.
+    /// Closed during a rollout or resize. The node's own start counts as a sign of one.
     fn steady(&mut self, ring: &Snapshot, now: Instant) -> Option<Objection> {
         let digest = ring.digest();
         let since = self.digest.filter(|(known, _)| *known == digest).map_or(now, |(_, since)| since);
@@ -113,7 +115,8 @@ impl RingGates {
         (sight.window > timeout / 4).then(|| Objection::LongWindow { ring: self.name.clone(), window_ms, timeout_ms })
     }
 
-    /// One instance, or one in a hundred, may die of something else than the flip.
+    /// Tolerates one more unhealthy instance, or 1 % of the ring if that is larger: instances fail for other reasons
+    /// too.
     fn health(&self, ring: &Snapshot, before: Beats, now: Beats) -> Option<Objection> {
         let (before, unhealthy) = (before.unhealthy, now.unhealthy);
         (unhealthy > before + (ring.instances().len() / 100).max(1)).then(|| Objection::MoreUnhealthy {
@@ -123,7 +126,7 @@ impl RingGates {
         })
     }
 
-    /// Heartbeats of others came from the old store, and none comes from the new one.
+    /// Closed if other instances' heartbeats arrived from the old store but do not arrive from the new one.
     fn watch(&self, before: Beats, now: Beats) -> Option<Objection> {
         let (before, age) = (before.newest?, now.newest?);
         (before <= self.overdue && age > self.overdue)

@@ -1,22 +1,24 @@
-//! The last look at the old store, before it is given up.
+//! The final check of the old store before the migration is sealed.
 //!
-//! A node that is cut off from gossip after its flip still mirrors what it writes. If it is killed before it is heard
-//! again, the old store alone has those writes, inside keys that both stores have. No node sees that by itself, as none
-//! was ever shown them: only a thorough comparison does.
+//! A node that loses gossip after its flip still mirrors its writes. If it is killed before it reconnects, those writes
+//! exist only in the old store, inside keys that both stores have. No other node has seen them, so only a thorough
+//! comparison can find them.
 
 use super::epoch::{Epoch, Stage, Step};
 use super::gates::LEFTOVERS;
 use super::words::few;
 use crate::migration::ParityReport;
 
-/// Whether the stores must be compared before `next` is decided. Once anybody was told to seal, it is too late.
+/// Returns whether the stores must be compared before `next` is issued. The check must precede the first commit of the
+/// seal, which cannot be undone.
 #[must_use]
 pub fn begins_seal(latest: &Epoch, next: &Epoch) -> bool {
     matches!((&latest.step, &next.step), (Step::Prepare { .. }, Step::Commit { next: Stage::Sealed, .. }))
         && !next.overrides.contains_key(LEFTOVERS)
 }
 
-/// The decision to seal, if nothing is lost by it; otherwise the one to stay, with the reason.
+/// Returns `seal` if the comparison shows that sealing loses no data. Otherwise returns a decision to stay in the
+/// current stage, with the reason.
 #[must_use]
 pub fn seal_or_stay(seal: Epoch, compared: Result<&ParityReport, &str>) -> Epoch {
     let found = match compared {
@@ -27,10 +29,10 @@ pub fn seal_or_stay(seal: Epoch, compared: Result<&ParityReport, &str>) -> Epoch
                 return seal;
             }
             let (old, keys) = (seal.from, few(&keys));
-            format!("only {old} has some of what was written to {keys}. `annulus migrate restore` takes it over")
+            format!("some writes to {keys} exist only in {old}. Run `annulus migrate restore` to copy them")
         }
         Err(error) => format!("the stores could not be compared: {error}"),
     };
-    let reason = format!("given up: {LEFTOVERS}: {found}; --override {LEFTOVERS}=REASON seals all the same");
+    let reason = format!("not sealed: {LEFTOVERS}: {found}; use --override {LEFTOVERS}=REASON to seal anyway");
     Epoch { step: Step::Rest, goal: seal.stage, reason, ..seal }
 }

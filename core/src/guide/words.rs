@@ -1,9 +1,9 @@
-//! Reasons stay short, however large the fleet is.
+//! Keeps messages short regardless of the fleet's size.
 
-/// How many nodes a reason names.
+/// Maximum number of items listed in a message.
 const NAMED: usize = 5;
 
-/// The first of them, and how many more there are.
+/// Joins the first five items, each cut to 200 characters, and appends the number of items omitted.
 #[must_use]
 pub fn few(waits: &[String]) -> String {
     let more = waits.len().saturating_sub(NAMED);

@@ -1,12 +1,11 @@
-//! A fleet whose gossip is gone, with the mirror off: what only the other store still has is reported.
+//! Reports keys that survive only in the secondary after the whole gossip cluster was lost, with mirroring off.
 //!
-//! With the mirror on it is joined in before the first write (`restore`), and looked for all the time (`parity`). With
-//! the mirror off the other store may be old, so nothing is taken from it by itself. But a node that starts on gossip,
-//! and finds no key there, asks the other store which keys it has. Rings do not count: they are written anew all the
-//! time.
+//! With mirroring on, `restore` merges such keys before the first write and `parity` checks for them continuously. With
+//! mirroring off the secondary may be stale, so nothing is restored automatically. Instead, a node that starts with an
+//! empty gossip primary lists the secondary's keys. Rings are excluded because they are rewritten constantly.
 //!
-//! It asks once. When there is something, it goes on looking to see it go. A store that does not answer for a while is
-//! asked no more: it may have been given up.
+//! If the first check finds keys, checks continue until the keys are resolved. A store that stays unreachable is no
+//! longer polled, because it may have been retired.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,14 +20,14 @@ use super::side::Side;
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind};
 
-/// Keys are reported when a second look finds them as well: the node may join its cluster, which has them, a moment
-/// later.
+/// Number of checks that must find keys before they are reported. The node may join a cluster that has them just after
+/// the first check.
 const SURE: u32 = 2;
 
-/// For how long a store is asked that does not answer.
+/// How long an unreachable store is polled.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Most keys that are looked into.
+/// Maximum number of keys read per check.
 const MOST: usize = 64;
 
 /// See the [module documentation](self).
@@ -37,21 +36,21 @@ pub(super) struct AfterCrash(Option<Search>);
 
 #[derive(Debug)]
 struct Search {
-    /// When the next look is due.
+    /// When the next check is due.
     due: Instant,
-    /// None begins after this.
+    /// No check starts after this time.
     until: Instant,
     look: Option<Look>,
-    /// What the last look found.
+    /// The keys found by the last check.
     found: BTreeSet<Arc<str>>,
 }
 
-/// One look at both stores.
+/// One check of both stores.
 #[derive(Debug, Default)]
 struct Look {
-    /// A store did not answer: nothing is concluded.
+    /// Whether a request failed, which makes the check inconclusive.
     failed: bool,
-    /// Whether it is known which keys only the other store has, and these are read.
+    /// Whether listing is complete and the secondary-only keys are being read.
     reads: bool,
     here: BTreeSet<String>,
     there: BTreeSet<String>,
@@ -59,8 +58,8 @@ struct Look {
 }
 
 impl AfterCrash {
-    /// A node starts, or learns for the first time which store is primary. The stores are asked before its first
-    /// write.
+    /// Starts the search when the node starts or first learns which store is primary. The stores are listed before the
+    /// node's first write.
     pub(super) fn before_the_first_write(&mut self, shared: &mut Shared, now: Now) {
         let volatile = |kind| kind == StoreKind::Memberlist;
         if !shared.durable.mirror && volatile(shared.primary_kind()) && !volatile(shared.other_kind()) {
@@ -70,20 +69,20 @@ impl AfterCrash {
         }
     }
 
-    /// The actor died over a search, and its successor goes on with it.
+    /// Continues a search after the actor restarted.
     pub(super) fn resume(&mut self, shared: &Shared, now: Now) {
         let search = Search { due: now.mono, until: now.mono + PATIENCE, look: None, found: BTreeSet::new() };
         self.0 = shared.durable.after_crash.map(|_| search);
     }
 
-    /// The primary is another one, there is a mirror, or nothing is to be found.
+    /// Stops the search after a flip, when mirroring is turned on, or when there is nothing to report.
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
         self.0 = None;
         shared.durable.after_crash = None;
         shared.requests.withdraw_all(Asker::AfterCrash);
     }
 
-    /// Something was taken over: looks whether anything is left.
+    /// Schedules an immediate check for remaining keys, for example after a restore.
     pub(super) fn look_now(&mut self, now: Now) {
         if let Some(search) = &mut self.0 {
             (search.due, search.until) = (now.mono, now.mono + PATIENCE);
@@ -95,7 +94,7 @@ impl AfterCrash {
         Some(search.due).filter(|due| *due > now && *due <= search.until)
     }
 
-    /// Begins a look that is due, or ends the one in progress.
+    /// Starts a check that is due, or advances the current one.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         self.begin_look(shared, now);
         if shared.requests.all_answered(Asker::AfterCrash) {
@@ -131,20 +130,20 @@ impl AfterCrash {
                 look.alive.insert(key);
             }
             (AfterCrashJob::Read(_), Ok(_)) => {}
-            // One value that nobody can read says nothing of the others.
+            // One unreadable value does not invalidate the check.
             (AfterCrashJob::Read(_), Err(error)) if !is_outage(&error) => {}
             _ => look.failed = true,
         }
     }
 
-    /// Both stores have said which keys they have: what only the other one has is read.
+    /// Once both listings are complete, reads the keys that only the secondary has.
     fn listed(&mut self, shared: &mut Shared) {
         let Some(look) = self.0.as_mut().and_then(|search| search.look.as_mut()) else { return };
         if look.failed || std::mem::replace(&mut look.reads, true) {
             return;
         }
         if shared.durable.after_crash == Some(0) && !look.here.is_empty() {
-            // There is a cluster that has state, and may have deleted what it has not.
+            // The gossip cluster has state, so it may have deleted the missing keys on purpose.
             return;
         }
         for key in look.there.difference(&look.here).take(MOST).map(|key| Arc::<str>::from(key.as_str())) {
@@ -171,7 +170,7 @@ impl AfterCrash {
         (search.found, search.until) = (look.alive, now.mono + PATIENCE);
     }
 
-    /// The keys that only the other store has, once that is certain.
+    /// Returns the secondary-only keys, once enough checks have found some.
     pub(super) fn found(&self, shared: &Shared) -> Vec<&str> {
         let sure = shared.durable.after_crash.is_some_and(|times| times >= SURE);
         self.0.iter().filter(|_| sure).flat_map(|search| &search.found).map(|key| &**key).collect()

@@ -1,13 +1,15 @@
-//! Copies every key of the primary into the other store once, and checks that it arrived.
+//! Copies every key from the primary to the secondary once, and verifies the copy.
 //!
-//! For each key: read it from the primary, read it from the other store; when the other store misses something, send
-//! that through the outbox and read again. A key is verified when the other store ⊒ the value that was read from the
-//! primary, in all that a reader could see (`missing`). When it still misses something that it was sent and took, both
-//! are read anew, later and later: the store does not keep it, or somebody took it out again. So is a key that cannot
-//! be read. Others do not wait for it; the run does, and says what it waits for.
+//! Each key is read from the primary, then from the secondary. Missing data is sent through the outbox, and the
+//! secondary is read again. A key is verified when the secondary contains everything in the primary's value that a
+//! reader could see (see `missing`).
 //!
-//! Writes that come later are mirrored on their own. What is missing is computed by *joining* into a copy of the other
-//! store's value, never as a difference of the two, which would turn what only the other store has into tombstones.
+//! If data is still missing after an acknowledged write, the store did not retain it or another writer removed it. Such
+//! keys, and unreadable ones, are retried with backoff. They do not delay other keys, but the run stays unfinished and
+//! lists them as blockers.
+//!
+//! Later writes are mirrored separately. The missing data is computed by *merging* into a copy of the secondary's
+//! value. A diff of the two values would turn secondary-only entries into tombstones.
 
 mod run;
 
@@ -33,13 +35,13 @@ use crate::kv::{StoreError, Value};
 #[derive(Debug, Default)]
 pub(super) struct Backfill {
     run: Option<Run>,
-    /// How the last full run ended.
+    /// The result of the last full run.
     last: BackfillStatus,
 }
 
 impl Backfill {
-    /// Copies everything (again): mirroring was turned on, its direction changed, there are other prefixes, or the
-    /// actor was restarted.
+    /// Starts a full run. Called when mirroring is turned on, after a flip, when prefixes are added, and when the actor
+    /// restarts.
     pub(super) fn start(&mut self, shared: &mut Shared, now: Now) {
         self.cancel(shared);
         let run = new_run(shared, true, now);
@@ -50,13 +52,13 @@ impl Backfill {
         shared.event(MigrationEvent::BackfillStarted);
     }
 
-    /// Copies everything back into the store that was primary until now.
+    /// Starts a full run that copies back into the previous primary.
     pub(super) fn start_after_flip(&mut self, shared: &mut Shared, now: Now) {
         shared.durable.settles_until = Some(now.mono + shared.settle_time());
         self.start(shared, now);
     }
 
-    /// What was left out because it was too large is not so any more.
+    /// Starts a new run if the last one skipped oversized values, which may fit now.
     pub(super) fn copy_left_out(&mut self, shared: &mut Shared, now: Now) {
         if shared.durable.mirror && self.run.is_none() && self.last.too_large > 0 {
             self.start(shared, now);
@@ -68,16 +70,16 @@ impl Backfill {
         shared.requests.withdraw_all(Asker::Backfill);
     }
 
-    /// What the other store has of this key became doubtful (an operation ended in a way that does not say what the
-    /// primary holds, or a comparison found something missing): compare and copy this key.
+    /// Compares and copies one key again, after an operation with an unknown outcome or a comparison that found missing
+    /// data.
     pub(super) fn recheck(&mut self, shared: &mut Shared, key: &Arc<str>, now: Now) {
         if shared.durable.mirror {
             self.run.get_or_insert_with(|| new_run(shared, false, now)).read(&mut shared.requests, key);
         }
     }
 
-    /// Neither store has the key, so that what waited for it was dropped: what was read of it does not count, and it is
-    /// looked at again where it should come from, to be copied if somebody wrote it, or else forgotten.
+    /// Handles a queued write that was dropped because neither store has the key. Discards earlier reads and reads the
+    /// primary again: the key is copied if it was recreated, and forgotten otherwise.
     pub(super) fn recheck_gone(&mut self, shared: &mut Shared, key: &Arc<str>, now: Now) {
         match self.run.as_mut() {
             Some(run) if run.key(key).is_some() => run.deleted(&mut shared.requests, key),
@@ -86,42 +88,42 @@ impl Backfill {
         }
     }
 
-    /// Something was heard of the key.
+    /// Records that the key was just seen to exist.
     pub(super) fn heard(&mut self, shared: &Shared, key: &str) {
         if let Some(run) = &mut self.run {
             run.heard(key, shared.durable.last_task);
         }
     }
 
-    /// The key was deleted.
+    /// Records that the key was deleted.
     pub(super) fn deleted(&mut self, requests: &mut Requests, key: &Arc<str>) {
         if let Some(run) = &mut self.run {
             run.deleted(requests, key);
         }
     }
 
-    /// The other store took what had waited for it.
+    /// Records that the secondary acknowledged the key's queued write.
     pub(super) fn sent(&mut self, requests: &mut Requests, key: &Arc<str>) {
         if let Some(run) = &mut self.run {
             run.sent(requests, key);
         }
     }
 
-    /// The other store refused the key for its size.
+    /// Records that the secondary rejected the key's value as too large.
     pub(super) fn give_up(&mut self, requests: &mut Requests, key: &Arc<str>, value: LargeValue) {
         if let Some(run) = &mut self.run {
             run.give_up(requests, key, value);
         }
     }
 
-    /// The other store can never hold this key, which is reported elsewhere.
+    /// Skips a key that the secondary can never hold. `unfit` reports it.
     pub(super) fn leave_out(&mut self, requests: &mut Requests, key: &Arc<str>) {
         if let Some(run) = &mut self.run {
             run.leave_out(requests, key);
         }
     }
 
-    /// Ends a run that is through.
+    /// Ends the run if all its keys are done.
     pub(super) fn step(&mut self, shared: &mut Shared) {
         let through = |run: &mut Run| run.is_through() && shared.requests.all_answered(Asker::Backfill);
         let Some(run) = self.run.take_if(through) else { return };
@@ -146,7 +148,7 @@ impl Backfill {
         shared.signal(Signal::CompareNow);
     }
 
-    /// A store answered a question of the present run, or did not.
+    /// Handles the result of one of the run's requests.
     pub(super) fn answered(
         &mut self,
         shared: &mut Shared,
@@ -163,7 +165,7 @@ impl Backfill {
             }
             (ask, Err(error)) => {
                 shared.durable.totals.last_error = Some(error.to_string());
-                // Which keys there are is refused: an account may be mended. After an outage it is asked again anyway.
+                // Retry a rejected listing, because the permissions may be fixed. `requests` retries outages itself.
                 if let (BackfillJob::List(prefix), false) = (ask, is_outage(&error)) {
                     run.refusals = run.refusals.saturating_add(1);
                     run.list_at(requests, prefix, now.mono + shared.backoff.delay(run.refusals));
@@ -179,7 +181,7 @@ impl Backfill {
             }
             (BackfillJob::Read(key), Ok(TaskResult::Value(Some(value)))) => run.check(requests, &key, value),
             (BackfillJob::Read(key), Ok(TaskResult::Value(None))) => {
-                // Nothing to copy, and nothing is ever removed from a store because it is absent in the other one.
+                // Nothing to copy. A key is never removed from one store just because the other lacks it.
                 let heard = run.heard_since(&key, id.0);
                 run.done(requests, &key);
                 if !heard && shared.forget(&key) {
@@ -187,13 +189,13 @@ impl Backfill {
                 }
             }
             (BackfillJob::Check(key), Ok(TaskResult::Value(found))) => self.compare(shared, sizes, now, &key, found),
-            // The answer to another question: ask again.
+            // The result has the wrong type for the request, so retry.
             (BackfillJob::List(prefix), Ok(_)) => run.list(requests, prefix),
             (BackfillJob::Read(key) | BackfillJob::Check(key), Ok(_)) => run.read(requests, &key),
         }
     }
 
-    /// The stores answer, and one key cannot be read: it is tried again, later and later, and the others go on.
+    /// Handles an unreadable key in a reachable store: retries it with backoff while other keys proceed.
     fn key_in_trouble(&mut self, shared: &mut Shared, now: Now, key: &Arc<str>, error: &StoreError) {
         let reason = error.to_string();
         shared.durable.totals.last_error = Some(reason.clone());
@@ -201,7 +203,7 @@ impl Backfill {
         self.note_trouble(shared, key, reason);
     }
 
-    /// Reads a key anew, later each time. Returns how often that was in vain.
+    /// Schedules another read of the key with backoff. Returns its number of failed attempts.
     fn read_later(&mut self, shared: &mut Shared, now: Now, key: &Arc<str>) -> u32 {
         let Some(run) = self.run.as_mut() else { return 0 };
         let Some(step) = run.key_mut(key) else { return 0 };
@@ -211,7 +213,7 @@ impl Backfill {
         failures
     }
 
-    /// What keeps a key from being copied is reported once, and shown as long as it does.
+    /// Records why a key cannot be copied. Emits an event the first time only.
     fn note_trouble(&mut self, shared: &mut Shared, key: &Arc<str>, reason: String) {
         let Some(step) = self.run.as_mut().and_then(|run| run.key_mut(key)) else { return };
         if step.trouble.replace(reason.clone()).is_none() {
@@ -219,7 +221,7 @@ impl Backfill {
         }
     }
 
-    /// The other store has answered what it has of a key.
+    /// Compares the secondary's value of a key with the primary's and queues any missing data.
     fn compare(&mut self, shared: &mut Shared, sizes: &mut Sizes, now: Now, key: &Arc<str>, found: Option<Value>) {
         let other = shared.other();
         let unfit = shared.is_unfit(other, key);
@@ -235,7 +237,7 @@ impl Backfill {
             return run.done(&mut shared.requests, key);
         };
         if let (None, Some(settle), false) = (&found, run.settle, settled) {
-            // Read again before it is created: it may be gone by then.
+            // Wait and read again before creating the key, because a deletion may be in flight.
             run.read_at(&mut shared.requests, key, now.mono + settle);
             if let Some(step) = run.key_mut(key) {
                 step.settled = true;
@@ -245,7 +247,7 @@ impl Backfill {
         if sent && !seen.is_empty() {
             if self.read_later(shared, now, key) > 1 {
                 let entries = seen.into_iter().take(NAMED).collect::<Vec<_>>();
-                let reason = format!("{} takes and does not keep {entries:?}", shared.other_kind());
+                let reason = format!("{} accepts writes but does not keep {entries:?}", shared.other_kind());
                 self.note_trouble(shared, key, reason);
             }
             return;
@@ -254,7 +256,8 @@ impl Backfill {
         let all = all.map_or_else(|| wanted.clone(), |all| all.value);
         let too_large = sizes.too_large(shared, key, &all);
         if seen.is_empty() {
-            // Tombstones of what is not there. They keep older writes of those entries out, where they are kept at all.
+            // Only tombstones of absent entries are missing. In a store that keeps them, they block older writes of
+            // those entries.
             if too_large.is_none() {
                 shared.enqueue(other, key, &delta, Reason::Owed, now);
             }
@@ -282,7 +285,7 @@ impl Backfill {
         }
     }
 
-    /// The gate `backfill`.
+    /// Evaluates the `backfill` gate.
     pub(super) fn gate(&self, shared: &Shared) -> Gate {
         let (status, store) = (self.status(), shared.other_kind());
         let state = match (status.verified, status.running) {
@@ -298,7 +301,7 @@ impl Backfill {
     }
 }
 
-/// A run that begins now. Soon after a flip it has to wait with keys that only the primary has.
+/// Creates a run. Shortly after a flip, the run delays copying keys that only the primary has.
 fn new_run(shared: &Shared, full: bool, now: Now) -> Run {
     let settling = shared.durable.settles_until.is_some_and(|until| now.mono < until);
     let settle: Option<Duration> = settling.then(|| shared.settle_time());

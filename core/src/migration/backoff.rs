@@ -1,4 +1,4 @@
-//! The time between attempts.
+//! Retry delays.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::config::MultiConfig;
 use crate::backoff::Backoff;
 
-/// Delays between attempts, growing, with jitter.
+/// A source of increasing retry delays.
 pub(super) trait Delays {
-    /// The delay after this many failures in a row.
+    /// Returns the delay after `failures` consecutive failures.
     fn delay(&mut self, failures: u32) -> Duration;
 }
 
-/// Exponential delays with jitter: between half and all of `min · 2ⁿ`, at most `max`.
+/// Exponential backoff with jitter: 50 to 100 % of `min · 2ⁿ`, capped at `max`.
 #[derive(Debug)]
 pub(super) struct Jittered {
     rng: SmallRng,

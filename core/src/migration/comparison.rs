@@ -1,4 +1,4 @@
-//! What a comparison of the two stores says.
+//! The result of comparing the two stores.
 
 use std::collections::BTreeMap;
 
@@ -8,48 +8,49 @@ use crate::kv::StoreKind;
 use crate::ring::RingParity;
 use crate::ring::parity::{Ids, Sides};
 
-/// How the two stores compared at one moment.
+/// The result of one comparison of the primary and secondary stores.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ParityReport {
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of the comparison, in milliseconds since the Unix epoch.
     pub at_unix_ms: u64,
-    /// The store that is read.
+    /// The store that serves reads.
     pub primary: StoreKind,
-    /// The other one.
+    /// The store that receives mirrored writes.
     pub secondary: StoreKind,
-    /// Whether both stores were listed and read. `false`: the other one was compared with what this node was shown.
+    /// Whether both stores were listed and read in full. If `false`, the secondary was compared with the values that
+    /// this node has seen.
     pub thorough: bool,
-    /// Whether both hold the same, but for heartbeats, tombstones of what the other one does not have either, and what
-    /// is on its way.
+    /// Whether both stores hold the same data. Ignores heartbeats, in-flight writes, and tombstones of entries that the
+    /// other store also lacks.
     pub equal: bool,
-    /// Whether the secondary has all that the primary has. It may have more.
+    /// Whether the secondary has all of the primary's data. It may have more.
     pub secondary_has_all: bool,
-    /// Keys in each.
+    /// The number of keys in each store.
     pub keys: Sides<usize>,
     /// Keys that only the primary has.
     pub only_primary: Ids,
-    /// Keys that only the secondary has. Not always looked for when not thorough, and then at most 64 of those that
-    /// this node was never shown.
+    /// Keys that only the secondary has. A comparison that is not thorough checks for these only occasionally, and
+    /// examines at most 64 keys that this node has never seen.
     pub only_secondary: Ids,
-    /// Keys that could not be read in one of them, although it answers: their values do not decode, or are refused. The
-    /// others are compared all the same.
+    /// Keys that could not be decoded, or whose read was rejected, in a reachable store. The other keys are still
+    /// compared.
     pub unreadable: Ids,
-    /// The rings, by key.
+    /// The comparison of each ring, by key.
     pub rings: BTreeMap<String, RingParity>,
-    /// Other values that differ, by key.
+    /// Non-ring values that differ, by key.
     pub values: BTreeMap<String, ValueParity>,
-    /// The largest part of the circle, 0 to 1, whose first owner a flip would change.
+    /// The fraction of the token space, from 0 to 1, whose first owner a flip would change. The maximum over all rings.
     pub ownership_delta: f64,
-    /// The largest part of the circle whose replicas a flip would change.
+    /// The fraction of the token space whose replica set a flip would change. The maximum over all rings.
     pub replica_set_delta: f64,
 }
 
-/// How a value that is not a ring compares.
+/// The differences between the two stores in one non-ring value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueParity {
-    /// Entries of the primary's value that the secondary lacks, or has older. Tombstones count where they hide
-    /// something.
+    /// The number of the primary's entries that are missing or older in the secondary. A tombstone counts only if it
+    /// would remove a live entry.
     pub missing_in_secondary: usize,
-    /// Entries of the secondary's value that the primary lacks, or has older.
+    /// The number of the secondary's entries that are missing or older in the primary.
     pub missing_in_primary: usize,
 }

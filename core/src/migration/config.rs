@@ -1,5 +1,4 @@
-//! How the multi store is configured: the static configuration, and the section of the runtime file that drives a
-//! migration.
+//! The multi store's static configuration, and the section of the runtime file that drives a migration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,56 +11,59 @@ use crate::ring::RingOptions;
 /// Static settings of a multi store.
 #[derive(Clone, Debug)]
 pub struct MultiConfig {
-    /// The store of side A, primary until the runtime configuration says otherwise. Default: Consul.
+    /// The store on side A, which is primary until the runtime configuration changes that. Default: Consul.
     pub primary: StoreKind,
-    /// The store of side B. Must be another kind than `primary`. Default: memberlist.
+    /// The store on side B. Must differ from `primary`. Default: memberlist.
     pub secondary: StoreKind,
-    /// Whether writes are mirrored from the start. Default: no (the familiar default; runtime configuration turns it
-    /// on).
+    /// Whether writes are mirrored from startup. Default: false; the runtime configuration usually turns it on.
     pub mirror_enabled: bool,
-    /// How long one attempt on the other store may take (the actor enforces it), how long a primary may leave a write
-    /// unanswered before the write goes to the mirror all the same, and how long an operation that began on the old
-    /// primary may outlive a flip before it is run again on the new one. Default and, when zero, fallback: 2 s.
+    /// The timeout for three waits. Default: 2 s, which also applies if this is zero.
+    ///
+    /// - One attempt on the secondary. The actor enforces this.
+    /// - A write to an unresponsive primary, before it is mirrored anyway.
+    /// - An operation still running on the old primary after a flip, before it is rerun on the new one.
     pub mirror_timeout: Duration,
-    /// Key prefixes that a backfill copies. [`Input::Prefixes`](super::Input::Prefixes) changes them later. Default:
-    /// the empty prefix, which is every key.
+    /// The key prefixes that a backfill copies. [`Input::Prefixes`](super::Input::Prefixes) changes them later.
+    /// Default: the empty prefix, which matches every key.
     pub prefixes: Vec<String>,
-    /// Hold operations until the first runtime configuration has arrived, so that a node that starts during a migration
-    /// does not write to the wrong primary. Default: no (a node without a runtime file would wait for ever).
+    /// Whether to hold operations until the first runtime configuration arrives, so that a node that starts during a
+    /// migration does not write to the wrong primary. Default: false, because a node without a runtime file would wait
+    /// forever.
     pub wait_for_runtime: bool,
-    /// First delay after a failed attempt. Default: 250 ms.
+    /// The initial retry delay. Default: 250 ms.
     pub retry_min: Duration,
-    /// Longest delay between attempts. Default: 30 s.
+    /// The maximum retry delay. Default: 30 s.
     pub retry_max: Duration,
-    /// Flip only while every [`Gate`](super::Gate) is open. Default: no.
+    /// Whether a flip waits until the [`Gate`](super::Gate)s are open. Default: false.
     pub require_parity: bool,
-    /// Time between two comparisons of the other store with what this node was shown; six times that when the other
-    /// store is a server. Default: 5 s.
+    /// The interval between comparisons of the secondary with the values that this node has seen. Multiplied by six if
+    /// the secondary is a remote server. Default: 5 s.
     pub parity_period: Duration,
-    /// How old a change must be before it counts as a difference. Default: 10 s.
+    /// How old a change must be before it counts as a difference between the stores. Default: 10 s.
     pub in_flight: Duration,
-    /// How long operations of a node that starts on an empty gossip store wait for the other store, from which it takes
-    /// what was mirrored there. Default: 10 s.
+    /// How long operations wait for a restore from the secondary when the node starts with an empty gossip store.
+    /// Default: 10 s.
     pub restore_patience: Duration,
-    /// How the rings are read, by their keys: for the part of the circle that would change owners. Default: none, and
-    /// then rings are read by [`RingOptions::default`].
+    /// The options of each ring, by key, used to compute ownership changes. Unlisted rings use
+    /// [`RingOptions::default`]. Default: empty.
     pub rings: BTreeMap<String, RingOptions>,
-    /// The shortest heartbeat timeout of the rings: the mirror may lag by a quarter of it. Default: one minute.
+    /// The shortest heartbeat timeout of all rings. The mirror may lag by a quarter of it. Default: 1 min.
     pub heartbeat_timeout: Duration,
-    /// Whether the store that was primary before is being given up. Default: no.
+    /// Whether the old store is being retired. Default: false.
     pub teardown: bool,
-    /// Read the other store back and compare before a key counts as copied. Default: yes.
+    /// Whether the backfill reads each key back and compares it before counting it as copied. Default: true.
     pub verify_backfill: bool,
-    /// Tombstones of entries older than this are left out of what the core remembers of each key, or it would remember
-    /// them for ever. Should be no shorter than that of the stores. Zero: keep all. Default: 5 min.
+    /// How long entry tombstones stay in the core's record of known values. Should be at least the stores' own
+    /// tombstone lifetime. Zero keeps them forever. Default: 5 min.
     pub tombstone_ttl: Duration,
-    /// How large values would be in each of the stores. Default: no store has a limit.
+    /// Computes a value's size and limit in each store. Default: no limits.
     pub sizer: Sizer,
-    /// Which keys each of the stores can hold. Default: every store holds every key.
+    /// Checks which keys each store can hold. Default: all keys.
     pub keys: KeyCheck,
-    /// The id of this node's own instances, which say nothing about the others. Default: empty, of no instance.
+    /// The ID of this node's own instances, which are ignored when looking for the rest of the fleet. Default: empty,
+    /// which matches no instance.
     pub own: String,
-    /// Seed of the jitter. Nodes should differ. Default: 0.
+    /// The seed for retry jitter. Should differ between nodes. Default: 0.
     pub seed: u64,
 }
 
@@ -96,7 +98,7 @@ impl Default for MultiConfig {
 const DEFAULT_MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl MultiConfig {
-    /// The kind of store on a side.
+    /// Returns the kind of store on `side`.
     #[must_use]
     pub const fn kind(&self, side: Side) -> StoreKind {
         match side {
@@ -105,23 +107,23 @@ impl MultiConfig {
         }
     }
 
-    /// The side that holds this kind of store, if one does.
+    /// Returns the side that has this kind of store, if any.
     #[must_use]
     pub fn side_of(&self, kind: StoreKind) -> Option<Side> {
         [Side::A, Side::B].into_iter().find(|side| self.kind(*side) == kind)
     }
 
-    /// `mirror_timeout`, or its default where zero stands for "no limit": the core itself always needs one.
+    /// Returns `mirror_timeout`, or its default if it is zero. Zero means "no limit", but the core always needs one.
     pub const fn patience(&self) -> Duration {
         if self.mirror_timeout.is_zero() { DEFAULT_MIRROR_TIMEOUT } else { self.mirror_timeout }
     }
 }
 
-/// The section `multi_kv_config` of the runtime file, with its names already checked. What is left out does not change.
+/// The validated `multi_kv_config` section of the runtime file. A `None` field leaves its setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuntimeMulti {
-    /// The store to read from and to write to first.
+    /// The store that is read, and written first.
     pub primary: Option<StoreKind>,
-    /// Whether writes go to the other store as well.
+    /// Whether writes are mirrored to the secondary.
     pub mirror_enabled: Option<bool>,
 }

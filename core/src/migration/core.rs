@@ -1,4 +1,4 @@
-//! The owner of the machines: it hands them what happened, and says in which order they work.
+//! Owns the state machines, routes inputs to them and runs them in order.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ use crate::clock::Now;
 use crate::kv::beacons::Arrival;
 use crate::kv::{StoreError, Value, ValueSize};
 
-/// The core of a multi store. See the [module documentation](super).
+/// The state machine of a multi store. See the [module documentation](super).
 #[derive(Debug)]
 pub struct MultiCore {
     pub(super) shared: Shared,
@@ -42,18 +42,18 @@ pub struct MultiCore {
     pub(super) parity: Parity,
     pub(super) sizes: Sizes,
     pub(super) reporter: Reporter,
-    /// How gossip arrives, where that is measured.
+    /// The gossip delay, if it is measured.
     pub(super) arrival: Option<Arrival>,
-    /// How many members are alive, as far as is known.
+    /// The number of live gossip members, if known.
     pub(super) members: Option<usize>,
     last_pump: Instant,
-    /// When draining must end.
+    /// The deadline for draining the outbox at shutdown.
     drain_until: Option<Instant>,
     closed: bool,
 }
 
 impl MultiCore {
-    /// A multi store that has just started.
+    /// Creates a multi store with no earlier state.
     #[must_use]
     pub fn new(config: MultiConfig, now: Now) -> Self {
         let mut durable = Durable::new(&config);
@@ -63,10 +63,11 @@ impl MultiCore {
         Self::resume(config, durable, now)
     }
 
-    /// A multi store whose actor died. What its running operations were about to change, with unknown outcome, goes to
-    /// the outbox (a join is harmless); tasks are sent again; a backfill begins again; a pending flip goes on.
+    /// Recreates a multi store from its durable state after the actor died.
     ///
-    /// The operations themselves are gone with the actor, which answers their callers with an error.
+    /// Changes of interrupted operations go to the outbox, because their outcome is unknown and merging twice is
+    /// harmless. Tasks are resent, the backfill restarts and a pending flip continues. The operations themselves are
+    /// lost, and the actor returns an error to their callers.
     #[must_use]
     pub fn resume(config: MultiConfig, durable: Durable, now: Now) -> Self {
         let shared = Shared::new(config, durable, now);
@@ -115,32 +116,35 @@ impl MultiCore {
         core
     }
 
-    /// Everything that must outlive the actor. Cheap; take it after every input.
+    /// Returns the state that must survive an actor restart. This is cheap; call it after every input.
     #[must_use]
     pub fn durable(&self) -> Durable {
         self.shared.durable.clone()
     }
 
-    /// The present view.
+    /// Returns the current view.
     #[must_use]
     pub fn view(&self) -> View {
         self.shared.view()
     }
 
-    /// Says whether a [guided migration](crate::guide) tells this node what to do. Every node was asked about its gates
-    /// then, so a flip waits for none; and who comes late must not, either.
+    /// Sets whether a [guided migration](crate::guide) controls this node. If so, a flip does not wait for local gates:
+    /// the whole fleet's gates were already checked, and a node that joins late must follow too.
     pub const fn set_guided(&mut self, guided: bool) {
         self.shared.guided = guided;
     }
 
-    /// Says whether a guided migration has given the other store up: then it grows old by plan, and is no way back.
+    /// Sets whether a guided migration has retired the old store. If so, the store is expected to go stale and rollback
+    /// is impossible.
     pub const fn set_given_up(&mut self, given_up: bool) {
         self.shared.given_up = given_up;
     }
 
-    /// A read found this on a side. Returns what to answer: never older than what this node has delivered or
-    /// acknowledged. An absent key stays absent, unless this node is about to bring it there: after a flip, what was
-    /// heard of in its last moment follows.
+    /// Takes the result of a read from `side` and returns the value for the caller. That value is never older than one
+    /// this node has already delivered or acknowledged.
+    ///
+    /// An absent key stays absent unless this node has a write of it queued for the primary, as happens for changes
+    /// seen just before a flip.
     pub fn read(&mut self, now: Now, key: &Arc<str>, side: Side, found: Option<Value>) -> Option<Value> {
         let found = found.or_else(|| self.shared.on_its_way(key, side, now));
         let value = found.map(|found| match self.shared.durable.known.get(key) {
@@ -151,7 +155,7 @@ impl MultiCore {
         value
     }
 
-    /// Something happened.
+    /// Processes one input.
     pub fn handle(&mut self, now: Now, input: Input) {
         let shared = &mut self.shared;
         if self.closed {
@@ -182,12 +186,12 @@ impl MultiCore {
         self.pump(now);
     }
 
-    /// The next thing for the actor to do. Call until `None` after every input.
+    /// Returns the next action for the actor. After every input, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.shared.effects.pop_front()
     }
 
-    /// When [`Input::Tick`] is due.
+    /// Returns when the next [`Input::Tick`] is due.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         if self.closed {
@@ -208,18 +212,17 @@ impl MultiCore {
         outboxes.chain(machines).flatten().min()
     }
 
-    /// Lets every machine do what it may do now. The order has a meaning:
+    /// Runs every state machine. The order matters:
     ///
-    /// 1. *Operations* whose time is up come first: they may leave writes in the outboxes, and unconfirmed deletes.
-    /// 2. *Restore* decides whether operations, and everything below that looks at the stores, have to wait for it.
-    /// 3. *Backfill, parity, sizes* come before the flip, because the end of one of them may open the gate that it
-    ///    waits for.
-    /// 4. The *flip* may swap. Then the direction of everything above is another one, and it has begun anew.
-    /// 5. *Backfill, parity, sizes* again: what the flip began anew, and what each has given another to do.
-    /// 6. *After a crash* and *elsewhere* look at the store that is not primary, which is known only now.
-    /// 7. *Questions and writes* leave when every machine has said what it wants to know and what is to be written.
-    /// 8. The *way back* and the *reports* are about what has become of all this.
-    /// 9. The *shutdown* ends when nothing waits any more.
+    /// 1. *Operations* time out first, because they may add outbox entries and unconfirmed deletes.
+    /// 2. *Restore* decides whether operations and the store checks below must wait.
+    /// 3. *Backfill, parity and sizes* run before the flip, because finishing may open a gate that blocks it.
+    /// 4. The *flip* may switch the primary, which restarts the machines above in the other direction.
+    /// 5. *Backfill, parity and sizes* run again, to handle that restart and each other's signals.
+    /// 6. *After-crash* and *elsewhere* check the secondary, which is settled only now.
+    /// 7. *Requests and writes* are sent once every machine has queued its own.
+    /// 8. The *rollback state* and *events* reflect the results.
+    /// 9. The *shutdown* completes if nothing is pending.
     fn pump(&mut self, now: Now) {
         self.last_pump = now.mono;
         self.shared.prune(now);
@@ -245,12 +248,12 @@ impl MultiCore {
         self.finish_shutdown(now);
     }
 
-    /// Whether the stores are looked at: what is not there yet is not copied, compared or measured.
+    /// Returns whether the stores may be copied, compared and measured. They may not while draining or restoring.
     const fn looks(&self) -> bool {
         self.drain_until.is_none() && !self.shared.restoring
     }
 
-    /// The machines that compare the stores, each of which may have something for another.
+    /// Runs the machines that inspect the stores, dispatching signals after each.
     fn look_at_stores(&mut self, now: Now) {
         self.backfill.step(&mut self.shared);
         self.pass_on(now);
@@ -260,7 +263,7 @@ impl MultiCore {
         self.pass_on(now);
     }
 
-    /// Hands on what one machine wants of another.
+    /// Dispatches queued signals to the state machines.
     pub(super) fn pass_on(&mut self, now: Now) {
         while let Some(signal) = self.shared.signals.pop_front() {
             let shared = &mut self.shared;
@@ -282,7 +285,7 @@ impl MultiCore {
         }
     }
 
-    /// A store answered one of the tasks, or did not: the machine that asked gets the result.
+    /// Routes a task's result to the state machine that requested it.
     fn task_done(&mut self, now: Now, id: TaskId, result: Result<TaskResult, StoreError>) {
         let shared = &mut self.shared;
         if let Some(delivery) = self.deliveries.answered(shared, id, &result, now) {
@@ -301,8 +304,8 @@ impl MultiCore {
         }
     }
 
-    /// What was sent out of an outbox arrived, or did not: whoever has an interest in the key learns of it. Callers
-    /// that wait for it come last, when everybody else knows.
+    /// Notifies the state machines of the outcome of an outbox delivery. Waiting callers are answered last, after all
+    /// state is updated.
     fn delivery_ended(&mut self, now: Now, delivery: &Delivery) {
         let (shared, side, key) = (&mut self.shared, delivery.side, &delivery.key);
         let at_primary = side == shared.durable.primary;

@@ -1,11 +1,11 @@
-//! Unconfirmed deletes: a store was asked to delete a key, and no answer came.
+//! Resolves unconfirmed deletes: delete requests that got no response.
 //!
-//! The other store still has the key. If it was deleted after all, a flip would show it again, and the backfill that
-//! follows would create it again where it was deleted. So the store that was asked to delete it is asked, later,
-//! whether it still has the key; where that is gone, it is deleted in the other store as well. Nothing is removed
-//! because it is absent alone: somebody here wanted this key deleted, and nobody here has written it since.
+//! The other store still has the key. If the delete did succeed, a flip would expose the key again and the following
+//! backfill would recreate it. This module therefore checks later whether the first store still has the key, and if
+//! not, deletes it from the other store too. Absence alone never causes a delete: a local caller asked for this one,
+//! and no local caller has written the key since.
 //!
-//! All of this must outlive the actor, so this machine has no state but what is durable.
+//! All of this state must survive an actor restart, so it lives in `Durable`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,7 +19,7 @@ use super::side::Side;
 use crate::clock::Now;
 use crate::kv::StoreError;
 
-/// A store left the deletion of a key unanswered.
+/// Records a delete that got no response, and schedules a check.
 pub(super) fn unanswered(shared: &mut Shared, key: &Arc<str>, side: Side, now: Now) {
     let due = now.mono + shared.backoff.delay(1);
     let until = (side != shared.durable.primary).then(|| now.mono + shared.settle_time());
@@ -28,14 +28,14 @@ pub(super) fn unanswered(shared: &mut Shared, key: &Arc<str>, side: Side, now: N
     ask(shared, key, side, due);
 }
 
-/// The key was deleted for certain, or was written since.
+/// Stops tracking a key that is confirmed deleted or has been written again.
 pub(super) fn settled(shared: &mut Shared, key: &Arc<str>) {
     if shared.durable.unconfirmed.remove(key).is_some() {
         shared.requests.withdraw(&Job::Deletions(key.clone()));
     }
 }
 
-/// The primary is another one.
+/// Sets a deadline on all open checks after a flip.
 pub(super) fn flipped(shared: &mut Shared, now: Now) {
     let until = now.mono + shared.settle_time();
     for key in shared.durable.unconfirmed.clone().keys() {
@@ -45,7 +45,7 @@ pub(super) fn flipped(shared: &mut Shared, now: Now) {
     }
 }
 
-/// The actor died, and with it the questions.
+/// Reissues the checks after an actor restart.
 pub(super) fn restart(shared: &mut Shared) {
     for (key, delete) in shared.durable.unconfirmed.clone().iter() {
         ask(shared, key, delete.side, delete.due);
@@ -56,7 +56,7 @@ fn ask(shared: &mut Shared, key: &Arc<str>, side: Side, due: Instant) {
     shared.requests.ask_at(due, Job::Deletions(key.clone()), side, Task::Exists { key: key.clone() });
 }
 
-/// The store that was asked to delete the key says whether it has it.
+/// Handles the result of checking whether the key still exists.
 pub(super) fn answered(shared: &mut Shared, key: &Arc<str>, result: &Result<TaskResult, StoreError>, now: Now) {
     let last = shared.settle_time();
     let Some(delete) = shared.durable.unconfirmed.get_mut(key) else { return };

@@ -1,4 +1,4 @@
-//! Brings what waits in the outboxes to the stores, and says how each attempt ended.
+//! Sends outbox entries to the stores and reports the outcome of each attempt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,29 +14,29 @@ use crate::kv::StoreError;
 #[derive(Debug, Default)]
 pub(super) struct Deliveries(BTreeMap<TaskId, (Side, Arc<str>)>);
 
-/// An attempt to bring what waited for a key to a store has ended.
+/// A finished attempt to deliver one key's queued writes.
 #[derive(Debug)]
 pub(super) struct Delivery {
     pub(super) side: Side,
     pub(super) key: Arc<str>,
-    /// Everything up to this position that concerns the key was part of this attempt, or of an earlier one.
+    /// This attempt or an earlier one included all of the key's writes up to this position.
     pub(super) up_to: u64,
     pub(super) end: End,
 }
 
-/// How it ended.
+/// The outcome of a delivery attempt.
 #[derive(Debug)]
 pub(super) enum End {
-    /// The store has it.
+    /// The store acknowledged the write.
     Taken,
-    /// The key was deleted on both sides: what waited for it has nothing to be joined into any more.
+    /// The key was deleted from both stores, so the write was dropped.
     Gone,
-    /// It waits for another attempt.
+    /// The attempt failed and will be retried.
     Failed(StoreError),
 }
 
 impl Deliveries {
-    /// Sends what may be sent now.
+    /// Starts every delivery that is ready.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         for side in [Side::A, Side::B] {
             loop {
@@ -49,7 +49,7 @@ impl Deliveries {
         }
     }
 
-    /// A store answered, or did not. `None` when the task is none of these.
+    /// Handles a task's result. Returns `None` if the task is not a delivery.
     pub(super) fn answered(
         &mut self,
         shared: &mut Shared,

@@ -1,4 +1,4 @@
-//! Which store is primary, and whether the other one is written as well: what has to be done when that changes.
+//! Applies changes of the primary store, the mirror setting and the key prefixes.
 
 use super::config::RuntimeMulti;
 use super::core::MultiCore;
@@ -9,7 +9,7 @@ use super::job::Asker;
 use crate::clock::Now;
 
 impl MultiCore {
-    /// A runtime configuration arrived.
+    /// Applies a runtime configuration.
     pub(super) fn runtime(&mut self, now: Now, runtime: RuntimeMulti) {
         let config = &self.shared.config;
         let wanted = match runtime.primary.map(|kind| (kind, config.side_of(kind))) {
@@ -27,7 +27,7 @@ impl MultiCore {
         let first = std::mem::take(&mut self.shared.durable.waiting);
         if let Some(side) = wanted {
             self.flip.request(&mut self.shared, side, now);
-            // A node that has neither read nor written has nothing to compare or to carry over, and no reason to wait.
+            // A node that has not read or written yet has nothing to compare or carry over, so it flips at once.
             if first
                 && self.shared.durable.known.is_empty()
                 && let Some(swap) = self.flip.swap(&mut self.shared, now)
@@ -62,7 +62,7 @@ impl MultiCore {
         }
     }
 
-    /// The keys that are ours are under other prefixes than before: those that came are copied, compared and measured.
+    /// Replaces the key prefixes. If any were added, restarts the backfill, comparison and size check.
     pub(super) fn prefixes(&mut self, now: Now, prefixes: Vec<String>) {
         let shared = &mut self.shared;
         let came = prefixes.iter().any(|prefix| !shared.config.prefixes.contains(prefix));
@@ -77,7 +77,7 @@ impl MultiCore {
         }
     }
 
-    /// Begins a flip that may begin, or goes on with it.
+    /// Starts or advances a pending flip.
     pub(super) fn step_flip(&mut self, now: Now) {
         let closed = if self.flip.waits_for_gates(&self.shared) { self.closed_gates(now) } else { Vec::new() };
         if let Some(swap) = self.flip.step(&mut self.shared, closed, now) {
@@ -85,8 +85,8 @@ impl MultiCore {
         }
     }
 
-    /// The other store becomes primary. Readers learn it first: operations and tasks that follow belong to the new
-    /// view.
+    /// Makes the secondary the primary. The new view is published first, because later operations and tasks belong to
+    /// it.
     fn swap(&mut self, now: Now, swap: Swap) {
         let shared = &mut self.shared;
         let from = shared.primary_kind();
@@ -96,7 +96,7 @@ impl MultiCore {
         durable.totals.flips += 1;
         durable.totals.last_flip_took = Some(swap.took);
         durable.safe_at = Some(now.mono);
-        // What is dated ahead was not carried over, and those who start later have never seen it.
+        // Drop entries with future timestamps: they were not carried over, and nodes that start later never see them.
         let known = durable.known.iter();
         let stripped: Vec<_> =
             known.filter_map(|(key, value)| Some((key.clone(), crate::ring::ahead::stripped(value, now)?))).collect();
@@ -110,7 +110,7 @@ impl MultiCore {
         shared.event(MigrationEvent::Flipped { from, to: shared.primary_kind(), took: swap.took, generation });
         deletions::flipped(shared, now);
         self.ops.flipped(shared, now);
-        // What was compared, measured or seen was so in the other direction.
+        // Earlier results apply to the opposite direction.
         self.sizes.restart(shared);
         self.parity.restart(shared);
         self.elsewhere.restart(shared);

@@ -1,4 +1,4 @@
-//! What must outlive the actor around the core.
+//! State that survives a restart of the multi store's actor.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,44 +12,45 @@ use crate::kv::Value;
 use crate::ring::Desc;
 use crate::shared_map::SharedMap;
 
-/// The part of a [`super::MultiCore`] that outlives its actor: phase, outbox, intents, known values.
+/// The part of a [`super::MultiCore`] that survives an actor restart: phase, outbox, intents and known values.
 ///
-/// A clone costs a few reference counts. The maps inside are shared, and a change after a clone copies little of them.
+/// Cloning only increments a few reference counts. The maps are shared, and a later change copies only a small part of
+/// them.
 #[derive(Clone, Debug)]
 pub struct Durable {
     pub(super) primary: Side,
     pub(super) mirror: bool,
     pub(super) generation: u64,
     pub(super) waiting: bool,
-    /// Where a flip is pending to.
+    /// The target of a pending flip.
     pub(super) pending: Option<Side>,
-    /// The join of everything that was handed to readers or acknowledged to writers, a key.
+    /// For each key, the merge of all values delivered to readers or acknowledged to writers.
     pub(super) known: SharedMap<Arc<str>, Value>,
-    /// What still has to go to side A, to side B.
+    /// Pending writes for side A and side B.
     pub(super) outbox: [Outbox; 2],
-    /// What running operations are about to change.
+    /// The changes that running operations are about to make.
     pub(super) intents: SharedMap<OpId, Intent>,
-    /// Deletions of unknown outcome.
+    /// Deletes whose outcome is unknown.
     pub(super) unconfirmed: SharedMap<Arc<str>, UnconfirmedDelete>,
-    /// Last position in an outbox.
+    /// The last outbox position assigned.
     pub(super) seq: u64,
     pub(super) last_task: u64,
     pub(super) totals: Totals,
-    /// When the store that is not primary last had everything.
+    /// When the secondary last had all the data.
     pub(super) safe_at: Option<Instant>,
-    /// After a flip with the mirror on: until when a run begins that has to wait with keys that only the new primary
-    /// has.
+    /// After a flip with mirroring on: backfill runs that start before this time delay copying keys that only the new
+    /// primary has.
     pub(super) settles_until: Option<Instant>,
-    /// How far a restore is.
+    /// The progress of a restore.
     pub(super) restores: RestoreStage,
-    /// After a start on gossip without a key in it, with the mirror off: how many looks at the other store found keys
-    /// there.
+    /// After a start with an empty gossip store and mirroring off: the number of checks that found keys in the
+    /// secondary.
     pub(super) after_crash: Option<u32>,
-    /// What a primary answered that does not take what is written into rings.
+    /// The error from a primary that rejects ring writes.
     pub(super) refused: Option<RefusedWrite>,
 }
 
-/// What an operation is about to change where it runs.
+/// The change that a running operation is about to make, and on which side.
 #[derive(Clone, Debug)]
 pub(super) struct Intent {
     pub(super) key: Arc<str>,
@@ -57,16 +58,16 @@ pub(super) struct Intent {
     pub(super) delta: Value,
 }
 
-/// Figures for the status.
+/// Counters for the status.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Totals {
     pub(super) mirrored: u64,
     pub(super) errors: u64,
-    /// Writes that were not made, because their key was deleted meanwhile.
+    /// Queued writes that were dropped because their key was deleted.
     pub(super) dropped: u64,
     pub(super) flips: u64,
     pub(super) last_flip_took: Option<Duration>,
-    /// How long the last mirrored write waited, and when it arrived.
+    /// The delay of the last mirrored write, and when it was delivered.
     pub(super) last_lag: Option<(Duration, Instant)>,
     pub(super) last_error: Option<String>,
 }
@@ -94,57 +95,57 @@ impl Durable {
         }
     }
 
-    /// Keys that wait for a store.
+    /// Returns the number of queued keys in both outboxes.
     pub(super) fn outbox_len(&self) -> usize {
         self.outbox.iter().map(Outbox::len).sum()
     }
 
-    /// How long the oldest write waits that was not acknowledged by the store that it goes to.
+    /// Returns the age of the oldest unacknowledged write.
     pub(super) fn oldest_write(&self, now: Now) -> Option<Duration> {
         let oldest = self.outbox.iter().filter_map(Outbox::oldest).min()?;
         Some(now.mono.saturating_duration_since(oldest))
     }
 
-    /// Live instances of the largest ring that this node was shown.
+    /// Returns the number of live instances in the largest ring that this node has seen.
     pub(super) fn known_instances(&self) -> usize {
         let rings = self.known.values().filter_map(|value| value.downcast_ref::<Desc>());
         rings.map(|ring| ring.live().count()).max().unwrap_or(0)
     }
 }
 
-/// A deletion that may have happened.
+/// A delete that may or may not have been applied.
 #[derive(Clone, Debug)]
 pub(super) struct UnconfirmedDelete {
-    /// Where.
+    /// The side that the delete was sent to.
     pub(super) side: Side,
-    /// How often it was asked.
+    /// The number of checks so far.
     pub(super) times: u32,
-    /// When it is asked next.
+    /// When the next check is due.
     pub(super) due: Instant,
-    /// Not asked any more after this: for a while a store that says "it is there" is asked again, because the deletion
-    /// may still be on its way to it, and one that is not primary any more, because others may write the key elsewhere.
+    /// When to stop checking. A store that still has the key is checked for a while, because the delete may be in
+    /// flight. Checks of a former primary also end, because other nodes may write the key to the new one.
     pub(super) until: Option<Instant>,
 }
 
-/// What a store answered to a write into a ring.
+/// An ongoing failure of ring writes to a store.
 #[derive(Clone, Debug)]
 pub(super) struct RefusedWrite {
     pub(super) side: Side,
     pub(super) since: Instant,
-    /// The last time.
+    /// The time of the latest failure.
     pub(super) at: Instant,
     pub(super) answer: String,
 }
 
-/// How far a restore is, for the successor of an actor that dies over it.
+/// The progress of a restore, kept so that a restarted actor can continue it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RestoreStage {
-    /// There is none.
+    /// No restore is running.
     #[default]
     None,
-    /// It is to be found out whether anything alive is in the primary.
+    /// Checking whether the primary has any live data.
     Looks,
-    /// What the other store has is joined into the primary. What that holds by now says nothing any more: this node may
-    /// have written it.
+    /// Merging the secondary into the primary. The primary is not checked again, because this node may have written its
+    /// data.
     Takes,
 }

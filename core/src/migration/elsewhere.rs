@@ -1,10 +1,11 @@
-//! A fleet that goes by the other store: seen by the heartbeats there.
+//! Detects from heartbeats that the rest of the fleet uses this node's secondary store.
 //!
-//! Which store the others read is nowhere written. But heartbeats show where they write. A node that does not mirror
-//! and finds fresh heartbeats of others in its other store is alone with what it reads: they mirror, or they have
-//! flipped, and it did not hear of it, most likely because its runtime file lacks the section. Those who read that
-//! store do not see it. A node that mirrors is seen; but when the others are fresh only there, what it reads itself is
-//! old.
+//! No record shows which store other nodes read, but heartbeats show where they write. If a node does not mirror and
+//! finds fresh heartbeats in its secondary, the others are mirroring or have flipped. Most likely its runtime file
+//! lacks the `multi_kv_config` section. Nodes that read that store cannot see it.
+//!
+//! A node that mirrors is visible to the others. But if their heartbeats are fresh only in its secondary, it is reading
+//! stale data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,14 +19,14 @@ use crate::clock::Now;
 use crate::kv::StoreError;
 use crate::ring::Desc;
 
-/// The longest pause between two looks. A look is one read of each ring.
+/// Maximum interval between checks. A check reads each ring once.
 const SELDOM: Duration = Duration::from_secs(30);
 
-/// What is known of where the others are.
+/// Observations of other instances in the secondary store.
 #[derive(Debug, Default)]
 pub(super) struct Elsewhere {
     due: Option<Instant>,
-    /// By the ring's key: since when the fleet writes elsewhere, and who was seen there last.
+    /// By ring key: since when the fleet has been writing to the secondary, and the instances last seen there.
     rings: BTreeMap<Arc<str>, Sighting>,
 }
 
@@ -37,7 +38,7 @@ struct Sighting {
 }
 
 impl Elsewhere {
-    /// The primary is another one, or the mirror was switched: what was seen means something else.
+    /// Discards the observations after a flip or a change of the mirror setting.
     pub(super) fn restart(&mut self, shared: &mut Shared) {
         *self = Self::default();
         shared.requests.withdraw_all(Asker::Elsewhere);
@@ -47,7 +48,7 @@ impl Elsewhere {
         self.due.filter(|due| *due > now)
     }
 
-    /// Looks at the rings in the other store when it is time.
+    /// Reads the rings from the secondary when a check is due.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         if shared.config.rings.is_empty() || self.due.is_some_and(|due| due > now.mono) {
             return;
@@ -69,7 +70,7 @@ impl Elsewhere {
         key: Arc<str>,
         result: Result<TaskResult, StoreError>,
     ) {
-        // A store that does not answer says nothing about the fleet.
+        // A failed read gives no information about the fleet.
         let Ok(TaskResult::Value(found)) = result else { return };
         let mirror = shared.durable.mirror;
         let there = found.as_ref().and_then(|value| value.downcast_ref::<Desc>());
@@ -78,12 +79,12 @@ impl Elsewhere {
         let fresh = there.into_iter().flat_map(Desc::live).filter(|(id, one)| {
             ***id != *shared.config.own && one.timestamp.abs_diff(now.unix_secs()) <= timeout.unsigned_abs()
         });
-        // Of those who are fresh there, the ones of whom the primary shows something old.
+        // `behind`: instances that are fresh in the secondary but stale in the primary.
         let shown = |id: &Arc<str>| here.and_then(|here| here.instances.get(id)).map_or(i64::MIN, |one| one.timestamp);
         let (behind, level): (Vec<_>, Vec<_>) =
             fresh.partition(|(id, one)| one.timestamp.saturating_sub(shown(id)) > timeout / 2);
         let away = if mirror { behind.len() > level.len() } else { !(behind.is_empty() && level.is_empty()) };
-        // While the primary takes no writes, that is what is wrong, and reported.
+        // If the primary rejects writes, that is the real problem and is reported separately.
         if !away || shared.refused(now).is_some() {
             self.rings.remove(&key);
             return;
@@ -95,8 +96,8 @@ impl Elsewhere {
         self.rings.insert(key, Sighting { since, count, ids });
     }
 
-    /// The rings of which the fleet goes by the other store, for longer than it takes all nodes to read a runtime file,
-    /// each with what to say about it.
+    /// Returns a message for each ring where the mismatch has lasted longer than all nodes need to reload a runtime
+    /// file.
     pub(super) fn troubles(&self, shared: &Shared, now: Now) -> impl Iterator<Item = (&Arc<str>, String)> {
         let (primary, other, mirror) = (shared.primary_kind(), shared.other_kind(), shared.durable.mirror);
         let timeout = shared.config.heartbeat_timeout;
@@ -105,13 +106,14 @@ impl Elsewhere {
             let ids = sighting.ids.iter().map(|id| &**id).collect::<Vec<_>>().join(", ");
             let (seconds, count) = (now.mono.saturating_duration_since(sighting.since).as_secs(), sighting.count);
             let harm = if mirror {
-                format!("while {primary}, which this node reads, shows old ones: it takes living instances for dead")
+                format!("but they are stale in the primary store {primary}, so this node treats live instances as dead")
             } else {
-                format!("and this node writes to {primary} alone: who reads {other} does not see it")
+                format!("but this node writes only to {primary}, so nodes that read {other} cannot see it")
             };
             let text = format!(
-                "for {seconds} s {other} has had fresh heartbeats of {count} instances ({ids}), {harm}. The fleet goes by \
-                 another multi_kv_config than this node: compare runtime_config_hash, and give this node the same runtime file"
+                "for {seconds} s {other} has had fresh heartbeats from {count} instances ({ids}), {harm}. This node's \
+                 multi_kv_config differs from the fleet's: compare runtime_config_hash, and give this node the same \
+                 runtime file"
             );
             (key, text)
         })

@@ -1,4 +1,4 @@
-//! What happens in a migration, for logs and subscribers.
+//! Migration events for logs and subscribers.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,190 +6,193 @@ use std::time::Duration;
 use super::view::Phase;
 use crate::kv::StoreKind;
 
-/// What happened in a migration. Each has one [name](Self::name), under which logs, the API and the documentation know
-/// it; as text it says what happened, in words.
+/// An event in a migration.
+///
+/// [`name`](Self::name) returns the identifier used in logs, the API and the documentation. `Display` gives a message
+/// for people.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MigrationEvent {
-    /// Writes go to both stores from now on.
+    /// Writes now go to both stores.
     MirrorEnabled,
-    /// Writes go to the primary only from now on; what waits in the outbox is still sent.
+    /// Writes now go only to the primary. Writes already in the outbox are still sent.
     MirrorDisabled,
-    /// The copying of all keys from the primary began.
+    /// The backfill started copying all keys from the primary to the secondary.
     BackfillStarted,
-    /// Every key of the primary is in the other store.
+    /// The backfill finished: every key of the primary is in the secondary.
     BackfillVerified {
-        /// Keys looked at.
+        /// The number of keys checked.
         keys: usize,
-        /// Keys of which the other store missed something.
+        /// The number of keys that had data missing in the secondary.
         joined: usize,
     },
-    /// The run is through and some keys were left out, because the other store does not take them.
+    /// The backfill finished but skipped values that are too large for the secondary.
     BackfillIncomplete {
-        /// The other store.
+        /// The secondary store.
         store: StoreKind,
-        /// Keys looked at.
+        /// The number of keys checked.
         keys: usize,
-        /// Keys of which the other store has everything.
+        /// The number of keys that are complete in the secondary.
         done: usize,
-        /// The ones left out, with their sizes.
+        /// The first few skipped keys, with their sizes.
         too_large: String,
     },
-    /// The stores answer, and a key cannot be read, or the other store does not keep what it takes of it. It is tried
-    /// again, later and later; the run does not end before, and the gate `backfill` stays closed.
+    /// A key cannot be copied although both stores are reachable: it is unreadable, or the secondary does not retain
+    /// the data written to it. The backfill retries with backoff, and the `backfill` gate stays closed until it
+    /// succeeds.
     KeyNotCopied {
         /// The key.
         key: String,
-        /// What keeps it.
+        /// Why the key cannot be copied.
         reason: String,
     },
-    /// A value of the primary has more than 80 % of what the other store takes.
+    /// A value in the primary exceeds 80 % of the secondary's size limit.
     ValueLarge {
-        /// The other store.
+        /// The secondary store.
         store: StoreKind,
         /// The key.
         key: String,
-        /// Bytes it has there.
+        /// The value's size in that store, in bytes.
         size: usize,
-        /// The most it may have.
+        /// The size limit, in bytes.
         limit: usize,
     },
-    /// A value of the primary is larger than the other store takes.
+    /// A value in the primary exceeds the secondary's size limit.
     ValueTooLarge {
-        /// The other store.
+        /// The secondary store.
         store: StoreKind,
         /// The key.
         key: String,
-        /// Bytes it has there.
+        /// The value's size in that store, in bytes.
         size: usize,
-        /// The most it may have.
+        /// The size limit, in bytes.
         limit: usize,
     },
-    /// A value that was too large is so no more.
+    /// A value that was too large now fits.
     ValueFits {
-        /// The other store.
+        /// The secondary store.
         store: StoreKind,
         /// The key.
         key: String,
     },
-    /// What had waited for a store was not written: its key was deleted meanwhile.
+    /// A queued write was dropped because its key had been deleted.
     DeletedKeyLeft {
-        /// The store that it waited for.
+        /// The store that the write was queued for.
         store: StoreKind,
         /// The key.
         key: String,
     },
-    /// The phase of this node changed.
+    /// This node's phase changed.
     Phase {
-        /// Before.
+        /// The previous phase.
         from: Phase,
-        /// Now.
+        /// The new phase.
         to: Phase,
     },
-    /// A condition for a flip is fulfilled now. Reported while the mirror is on or a flip waits.
+    /// A gate opened. Reported while mirroring is on or a flip is pending.
     GateOpened {
-        /// Which one.
+        /// The gate's name.
         gate: String,
-        /// What is so, in words.
+        /// A description of the gate's state.
         reason: String,
     },
-    /// A condition for a flip is fulfilled no more. Reported while the mirror is on or a flip waits.
+    /// A gate closed. Reported while mirroring is on or a flip is pending.
     GateClosed {
-        /// Which one.
+        /// The gate's name.
         gate: String,
-        /// What is so, in words.
+        /// Why the gate is closed.
         reason: String,
     },
-    /// More keys wait for a store than ever before; reported each time that the number has doubled.
+    /// The outbox reached a new maximum length. Reported each time the length doubles.
     OutboxHighWater {
-        /// How many.
+        /// The number of queued keys.
         keys: usize,
-        /// For how long the oldest waits.
+        /// The age of the oldest queued write.
         oldest: Duration,
     },
-    /// The node begins to carry over what it knows.
+    /// A flip was requested. The node copies its last known values to the new primary before switching.
     FlipBegun {
-        /// From this store.
+        /// The current primary.
         from: StoreKind,
-        /// To this one.
+        /// The new primary.
         to: StoreKind,
     },
-    /// A gate is closed, or the new primary cannot take what is carried over. The flip stays pending and goes on by
-    /// itself.
+    /// A flip is blocked by a closed gate or because the new primary does not accept the copied values. It stays
+    /// pending and continues automatically when the blocker clears.
     FlipHeld {
         /// The store that should become primary.
         to: StoreKind,
-        /// Why.
+        /// The blocker.
         reason: String,
     },
-    /// A pending flip was called off by a newer runtime configuration.
+    /// A newer runtime configuration cancelled a pending flip.
     FlipCancelled {
         /// The store that stays primary.
         stays: StoreKind,
     },
-    /// Readers and writers use the new primary.
+    /// Reads and writes now use the new primary.
     Flipped {
         /// The old primary.
         from: StoreKind,
-        /// The new one.
+        /// The new primary.
         to: StoreKind,
-        /// From the request to the swap.
+        /// The time from the request to the switch.
         took: Duration,
-        /// How many flips of this node that makes.
+        /// The number of flips on this node, including this one.
         generation: u64,
     },
-    /// Nothing alive is in the gossip store, which is primary, or somebody asked for it: what the other store has is
-    /// joined into the primary.
+    /// The node started merging the secondary's data into the primary, either on request or because the primary is a
+    /// gossip store with no live data.
     RestoreStarted {
-        /// The other store.
+        /// The secondary store.
         from: StoreKind,
     },
-    /// The other store did not answer in time: the node goes on with an empty store, and joins the rest later.
+    /// The secondary did not respond in time. The node continues with an empty primary and completes the restore later.
     RestoreDelayed {
-        /// The other store.
+        /// The secondary store.
         from: StoreKind,
-        /// What it said.
+        /// The last error.
         reason: String,
     },
-    /// What the other store had is in the primary.
+    /// The restore finished: the secondary's data is in the primary.
     Restored {
-        /// The other store.
+        /// The secondary store.
         from: StoreKind,
-        /// How many keys.
+        /// The number of keys restored.
         keys: usize,
-        /// The ones that could not be read or written, with the reasons; empty when there were none.
+        /// The first few keys that could not be read or written, with the reasons. Empty if there were none.
         left_out: String,
     },
-    /// A runtime configuration was refused as a whole; nothing changed.
+    /// A runtime configuration was rejected as a whole. Nothing changed.
     RuntimeRefused {
-        /// Why.
+        /// Why it was rejected.
         reason: String,
     },
-    /// The other store has all that this node was shown by the primary.
+    /// The secondary has all the data that this node has seen in the primary.
     ParityRegained {
-        /// The other store.
+        /// The secondary store.
         store: StoreKind,
     },
-    /// The other store misses something.
+    /// The secondary is missing data.
     ParityLost {
-        /// The other store.
+        /// The secondary store.
         store: StoreKind,
-        /// The part of the circle, 0 to 1, whose owner a flip would change now.
+        /// The fraction of the token space, from 0 to 1, whose owner a flip would change.
         ownership_delta: f64,
     },
-    /// A store answers again, and everything that had waited for it is sent.
+    /// A store is reachable again and all writes queued for it have been delivered.
     OutboxDrained {
-        /// Which store.
+        /// The store that recovered.
         store: StoreKind,
     },
-    /// The shutdown ended.
+    /// The shutdown finished.
     ShutdownDrained {
-        /// Keys whose δ did not reach the other store.
+        /// The number of keys whose queued writes were not delivered.
         left: usize,
     },
 }
 
 impl MigrationEvent {
-    /// Its name, for programs.
+    /// Returns the event's machine-readable name, such as `flip_held`.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -228,55 +231,55 @@ impl fmt::Display for MigrationEvent {
         match self {
             Self::MirrorEnabled => f.write_str("mirroring is on"),
             Self::MirrorDisabled => f.write_str("mirroring is off"),
-            Self::BackfillStarted => f.write_str("bringing the other store up to date"),
+            Self::BackfillStarted => f.write_str("backfill started: copying all keys to the secondary store"),
             Self::BackfillVerified { keys, joined } => {
-                write!(f, "the other store is up to date: {keys} keys read, {joined} joined, all verified")
+                write!(f, "backfill finished: {keys} keys checked, {joined} updated, all verified")
             }
             Self::BackfillIncomplete { store, keys, done, too_large } => {
-                write!(f, "{store} has {done} of {keys} keys and does not take the others: {too_large}")
+                write!(f, "backfill incomplete: {store} has {done} of {keys} keys; too large to copy: {too_large}")
             }
             Self::KeyNotCopied { key, reason } => {
-                write!(f, "{key:?} cannot be copied at the moment, and the backfill waits for it: {reason}")
+                write!(f, "{key:?} cannot be copied, which blocks the backfill: {reason}")
             }
             Self::ValueLarge { store, key, size, limit } => {
-                write!(f, "the value of {key:?} is near the limit of {store}: {size} bytes of at most {limit}")
+                write!(f, "the value of {key:?} is near the limit of {store}: {size} bytes (limit {limit})")
             }
             Self::ValueTooLarge { store, key, size, limit } => {
-                write!(f, "the value of {key:?} is too large for {store}: {size} bytes of at most {limit}")
+                write!(f, "the value of {key:?} is too large for {store}: {size} bytes (limit {limit})")
             }
             Self::ValueFits { store, key } => write!(f, "the value of {key:?} fits {store} now"),
             Self::DeletedKeyLeft { store, key } => {
-                write!(f, "{key:?} was deleted while a write of it waited for {store}: it stays deleted")
+                write!(f, "dropped a queued write of {key:?} to {store} because the key was deleted")
             }
             Self::Phase { from, to } => write!(f, "from stage {} to {}", from.as_str(), to.as_str()),
             Self::GateOpened { gate, reason } => write!(f, "gate {gate} is open: {reason}"),
             Self::GateClosed { gate, reason } => write!(f, "gate {gate} is closed: {reason}"),
             Self::OutboxHighWater { keys, oldest } => {
-                write!(f, "{keys} keys wait for the other store, the oldest for {} s", oldest.as_secs())
+                write!(f, "{keys} keys are queued in the outbox, the oldest for {} s", oldest.as_secs())
             }
-            Self::FlipBegun { from, to } => write!(f, "flip from {from} to {to} begins"),
-            Self::FlipHeld { to, reason } => write!(f, "flip to {to} waits: {reason}"),
-            Self::FlipCancelled { stays } => write!(f, "flip called off, {stays} stays primary"),
+            Self::FlipBegun { from, to } => write!(f, "flip from {from} to {to} started"),
+            Self::FlipHeld { to, reason } => write!(f, "flip to {to} is blocked: {reason}"),
+            Self::FlipCancelled { stays } => write!(f, "flip cancelled, {stays} stays primary"),
             Self::Flipped { from, to, took, .. } => write!(f, "flipped from {from} to {to} in {took:?}"),
             Self::RuntimeRefused { reason } => write!(f, "runtime config refused: {reason}"),
-            Self::RestoreStarted { from } => write!(f, "what only {from} has is being joined into the primary"),
+            Self::RestoreStarted { from } => write!(f, "restoring data from {from} into the primary store"),
             Self::RestoreDelayed { from, reason } => write!(
                 f,
-                "nothing is in memberlist and {from} does not answer: this node begins without what is there, and joins it \
-                 later: {reason}"
+                "memberlist is empty and the restore from {from} timed out; this node starts without that data and \
+                 restores it later: {reason}"
             ),
             Self::Restored { from, keys, left_out } if left_out.is_empty() => {
-                write!(f, "{keys} keys of {from} are in the primary now")
+                write!(f, "restored {keys} keys from {from} into the primary store")
             }
             Self::Restored { from, keys, left_out } => {
-                write!(f, "{keys} keys of {from} are in the primary now; left out: {left_out}")
+                write!(f, "restored {keys} keys from {from} into the primary store; skipped: {left_out}")
             }
-            Self::ParityRegained { store } => write!(f, "{store} has all that this node was shown"),
+            Self::ParityRegained { store } => write!(f, "{store} has all the data that this node has seen"),
             Self::ParityLost { store, ownership_delta } => {
-                write!(f, "{store} lacks something: a flip would move {:.2} % of the ring", 100.0 * ownership_delta)
+                write!(f, "{store} is missing data: a flip would move {:.2} % of the ring", 100.0 * ownership_delta)
             }
-            Self::OutboxDrained { store } => write!(f, "{store} has everything"),
-            Self::ShutdownDrained { left } => write!(f, "outbox drained for shutdown, {left} keys left"),
+            Self::OutboxDrained { store } => write!(f, "{store} is reachable again and has all queued writes"),
+            Self::ShutdownDrained { left } => write!(f, "outbox drained for shutdown, {left} keys not delivered"),
         }
     }
 }

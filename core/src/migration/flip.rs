@@ -1,14 +1,13 @@
-//! Changing the primary while everything goes on.
+//! Changes the primary store without interrupting reads and writes.
 //!
-//! The node first joins all that it knows (what it delivered to readers and what it acknowledged to writers) into the
-//! new primary, then swaps. While it does so, reads and writes go on at the old primary, so there may be something new
-//! to carry over when it is through: it goes round a few times, and what is new in the last round-trip follows right
-//! after the swap, before which no reader can fall back either, because reads are joined with what is known.
+//! The node first merges its known values (those delivered to readers or acknowledged to writers) into the new primary.
+//! This is the carry-over. Then it switches. Operations continue on the old primary meanwhile and may add new values,
+//! so the carry-over repeats for a few rounds. Values from the last round are sent right after the switch. Readers
+//! cannot regress in that gap, because reads are merged with the known values.
 //!
-//! Something that this node knows may have been deleted by another one since, and nobody who does not watch the key is
-//! told. So, when the mirror is on and all that is alive is on its way into the new primary anyway, the old primary is
-//! first asked for its keys, and what it does not have any more is forgotten instead of carried over. An old primary
-//! that does not answer does not hold up the flip: then everything is carried over.
+//! Another node may have deleted a known key, and only watchers are notified of that. With mirroring on, all live data
+//! reaches the new primary anyway, so the node first lists the old primary and forgets the keys that are gone. If that
+//! listing fails, the flip proceeds and carries over everything.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -25,59 +24,59 @@ use super::status::{Gate, PendingFlip, millis};
 use crate::clock::Now;
 use crate::kv::StoreError;
 
-/// Rounds before a busy node swaps although something new came in meanwhile.
+/// Maximum carry-over rounds before a busy node switches anyway.
 const MAX_ROUNDS: u32 = 4;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
 pub(super) struct Flip(Option<Pending>);
 
-/// A flip that was asked for.
+/// A requested flip.
 #[derive(Debug)]
 struct Pending {
     to: Side,
     since: Instant,
-    /// Why it does not go on.
+    /// The current blocker.
     reason: Option<String>,
     stage: FlipStage,
     delay_reported: bool,
-    /// The gates that were closed when that was reported last.
+    /// The gates that were closed at the last `FlipHeld` event.
     closed: Vec<Cow<'static, str>>,
 }
 
 #[derive(Debug)]
 enum FlipStage {
-    /// It waits for the gates, if it has to.
+    /// Waiting for the gates, if required.
     Waits,
-    /// The old primary is asked which keys it has.
+    /// Listing the old primary's keys.
     Surveys {
-        /// Known keys that were in none of the answers, and of which nothing was heard meanwhile.
+        /// Known keys that no listing contained and that have not been seen since.
         doubtful: BTreeSet<Arc<str>>,
         failed: bool,
     },
-    /// What is known is on its way into the new primary.
+    /// Sending the known values to the new primary.
     CarriesOver {
         round: u32,
-        /// The position up to which it must arrive.
+        /// The outbox position up to which writes must be delivered.
         up_to: u64,
     },
 }
 
-/// The new primary has what it must have: the owner swaps.
+/// A completed carry-over, which tells the core to switch the primary.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Swap {
     pub(super) to: Side,
-    /// Since the request.
+    /// The time since the flip was requested.
     pub(super) took: Duration,
 }
 
 impl Flip {
-    /// A flip that was pending when the actor died goes on.
+    /// Continues a flip that was pending when the actor died.
     pub(super) fn resume(shared: &Shared, now: Now) -> Self {
         Self(shared.durable.pending.map(|to| Pending::new(to, now.mono)))
     }
 
-    /// The runtime configuration names the primary.
+    /// Starts or cancels a flip so that `side` ends up as primary.
     pub(super) fn request(&mut self, shared: &mut Shared, side: Side, now: Now) {
         match &self.0 {
             Some(pending) if pending.to == side => return,
@@ -90,28 +89,28 @@ impl Flip {
         shared.event(MigrationEvent::FlipBegun { from: shared.primary_kind(), to: shared.config.kind(side) });
     }
 
-    /// Stays with the present primary.
+    /// Cancels the pending flip, if any.
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
         let Some(pending) = self.0.take() else { return };
         shared.requests.withdraw_all(Asker::Flip);
         (shared.durable.pending, shared.carrying) = (None, None);
         if !shared.durable.mirror {
-            // With the mirror on, everything belongs into the other store anyway.
+            // With mirroring on, the secondary needs this data anyway.
             shared.durable.outbox[pending.to.index()].drop_carry_over(None);
         }
         shared.event(MigrationEvent::FlipCancelled { stays: shared.primary_kind() });
         shared.publish();
     }
 
-    /// Whether the gates decide if it goes on.
+    /// Returns whether the gates decide if the flip may proceed.
     pub(super) fn waits_for_gates(&self, shared: &Shared) -> bool {
         let waits =
             |pending: &Pending| matches!(pending.stage, FlipStage::Waits) && shared.keeps_from(pending.to).is_none();
         shared.config.require_parity && !shared.guided && self.0.as_ref().is_some_and(waits)
     }
 
-    /// Begins the carry-over or goes on with it. `closed`: the gates that keep it waiting. Returns the swap when it is
-    /// time.
+    /// Starts or advances the carry-over. `closed` lists the gates that block it. Returns the swap when the carry-over
+    /// is complete.
     pub(super) fn step(&mut self, shared: &mut Shared, closed: Vec<Gate>, now: Now) -> Option<Swap> {
         let pending = self.0.as_mut()?;
         if let Some(reason) = shared.keeps_from(pending.to) {
@@ -135,21 +134,21 @@ impl Flip {
         if pending.is_through(shared) { self.swap(shared, now) } else { None }
     }
 
-    /// Ends the flip: the new primary is one from now on.
+    /// Ends the flip and returns the swap for the core to apply.
     pub(super) fn swap(&mut self, shared: &mut Shared, now: Now) -> Option<Swap> {
         let pending = self.0.take()?;
         (shared.durable.pending, shared.carrying) = (None, None);
         Some(Swap { to: pending.to, took: now.mono.saturating_duration_since(pending.since) })
     }
 
-    /// Something new was heard of a key: it is not one that went away before the flip.
+    /// Records that the key was just seen to exist, so it must be carried over.
     pub(super) fn heard(&mut self, key: &str) {
         if let Some(Pending { stage: FlipStage::Surveys { doubtful, .. }, .. }) = &mut self.0 {
             doubtful.remove(key);
         }
     }
 
-    /// The old primary answered with its keys, or failed to.
+    /// Handles the result of listing the old primary.
     pub(super) fn answered(&mut self, result: Result<TaskResult, StoreError>) {
         let Some(Pending { stage: FlipStage::Surveys { doubtful, failed }, .. }) = &mut self.0 else { return };
         match result {
@@ -162,7 +161,7 @@ impl Flip {
         }
     }
 
-    /// Something could not be sent to a side: when a flip waits for it, say why.
+    /// Reports a failed delivery to `side` as the blocker, if the carry-over goes to that side.
     pub(super) fn carry_over_failed(&mut self, shared: &mut Shared, side: Side, error: &StoreError) {
         if shared.carrying == Some(side)
             && let Some(pending) = &mut self.0
@@ -186,8 +185,8 @@ impl Pending {
         Self { to, since, reason: None, stage: FlipStage::Waits, delay_reported: false, closed: Vec::new() }
     }
 
-    /// Whether this node may leave its primary. If not, the flip says why, and reports it once for each set of reasons:
-    /// the figures in them change all the time.
+    /// Returns whether the gates allow the flip. If not, records the reason. Emits an event only when the set of closed
+    /// gates changes, because the numbers in their messages change constantly.
     fn may_leave(&mut self, shared: &mut Shared, closed: Vec<Gate>) -> bool {
         let names: Vec<_> = closed.iter().map(|gate| gate.name.clone()).collect();
         if names.is_empty() {
@@ -204,7 +203,7 @@ impl Pending {
         false
     }
 
-    /// Asks the old primary which keys it has, where that matters.
+    /// Lists the old primary's keys if needed. Otherwise starts the carry-over.
     fn survey(&mut self, shared: &mut Shared, now: Now) {
         let prefixes = shared.config.prefixes.clone();
         let listed = |key: &&Arc<str>| prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()));
@@ -220,7 +219,7 @@ impl Pending {
         shared.publish();
     }
 
-    /// What the old primary does not have any more is not carried over.
+    /// Forgets keys that the old primary no longer has, so that they are not carried over.
     fn forget_gone(&self, shared: &mut Shared) {
         if let FlipStage::Surveys { doubtful, failed: false } = &self.stage {
             for key in doubtful {
@@ -241,8 +240,7 @@ impl Pending {
         shared.publish();
     }
 
-    /// Whether what had to go to the new primary is there. A busy node goes round a few times, and then swaps all the
-    /// same.
+    /// Returns whether the carry-over is complete. A busy node stops after `MAX_ROUNDS` rounds.
     fn is_through(&mut self, shared: &Shared) -> bool {
         let FlipStage::CarriesOver { round, up_to } = &mut self.stage else { return false };
         let outbox = &shared.durable.outbox[self.to.index()];

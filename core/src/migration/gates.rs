@@ -1,4 +1,4 @@
-//! Whether this node may leave its primary, and whether it could come back.
+//! Evaluates whether this node can safely flip, and whether it could roll back.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::kv::beacons::Arrival;
 
-/// The gate of a primary that takes no writes.
+/// The gate that closes when the primary rejects writes.
 const PRIMARY: &str = "primary";
 
-/// The gate of a gossip cluster that is too small.
+/// The gate that closes when the gossip cluster is too small.
 const MEMBERS: &str = "members";
 
-/// The gate of gossip that does not arrive.
+/// The gate that closes when gossip is slow or does not arrive.
 const PROPAGATION: &str = "propagation";
 
-/// Gossip that takes this long is in trouble, however long heartbeats may take.
+/// Upper limit on beacon delay, however long the heartbeat timeout is.
 const SLOWEST_BEACON: Duration = Duration::from_secs(5);
 
-/// How exactly it is known since when the way back is not open.
+/// Resolution of the time at which rollback was last safe.
 const NOTED_EVERY: Duration = Duration::from_millis(500);
 
 impl MultiCore {
-    /// The conditions for a flip to the store that is not primary, all of them, the fulfilled ones included.
+    /// Returns all gates for a flip to the secondary store, both open and closed.
     #[must_use]
     pub fn gates(&self, now: Now) -> Vec<Gate> {
         let shared = &self.shared;
@@ -53,20 +53,20 @@ impl MultiCore {
         gates
     }
 
-    /// The conditions that are not fulfilled, and for which a flip waits. A primary that takes no writes is left.
+    /// Returns the closed gates that block a flip. `primary` is excluded: a failing primary is a reason to flip.
     pub(super) fn closed_gates(&self, now: Now) -> Vec<Gate> {
         self.gates(now).into_iter().filter(|gate| !gate.open && gate.name != PRIMARY).collect()
     }
 
     fn members_gate(&self) -> Result<String, Objection> {
         let Some(members) = self.members else { return Err(Objection::MembersUnknown) };
-        // A ring of a prefix that many nodes share has no more instances than there are nodes.
+        // Even a ring that many nodes share has at most one instance per node.
         let instances = self.shared.durable.known_instances();
         let text = format!("{members} members for {instances} instances");
         if members * 100 >= instances * 95 { Ok(text) } else { Err(Objection::FewMembers { members, instances }) }
     }
 
-    /// Whether gossip is seen to arrive. Nothing is said where it is not measured, or there is nobody to hear of.
+    /// Checks gossip delay. Returns `None` if the delay is not measured or there are no other members.
     fn propagation_gate(&self) -> Option<Result<String, Objection>> {
         let Arrival { worst, silent, overdue } = self.arrival.filter(|_| self.members > Some(1))?;
         let limit_ms = millis(SLOWEST_BEACON.min(self.shared.config.heartbeat_timeout / 4));
@@ -74,18 +74,18 @@ impl MultiCore {
             None => Err(Objection::NoBeacon),
             Some(_) if overdue => Err(Objection::BeaconsOverdue { since_ms: millis(silent) }),
             Some(worst_ms) if worst_ms >= limit_ms => Err(Objection::SlowBeacons { worst_ms, limit_ms }),
-            Some(worst_ms) => Ok(format!("beacons take up to {worst_ms} ms, of at most {limit_ms} ms")),
+            Some(worst_ms) => Ok(format!("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")),
         })
     }
 
-    /// The way back to the store that was primary before.
+    /// Returns whether a rollback to the original primary is safe.
     #[must_use]
     pub fn rollback(&self, now: Now) -> Rollback {
         let shared = &self.shared;
         if shared.config.teardown || shared.given_up {
             return Rollback::Impossible;
         }
-        // Before the flip there is nothing to go back from; but into a store that takes no writes there will be no way.
+        // Before the flip, rollback is trivially safe, unless the original primary rejects writes.
         let refused = shared.refused(now).filter(|refused| refused.side == Side::A);
         let before = shared.durable.primary == Side::A;
         if refused.is_none() && (before || self.returnable(now)) {
@@ -95,7 +95,7 @@ impl MultiCore {
         Rollback::Stale { age_ms: millis(now.mono.saturating_duration_since(since)) }
     }
 
-    /// Whether the other store has everything: the gates but for what only a flip to gossip needs.
+    /// Returns whether the secondary has all the data: every gate is open except those about gossip or the primary.
     fn returnable(&self, now: Now) -> bool {
         self.gates(now)
             .iter()
@@ -103,7 +103,7 @@ impl MultiCore {
             .all(|gate| gate.open)
     }
 
-    /// Notes when the way back is open. Looks once in a while: it is shown in seconds.
+    /// Records the last time at which rollback was safe. Checks are throttled because the age is shown in seconds.
     pub(super) fn note_rollback(&mut self, now: Now) {
         let at = self.shared.durable.safe_at;
         let looked = at.is_some_and(|at| now.mono.saturating_duration_since(at) < NOTED_EVERY);
@@ -114,7 +114,7 @@ impl MultiCore {
 }
 
 fn outbox_gate(shared: &Shared, now: Now) -> Gate {
-    // A write that is on its way this very moment is no reason to wait.
+    // Writes that are merely in flight do not close the gate.
     let outbox = &shared.durable.outbox[shared.other().index()];
     let age = outbox.oldest().map_or(Duration::ZERO, |oldest| now.mono.saturating_duration_since(oldest));
     let store = shared.other_kind();
@@ -123,13 +123,13 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
     } else if outbox.len() == 0 {
         Ok("empty".to_owned())
     } else {
-        Ok(format!("{} keys are on their way to {store}", outbox.len()))
+        Ok(format!("{} keys are being sent to {store}", outbox.len()))
     };
     Gate::new("outbox", state)
 }
 
 fn lag_gate(shared: &Shared, now: Now) -> Gate {
     let (lag_ms, limit_ms) = (millis(shared.mirror_lag(now)), millis(shared.config.heartbeat_timeout / 4));
-    let text = format!("{lag_ms} ms, at most {limit_ms} ms");
+    let text = format!("{lag_ms} ms (limit {limit_ms} ms)");
     Gate::new("lag", if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })
 }

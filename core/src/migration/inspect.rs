@@ -1,11 +1,11 @@
-//! The state of a move, put together from what every machine says of itself.
+//! Assembles the migration status from the state machines.
 
 use super::core::MultiCore;
 use super::status::{MigrationStatus, ParitySummary, millis};
 use crate::clock::Now;
 
 impl MultiCore {
-    /// The state now.
+    /// Returns the current status.
     #[must_use]
     pub fn status(&self, now: Now) -> MigrationStatus {
         let (view, shared) = (self.view(), &self.shared);
@@ -45,7 +45,7 @@ impl MultiCore {
         }
     }
 
-    /// Keys that wait for a store.
+    /// Returns the number of keys with writes queued for a store.
     #[must_use]
     pub fn outbox_len(&self) -> usize {
         self.shared.durable.outbox_len()

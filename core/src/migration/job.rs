@@ -1,10 +1,10 @@
-//! Who asks the stores for what.
+//! Identifies each store request and the state machine that made it.
 
 use std::sync::Arc;
 
 use super::side::Side;
 
-/// A machine that asks. Those first for whose answers users or a flip wait.
+/// A state machine that makes store requests. Those that users or a flip wait for come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Asker {
     Restore,
@@ -18,36 +18,36 @@ pub(super) enum Asker {
 }
 
 impl Asker {
-    /// Most questions of it that are in flight at once.
+    /// Returns the maximum number of concurrent requests for this machine.
     pub(super) const fn limit(self) -> usize {
         match self {
             Self::Restore | Self::Backfill => 16,
             Self::Parity => 8,
             Self::Deletions | Self::Sizes | Self::AfterCrash => 4,
-            // One a prefix, and one a ring.
+            // Already bounded: one per prefix (`Flip`) or per ring (`Elsewhere`).
             Self::Flip | Self::Elsewhere => usize::MAX,
         }
     }
 
-    /// Whether it cannot go on without an answer. While a store is out of reach its questions are asked again, one at a
-    /// time and later and later. The others hear of the outage and do without.
+    /// Returns whether the machine's requests are retried during an outage, one at a time and with backoff. Other
+    /// machines receive the error and continue without the result.
     pub(super) const fn insists(self) -> bool {
         matches!(self, Self::Restore | Self::Backfill)
     }
 }
 
-/// What a question is about, for the machine that hears the answer. Of two that may be asked, the smaller one is first.
+/// The purpose of a request. Among ready requests, the smallest job is sent first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Job {
     Restore(RestoreJob),
-    /// Which keys the old primary has, under a prefix.
+    /// Lists the old primary's keys under a prefix.
     Flip(String),
-    /// Whether a key is there that was to be deleted.
+    /// Checks whether a key still exists after an unconfirmed delete.
     Deletions(Arc<str>),
     Backfill(BackfillJob),
     Parity(ParityJob),
     Sizes(SizesJob),
-    /// What the other store has of a ring.
+    /// Reads a ring from the secondary.
     Elsewhere(Arc<str>),
     AfterCrash(AfterCrashJob),
 }
@@ -67,43 +67,42 @@ impl Job {
     }
 }
 
-/// What a restore asks. What was begun is smaller, and so done first: otherwise all values would be held at once.
+/// A request of the restore. Later steps sort first, so that values are not all held in memory at once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RestoreJob {
-    /// Joining what the other store has under a key into the primary.
+    /// Merges the secondary's value into the primary.
     Write(Arc<str>),
-    /// What the other store has under a key.
+    /// Reads a key from the secondary.
     Read(Arc<str>),
-    /// Which keys the other store has.
+    /// Lists the secondary's keys.
     Keys(String),
-    /// Whether anything is alive in this key of the primary.
+    /// Checks whether a key in the primary has live entries.
     Own(Arc<str>),
-    /// Which keys the primary has.
+    /// Lists the primary's keys.
     OwnKeys(String),
 }
 
-/// What a backfill asks. The end of a key is smaller than its beginning, and so asked first: otherwise all values would
-/// be held at once.
+/// A request of the backfill. Later steps sort first, so that values are not all held in memory at once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BackfillJob {
-    /// What the other store has of a key.
+    /// Reads a key from the secondary.
     Check(Arc<str>),
-    /// What the primary has of it.
+    /// Reads a key from the primary.
     Read(Arc<str>),
-    /// Which keys the primary has under a prefix.
+    /// Lists the primary's keys under a prefix.
     List(String),
 }
 
-/// What a comparison asks.
+/// A request of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ParityJob {
-    /// Which keys a store has.
+    /// Lists a store's keys.
     List(Side, String),
-    /// What a store has of a key.
+    /// Reads a key from a store.
     Read(Reading, Arc<str>),
 }
 
-/// Which reading of a key. The later ones are smaller, and so asked first: what was begun is finished.
+/// One of a comparison's reads of a key. Later reads sort first, so that started keys are finished first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reading {
     LastAgain,
@@ -113,18 +112,18 @@ pub(super) enum Reading {
     First,
 }
 
-/// What the look at sizes asks the primary. Values before listings: what was begun is finished first.
+/// A request of the size check to the primary. Reads sort before listings, so that started work is finished first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SizesJob {
     Read(Arc<str>),
     List(String),
 }
 
-/// What is asked after a crash of the whole fleet with the mirror off.
+/// A request of the check after a fleet-wide crash with mirroring off.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum AfterCrashJob {
-    /// What the other store has of a key.
+    /// Reads a key from the secondary.
     Read(Arc<str>),
-    /// Which keys a store has.
+    /// Lists a store's keys.
     List(Side, String),
 }

@@ -1,6 +1,7 @@
-//! What this node knows: the join of everything that it handed to readers or acknowledged to writers, a key.
+//! Known values: for each key, the merge of everything this node delivered to readers or acknowledged to writers.
 //!
-//! Reads are joined with it, so that nobody sees less after a flip; and a flip brings it into the new primary.
+//! Reads are merged with the known value, so that no reader regresses after a flip. A flip also copies the known values
+//! to the new primary.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::kv::Value;
 use crate::ring::ahead;
 
 impl Shared {
-    /// A reader was handed this, read from that side.
+    /// Records a value that was read from `side` and delivered to a reader.
     pub(super) fn delivered(&mut self, key: &Arc<str>, side: Side, value: Option<Value>, now: Now) {
         let primary = self.durable.primary;
         let Some(value) = value else {
@@ -24,25 +25,25 @@ impl Shared {
         };
         let Some(new) = self.remember(key, &value, now) else { return };
         if side != primary {
-            // A reader saw this of the old primary after the flip: the new one must not fall behind it.
+            // A reader saw this in the old primary after the flip, so the new primary must catch up.
             self.enqueue(primary, key, &new, Reason::Owed, now);
         } else if let Some(to) = self.carrying {
             self.enqueue(to, key, &new, Reason::CarryOver, now);
         }
     }
 
-    /// What this node is bringing into its primary, and what a read there does not find yet.
+    /// Returns the key's writes that are still queued for the primary, which a read there would miss.
     pub(super) fn on_its_way(&self, key: &str, side: Side, now: Now) -> Option<Value> {
         let outbox = &self.durable.outbox[side.index()];
         if side == self.durable.primary && !outbox.deletes(key) { outbox.pending(key, now) } else { None }
     }
 
-    /// Joins into what is known of the key. Returns what was new.
+    /// Merges `value` into the key's known value. Returns the part that was new.
     pub(super) fn remember(&mut self, key: &Arc<str>, value: &Value, now: Now) -> Option<Value> {
-        // Also when it is nothing new: the key exists.
+        // Signal even if nothing is new, because the key is now known to exist.
         self.signal(Signal::Heard(key.clone()));
         if !self.durable.known.contains_key(key) {
-            // A flip must know of it before it begins.
+            // Record unstorable keys now, so that they block a later flip.
             for side in [Side::A, Side::B] {
                 self.is_unfit(side, key);
             }
@@ -59,7 +60,7 @@ impl Shared {
         Some(new)
     }
 
-    /// The primary does not have the key (any more). Returns whether something was known of it.
+    /// Forgets a key that is absent from the primary. Returns whether it was known.
     pub(super) fn forget(&mut self, key: &Arc<str>) -> bool {
         if let Some(to) = self.carrying {
             self.durable.outbox[to.index()].drop_carry_over(Some(key));
@@ -68,14 +69,14 @@ impl Shared {
         self.durable.known.remove(key).is_some()
     }
 
-    /// Somebody here deleted the key, and it is gone for certain.
+    /// Forgets a key after a confirmed local delete.
     pub(super) fn forget_deleted(&mut self, key: &Arc<str>) {
         self.no_longer_unfit(key);
         self.durable.known.remove(key);
         self.signal(Signal::Deleted(key.clone()));
     }
 
-    /// Forgets old tombstones of what is known.
+    /// Periodically removes expired tombstones from the known values.
     pub(super) fn prune(&mut self, now: Now) {
         let (ttl, durable) = (self.config.tombstone_ttl, &mut self.durable);
         if now.mono.saturating_duration_since(self.pruned) < PRUNE_EVERY {

@@ -1,4 +1,4 @@
-//! What each of the two stores can hold, computed without asking it: how large values may be, and which keys.
+//! Checks of each store's value size and key name limits. They make no requests.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,16 +8,17 @@ use crate::kv::{Value, ValueSize};
 
 type Measure = dyn Fn(Side, &str, &Value) -> Option<ValueSize> + Send + Sync;
 
-/// Computes how large a value would be in the store of a side. Asks no store.
+/// Computes a value's encoded size in either store, without contacting the store.
 #[derive(Clone)]
 pub struct Sizer {
-    /// Whether the store of this side has a limit at all.
+    /// Whether each side has a size limit.
     pub(super) limited: [bool; 2],
     pub(super) measure: Arc<Measure>,
 }
 
 impl Sizer {
-    /// A sizer for two stores, which says of each whether it has a limit, and computes sizes for those that have one.
+    /// Creates a sizer. `limited` says whether sides A and B have a size limit, and `measure` computes sizes for those
+    /// that do.
     pub fn new(
         limited: [bool; 2],
         measure: impl Fn(Side, &str, &Value) -> Option<ValueSize> + Send + Sync + 'static,
@@ -27,7 +28,7 @@ impl Sizer {
 }
 
 impl Default for Sizer {
-    /// No store has a limit.
+    /// Returns a sizer with no limits.
     fn default() -> Self {
         Self::new([false, false], |_, _, _| None)
     }
@@ -41,24 +42,25 @@ impl fmt::Debug for Sizer {
 
 type Refusal = dyn Fn(Side, &str) -> Option<String> + Send + Sync;
 
-/// Says why the store of a side can never hold a key. Asks no store; what a store has answered before may count.
+/// Checks whether a store can hold a key, without contacting the store. The check may use the store's earlier
+/// responses.
 #[derive(Clone)]
 pub struct KeyCheck(Arc<Refusal>);
 
 impl KeyCheck {
-    /// A check by this function.
+    /// Creates a check from a function that returns why a side cannot hold a key, or `None` if it can.
     pub fn new(ask: impl Fn(Side, &str) -> Option<String> + Send + Sync + 'static) -> Self {
         Self(Arc::new(ask))
     }
 
-    /// Why the store of this side can never hold the key.
+    /// Returns why `side` can never hold `key`, or `None` if it can.
     pub(super) fn refusal(&self, side: Side, key: &str) -> Option<String> {
         (self.0)(side, key)
     }
 }
 
 impl Default for KeyCheck {
-    /// Every store holds every key.
+    /// Returns a check that accepts every key.
     fn default() -> Self {
         Self::new(|_, _| None)
     }

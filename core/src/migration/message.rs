@@ -1,4 +1,4 @@
-//! What goes into the core and what comes out of it. All of it is plain data.
+//! The core's inputs and outputs, all of which are plain data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,21 +11,21 @@ use super::view::View;
 use crate::kv::beacons::Arrival;
 use crate::kv::{StoreError, Value};
 
-/// Names an operation of a user. Chosen by the actor; never used twice, also not after [`super::MultiCore::resume`]:
-/// intents of an earlier life may still be under way.
+/// The ID of a user operation, chosen by the actor. It must never be reused, even after [`super::MultiCore::resume`],
+/// because intents from before the restart may still be in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OpId(pub u64);
 
-/// Names a background task. Chosen by the core; never used twice, also not after [`super::MultiCore::resume`].
+/// The ID of a background task, chosen by the core. It is never reused, even after [`super::MultiCore::resume`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TaskId(pub u64);
 
-/// What a user wants. The callback of a compare-and-swap stays with the actor.
+/// The kind of a user operation. The callback of a compare-and-swap stays with the actor.
 #[derive(Clone, Debug)]
 pub enum OpKind {
     /// Compare-and-swap.
     Cas,
-    /// Join this value.
+    /// Merge this value into the key.
     Join(Value),
     /// Delete the key.
     Delete,
@@ -35,145 +35,145 @@ pub enum OpKind {
     List,
 }
 
-/// What an operation did on the store that it ran on.
+/// The effect of a successful operation on the store where it ran.
 #[derive(Clone, Debug)]
 pub enum OpEffect {
     /// The store acknowledged a write of this δ.
     Written(Value),
-    /// The store was left as it was: success.
+    /// The operation succeeded without changing the store.
     Unchanged,
-    /// The store acknowledged that the key is gone.
+    /// The store acknowledged the delete.
     Deleted,
-    /// It was a read. What was read goes in separately, as [`Input::Delivered`].
+    /// The operation was a read. Its value is reported separately, as [`Input::Delivered`].
     Read,
 }
 
-/// What a task brought back.
+/// The result of a successful task.
 #[derive(Clone, Debug)]
 pub enum TaskResult {
     /// A join or a delete was acknowledged.
     Done,
-    /// The value of the key, or `None` when the store does not have it.
+    /// The key's value, or `None` if the key does not exist.
     Value(Option<Value>),
     /// The keys under the prefix.
     Keys(Vec<String>),
-    /// Whether the key is there.
+    /// Whether the key exists.
     Exists(bool),
 }
 
-/// Something happened.
+/// An event for the core to process.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time passed; due at [`super::MultiCore::next_deadline`].
+    /// The time returned by [`super::MultiCore::next_deadline`] was reached.
     Tick,
-    /// A runtime configuration arrived (the first one, a change, or the same again).
+    /// A runtime configuration arrived. It may be the first, a changed one or a repeat.
     Runtime(RuntimeMulti),
-    /// A runtime configuration was unreadable or named a store that does not exist. Nothing changes, and a node that
-    /// waits for its first one goes on waiting: this one did not say where the primary is.
+    /// A runtime configuration was unreadable or named an unknown store. Nothing changes. A node that is waiting for
+    /// its first configuration keeps waiting, because it still does not know the primary.
     RuntimeInvalid(String),
-    /// A user's operation.
+    /// A user started an operation.
     Op {
-        /// Its name.
+        /// The operation's ID.
         id: OpId,
-        /// The key, or for a list the prefix.
+        /// The key, or the prefix for a listing.
         key: Arc<str>,
-        /// What to do.
+        /// The kind of operation.
         kind: OpKind,
     },
-    /// The caller went away and the actor dropped the operation's future. A write may have happened.
+    /// The caller cancelled the operation and the actor dropped its future. A write may still have been applied.
     OpDropped {
-        /// Which operation.
+        /// The operation's ID.
         id: OpId,
     },
-    /// The callback of a running compare-and-swap produced δ and the store has not answered yet. Sent again for every
-    /// further attempt of the same run; the last one counts. Recorded, so that nothing is lost if the actor or the
-    /// store dies now.
+    /// A compare-and-swap callback produced a δ that the store has not acknowledged yet. The core records it so that it
+    /// survives a failure of the actor or the store. Each retry sends a new intent, which replaces the previous one.
     Intent {
-        /// Which operation.
+        /// The operation's ID.
         id: OpId,
-        /// What it is about to change, against the value that the callback was given.
+        /// The change, relative to the value passed to the callback.
         delta: Value,
     },
-    /// A run that [`Output::RunOp`] asked for has ended.
+    /// A run requested by [`Output::RunOp`] finished.
     OpDone {
-        /// Which operation.
+        /// The operation's ID.
         id: OpId,
-        /// Where it ran.
+        /// The side where it ran.
         side: Side,
-        /// How it ended there.
+        /// The result on that side.
         result: Result<OpEffect, StoreError>,
     },
-    /// The answer to [`Output::RunOpOnLast`]: the δ of the callback, or `None` when it kept or aborted.
+    /// The response to [`Output::RunOpOnLast`].
     OpOnLastDone {
-        /// Which operation.
+        /// The operation's ID.
         id: OpId,
-        /// What it would have changed.
+        /// The callback's δ, or `None` if it kept the value or aborted.
         delta: Option<Value>,
     },
-    /// A task ended. An attempt that exceeded the mirror timeout ends as [`StoreError::Timeout`].
+    /// A task finished. An attempt that exceeds the mirror timeout fails with [`StoreError::Timeout`].
     TaskDone {
-        /// Which task.
+        /// The task's ID.
         id: TaskId,
-        /// How.
+        /// The task's result.
         result: Result<TaskResult, StoreError>,
     },
-    /// A watch or a read hands this to a user. `None`: it reported the key as deleted.
+    /// A watch or read delivered a value to a user.
     Delivered {
         /// The key.
         key: Arc<str>,
         /// The side that it was read from.
         side: Side,
-        /// The value.
+        /// The value, or `None` if the key was reported as deleted.
         value: Option<Value>,
     },
-    /// Somebody wants the stores compared thoroughly. Ends in [`Output::Parity`].
+    /// A caller requested a thorough comparison of the stores. The result is an [`Output::Parity`].
     ParityAsked {
-        /// Chosen by the actor.
+        /// The request's ID, chosen by the actor.
         id: u64,
     },
-    /// The keys that are ours are under these prefixes now: a codec was registered.
+    /// The key prefixes to migrate changed because a codec was registered.
     Prefixes(Vec<String>),
-    /// Somebody says that what the other store has and the primary lacks is ours: it is joined into the primary.
+    /// An operator requested a restore, which merges the secondary's data into the primary.
     RestoreAsked,
-    /// How many members of the gossip cluster are alive, this node included.
+    /// The number of live gossip members, including this node.
     Members(usize),
-    /// How gossip arrives at this node, while that is measured.
+    /// The gossip delay at this node, or `None` if it is not measured.
     Arrival(Option<Arrival>),
-    /// Send what waits in the outbox, for at most this long.
+    /// Drain the outbox and shut down.
     Shutdown {
-        /// The limit.
+        /// The maximum time to spend draining.
         drain: Duration,
     },
 }
 
-/// How an operation ends for its caller.
+/// The outcome of an operation for its caller.
 #[derive(Clone, Debug)]
 pub enum Verdict {
-    /// Success, with the result of the last run.
+    /// The operation succeeded. The caller gets the result of the last run.
     Done,
-    /// Failure.
+    /// The operation failed with this error.
     Failed(StoreError),
 }
 
-/// Work in the background.
+/// A background request to one store.
 #[derive(Clone, Debug)]
 pub enum Task {
-    /// Join `delta` into the key. Where it is not there, it is created only if the other side has it, asked now;
-    /// when that does not have it either, the task ends as [`StoreError::Absent`] and nothing is written, and likewise
-    /// when the other side cannot be asked and this one remembers that the key was deleted (then as the error of that
-    /// question).
+    /// Merge `delta` into the key.
+    ///
+    /// An absent key is created only if a fresh check finds it in the other store. If neither store has it, nothing is
+    /// written and the task fails with [`StoreError::Absent`]. If the check fails and this store remembers deleting the
+    /// key, nothing is written and the task fails with the check's error.
     Join {
         /// The key.
         key: Arc<str>,
-        /// What to join.
+        /// The change to merge.
         delta: Value,
     },
-    /// Join `value` into the key, also where it is not there; but not where the store remembers that it was deleted:
-    /// then the task ends as [`StoreError::Absent`].
+    /// Merge `value` into the key, creating the key if necessary. Fails with [`StoreError::Absent`] if the store
+    /// remembers deleting the key.
     Restore {
         /// The key.
         key: Arc<str>,
-        /// What to join.
+        /// The value to merge.
         value: Value,
     },
     /// Delete the key.
@@ -181,69 +181,69 @@ pub enum Task {
         /// The key.
         key: Arc<str>,
     },
-    /// Read the key, as a write would find it: not from a server that may be behind, nor before a node that gossips has
-    /// joined.
+    /// Read the key with the consistency of a write: not from a possibly stale server, and not before a gossip node has
+    /// joined its cluster.
     Get {
         /// The key.
         key: Arc<str>,
     },
-    /// Find out whether the key is there, as a write would: a server that is behind must not answer this.
+    /// Check whether the key exists, with the consistency of a write. A possibly stale server must not serve this.
     Exists {
         /// The key.
         key: Arc<str>,
     },
-    /// List the keys under a prefix, asked as [`Task::Get`] asks.
+    /// List the keys under a prefix, with the same consistency as [`Task::Get`].
     List {
         /// The prefix.
         prefix: String,
     },
 }
 
-/// Something for the actor to do, in this order.
+/// An action for the actor. Actions must be executed in order.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Run the operation on this side. When the operation runs elsewhere already, that run is dropped and not reported.
+    /// Run the operation on `side`. If it is already running on the other side, drop that run without reporting it.
     RunOp {
-        /// Which operation.
+        /// The operation's ID.
         id: OpId,
-        /// Where.
+        /// The side to run it on.
         side: Side,
     },
-    /// The primary could not be read: run the callback once on the last value known, so that heartbeats go on into the
-    /// other store. Touches no store. Answer with exactly one [`Input::OpOnLastDone`].
+    /// Run the callback once on the last known value, without contacting a store. Used when the primary cannot be read,
+    /// so that heartbeats still reach the secondary. Respond with exactly one [`Input::OpOnLastDone`].
     RunOpOnLast {
-        /// Which operation.
+        /// The operation's ID.
         id: OpId,
-        /// What to give to the callback.
+        /// The value to pass to the callback.
         base: Option<Value>,
     },
-    /// Answer the caller.
+    /// Complete the operation for its caller.
     Reply {
-        /// Which operation.
+        /// The operation's ID.
         id: OpId,
-        /// With what.
+        /// The outcome.
         verdict: Verdict,
     },
-    /// Work in the background on one side, each attempt limited by the mirror timeout.
+    /// Run a background task, limiting each attempt to the mirror timeout.
     Task {
-        /// Its name.
+        /// The task's ID.
         id: TaskId,
-        /// Where.
+        /// The side to run it on.
         side: Side,
-        /// What.
+        /// The request.
         task: Task,
     },
-    /// Publish this; when the generation grew, re-home every watch.
+    /// Publish this view. If its generation increased, reopen every watch on the new primary.
     View(View),
-    /// The stores were compared for those who asked, or could not be read.
+    /// A requested comparison finished or failed.
     Parity {
-        /// Who asked.
+        /// The IDs from [`Input::ParityAsked`] that this result answers.
         ids: Vec<u64>,
-        /// How the stores compare, or why that is not known.
+        /// The report, or an error message.
         result: Result<Arc<ParityReport>, String>,
     },
-    /// For logs and subscribers.
+    /// Log this event and send it to subscribers.
     Event(MigrationEvent),
-    /// The shutdown is through; nothing follows.
+    /// The shutdown is complete. No further work follows.
     Drained,
 }

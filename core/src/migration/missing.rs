@@ -1,34 +1,33 @@
-//! What one store misses of what the other one holds, and whether anybody could see that.
+//! Computes the data that one store lacks, and whether readers could notice.
 //!
-//! A store need not keep all that it takes: gossip drops tombstones of entries after a while, Consul and etcd write
-//! none when they are set so, and a key whose value is empty exists in one kind of store and not in another. Whoever
-//! waited for such things to arrive would wait for ever. So a tombstone counts only where it would hide an entry that
-//! is alive there, and a value in which nothing is alive counts as much as none.
+//! Stores do not keep everything that they accept. Gossip expires entry tombstones, Consul and etcd may be configured
+//! to write none, and only some stores keep a key whose value is empty. Waiting for such data would never end. A
+//! tombstone therefore counts only if it would remove a live entry, and a value without live entries counts as absent.
 
 use std::collections::BTreeSet;
 
 use crate::clock::Now;
 use crate::kv::Value;
 
-/// What is missing in a store.
+/// The data that a store lacks for one key.
 #[derive(Clone, Debug)]
 pub(super) struct Missing {
-    /// What joining would change there, old tombstones included.
+    /// The change that a merge would make, including old tombstones.
     pub(super) delta: Value,
-    /// The entries of it that readers of that store would see come, change or go. Empty: nobody would see anything.
+    /// The entries that the store's readers would see added, changed or removed. Empty if the change is invisible.
     pub(super) seen: BTreeSet<String>,
 }
 
-/// What a store that has `found` misses of `wanted`, or `None` when there is nothing to join: it has everything, or it
-/// has nothing and there is nothing alive to be had.
+/// Returns the part of `wanted` that is missing from `found`. Returns `None` if nothing is missing, or if the key is
+/// absent and `wanted` has no live entries.
 pub(super) fn missing(found: Option<&Value>, wanted: &Value, now: Now) -> Option<Missing> {
-    // Nobody takes over what is dated ahead; a comparison of rings names it.
+    // Entries with future timestamps are never copied. The ring comparison reports them.
     let wanted = &crate::ring::ahead::without(wanted, now);
     let all = || Missing { delta: wanted.clone(), seen: alive(wanted) };
     let Some(found) = found else { return Some(all()).filter(|missing| !missing.seen.is_empty()) };
     let delta = match crate::ring::ahead::join(found, wanted, now) {
         Ok(joined) => joined.change?,
-        // Of two types, which a codec rules out, the primary's is the one that readers see.
+        // The types differ, which a codec should prevent. Prefer the primary's, which readers see.
         Err(_) => return Some(all()),
     };
     let (mut seen, alive_there) = (alive(&delta), alive(found));
@@ -36,12 +35,12 @@ pub(super) fn missing(found: Option<&Value>, wanted: &Value, now: Now) -> Option
     Some(Missing { delta, seen })
 }
 
-/// Whether a store that holds this has something that readers could see.
+/// Returns whether the value has any live entries.
 pub(super) fn lives(value: Option<&Value>) -> bool {
     value.is_some_and(|value| !alive(value).is_empty())
 }
 
-/// Names of the entries that are no tombstones.
+/// Returns the names of the entries that are not tombstones.
 fn alive(value: &Value) -> BTreeSet<String> {
     value.without_tombstones(None).0.content().into_iter().collect()
 }

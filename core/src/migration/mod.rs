@@ -1,50 +1,60 @@
-//! The multi store: a fleet moves its ring from one store to another while every node keeps serving.
+//! The multi store, which moves a ring from one store to another while every node keeps serving.
 //!
-//! Two stores hold replicas of the same mergeable values. The multi store reads one of them, the primary, and writes
-//! what each operation *changed* (δ) into the other one too, by joining: never by overwriting, and never removing what
-//! merely is not there. So any mix of nodes, some reading the old store and some the new one, converges.
+//! Two stores hold replicas of the same mergeable values. The multi store reads one of them, the primary, and mirrors
+//! the change (δ) made by each operation to the other, the secondary. Mirroring always merges (joins). It never
+//! overwrites, and it never removes an entry merely because the other store lacks it. Any mix of nodes that read the
+//! old store and nodes that read the new one therefore converges.
 //!
-//! This is the part that decides; it touches no store. An actor feeds it [`Input`]s and carries out [`Output`]s:
+//! This module holds the logic and performs no I/O. An actor feeds it [`Input`]s and executes its [`Output`]s:
 //!
 //! ```text
 //! Op ──► RunOp(primary) ──► Intent(δ) ──► OpDone(Written δ) ──► Reply, and at the same time
-//!                                                               outbox[other] ⊔= δ ──► Task Join(δ), for ever
-//! Runtime(primary: other) ──► Task Join(all that is known) into it ──► View(generation + 1)
+//!                                                               outbox[other] ⊔= δ ──► Task Join(δ), with retries
+//! Runtime(primary: other) ──► Task Join(all known values) into it ──► View(generation + 1)
 //! ```
 //!
-//! # Layout [`MultiCore`] (`core`) owns the machines. It hands them what happened, and says in which order they work;
-//! `direction` is what it does when another store becomes primary or the mirror is switched. It lends them `shared`,
-//! with what is `known` to readers and writers, what is `durable`, and the one queue of questions to the stores
-//! (`requests`, `job`).
+//! # Layout
 //!
-//! Each machine is one file with its state, and knows no other machine:
-//! - `ops`: operations of users · `delivery`, `outbox`: what still has to go to a store, one entry a key
-//! - `flip`: changing the primary · `backfill`: copying what nobody writes · `parity`: comparing the stores
-//! - `restore`: a node that starts on an empty gossip store takes what the other one has
-//! - `after_crash`: the same with the mirror off: what the other store has is reported, and not taken
-//! - `deletions`: unconfirmed deletes · `sizes`: whether every value fits the other store
-//! - `elsewhere`: a fleet that goes by the other store · `reporter`: phase, gates and outbox, reported when they change
+//! [`MultiCore`] (`core`) owns a set of state machines, routes inputs to them and runs them in a fixed order.
+//! `direction` handles flips and mirror switches. The machines share `shared`, which holds the values `known` to
+//! readers and writers, the `durable` state, and one queue of store requests (`requests`, `job`).
 //!
-//! What they have in common:
-//! - `missing`: what one store has and the other has not · `unfit`: keys that a store can never hold
-//! - `refused`: a primary that takes no writes · `limits`: what the stores can hold
-//! - `policy`: the decisions that tests replace by wrong ones · `values`, `backoff`: small tools
+//! Each state machine owns its state and does not call the others:
+//! - `ops`: runs user operations
+//! - `outbox`, `delivery`: queue and send pending writes, one entry per key
+//! - `flip`: changes the primary
+//! - `backfill`: copies existing keys to the secondary
+//! - `parity`: compares the stores
+//! - `restore`: fills an empty gossip store from the secondary at startup
+//! - `after_crash`: with mirroring off, reports that data instead of restoring it
+//! - `deletions`: resolves deletes whose outcome is unknown
+//! - `sizes`: checks that every value fits the secondary
+//! - `elsewhere`: detects that the rest of the fleet uses the secondary
+//! - `reporter`: emits events when the phase, gates or outbox change
 //!
-//! What others see:
-//! - `config`, `side`, `message`, `event`, `view`, `status`, `comparison`: plain data
-//! - `gates`: whether a flip is safe, and the way back · `inspect`, `troubles`: the state of a move, and what is wrong
-//! - `read`: [`WatchJoin`], which keeps a watch from going back in time
+//! Shared helpers:
+//! - `missing`: computes the data that one store lacks
+//! - `limits`, `unfit`: size and key limits, and the keys that a store can never hold
+//! - `refused`: detects a primary that rejects writes
+//! - `policy`: decisions that tests replace with faulty ones
+//! - `values`, `backoff`: merging and retry delays
 //!
-//! # What is promised
-//! - Every acknowledged δ is in the primary, in the other store or in the outbox at any time; with mirroring on it ends
-//!   up in both stores.
-//! - What the other store loses again (it was set back, or somebody overwrote it) is copied from the primary again: of
-//!   the keys that this node has read, watched or written, by itself; of all keys after a thorough comparison.
-//! - No reader of this node sees an older value after a flip than before it.
-//! - The other store, slow or dead, never delays or fails a write; a dead primary does not keep writes from the other
-//!   store while mirroring is on (the caller gets the primary's error, and should expect the write to appear). What a
-//!   primary that is well refused for certain, as too large or not allowed, appears nowhere; but for rings, whose
-//!   heartbeats go on.
+//! Public API:
+//! - `config`, `side`, `message`, `event`, `view`, `status`, `comparison`, `objection`: plain data
+//! - `gates`: whether a flip or rollback is safe
+//! - `inspect`, `troubles`: the migration's status and problems
+//! - `read`: [`WatchJoin`], which keeps watches monotonic
+//!
+//! # Guarantees
+//! - Every acknowledged δ is always in the primary, the secondary or the outbox. With mirroring on, it eventually
+//!   reaches both stores.
+//! - Data that the secondary loses (through a snapshot restore or an overwrite) is copied from the primary again. This
+//!   is automatic for keys that this node has read, watched or written. A thorough comparison covers all keys.
+//! - No reader on this node sees an older value after a flip than before it.
+//! - A slow or dead secondary never delays or fails a write.
+//! - With mirroring on, writes still reach the secondary while the primary is down. The caller gets the primary's error
+//!   and should expect the write to appear. A write that a healthy primary definitely rejected (too large or not
+//!   permitted) appears in neither store, except for rings, whose heartbeats continue.
 //! - No operation hangs because of a flip.
 
 mod after_crash;

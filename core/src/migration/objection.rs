@@ -1,155 +1,159 @@
-//! Why a gate is closed: a code with figures. Whoever judges a gate returns one of these, and has no words of its own
-//! for it.
+//! Reasons for a closed gate. Gate checks return an `Objection`, and its message is defined only here.
 
 use serde::{Deserialize, Serialize};
 
 use crate::kv::StoreKind;
 
-/// Why a gate is closed. In JSON the variant is `code`, in snake case, beside its figures; `Display` has the words.
+/// The reason why a gate is closed: a blocker for the next migration step.
 ///
-/// Fields that end in `_ms` are milliseconds, `moved_ppm` is the millionths of the ring whose first owner a flip would
-/// change, and `such_as` names the first few of what is counted.
+/// In JSON, `code` holds the variant name in snake case, next to the variant's fields. `Display` gives the message.
+///
+/// Fields ending in `_ms` are milliseconds. `moved_ppm` is the share of the token space, in parts per million, whose
+/// first owner a flip would change. `such_as` lists the first few of the counted items.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "code", rename_all = "snake_case")]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "the words of each variant say what its fields are")]
+#[allow(missing_docs, reason = "each variant's message explains its fields")]
 pub enum Objection {
-    /// Gate `mirror`.
+    /// Gate `mirror`: writes are not mirrored to the secondary store.
     #[error("mirroring is off")]
     MirrorOff,
-    /// Gate `keys`.
-    #[error("{store} can never hold {keys} keys: {such_as}; delete them, or write them under other names")]
+    /// Gate `keys`: the secondary store cannot hold some key names.
+    #[error("{store} cannot store {keys} keys: {such_as}; delete or rename them")]
     UnfitKeys { store: StoreKind, keys: usize, such_as: String },
-    /// Gate `size`.
+    /// Gate `size`: some values exceed the secondary store's size limit.
     #[error(
-        "{} too large for {store}: {such_as}; make {} smaller (fewer tokens or instances), or delete what nobody needs",
+        "{} too large for {store}: {such_as}; make {} smaller (fewer tokens or instances), or delete unused keys",
         values_are(*.values), if *.values == 1 { "it" } else { "them" }
     )]
     TooLarge { store: StoreKind, values: usize, such_as: String },
-    /// Gate `size`.
+    /// Gate `size`: the size check has not finished, or it failed.
     #[error(
         "it is not known {}whether all values fit {store}{}", if Option::is_none(.error) { "yet " } else { "" },
         behind(": ", .error)
     )]
     SizesUnknown { store: StoreKind, error: Option<String> },
-    /// Gate `backfill`.
-    #[error("the backfill of {store} runs: {done} of {keys} keys{}", behind("; it waits for ", .waits_for))]
+    /// Gate `backfill`: the backfill is still running.
+    #[error("the backfill of {store} is running: {done} of {keys} keys copied{}", behind("; blocked by ", .waits_for))]
     BackfillRuns { store: StoreKind, done: usize, keys: usize, waits_for: Option<String> },
-    /// Gate `backfill`.
+    /// Gate `backfill`: the backfill skipped oversized values.
     #[error("the backfill is not verified: {keys} keys are too large for {store}")]
     BackfillLeftOut { store: StoreKind, keys: usize },
-    /// Gate `backfill`.
+    /// Gate `backfill`: no verified backfill has completed.
     #[error("the backfill is not verified")]
     BackfillNotVerified,
-    /// Gate `outbox`.
-    #[error("{keys} keys wait for {store}, the oldest for {} s", .oldest_ms / 1000)]
+    /// Gate `outbox`: writes have been queued for longer than the mirror timeout.
+    #[error("{keys} keys are queued for {store}, the oldest for {} s", .oldest_ms / 1000)]
     OutboxWaits { store: StoreKind, keys: usize, oldest_ms: u64 },
-    /// Gate `lag`.
-    #[error("the mirror lags by {lag_ms} ms, at most {limit_ms} ms")]
+    /// Gate `lag`: mirrored writes arrive too late.
+    #[error("the mirror lags by {lag_ms} ms (limit {limit_ms} ms)")]
     MirrorLags { lag_ms: u64, limit_ms: u64 },
-    /// Gate `parity`. No age: they never were.
+    /// Gate `parity`: there is no recent comparison. `age_ms` is `None` if there is none at all.
     #[error(
-        "the stores were not compared {}{}", if Option::is_some(.age_ms) { "lately" } else { "yet" },
+        "the stores have not been compared {}{}", if Option::is_some(.age_ms) { "recently" } else { "yet" },
         behind(": ", .error)
     )]
     NotCompared { age_ms: Option<u64>, error: Option<String> },
-    /// Gate `parity`.
+    /// Gate `parity`: some keys cannot be read.
     #[error(
-        "{keys} keys cannot be read in one of the stores, such as {such_as:?}: mend or delete them, or see to the \
-         rights"
+        "{keys} keys cannot be read in one of the stores, such as {such_as:?}: repair or delete them, or check the \
+         store's permissions"
     )]
     Unreadable { keys: usize, such_as: String },
-    /// Gate `parity`.
+    /// Gate `parity`: the secondary store is missing data. `dated_ahead` lists instances with future timestamps.
     #[error(
-        "{store} lacks {keys} keys, {instances} instances, something of {values} other values: {}{}",
+        "{store} is missing {keys} keys, {instances} instances and parts of {values} other values: {}{}",
         would_move(*.moved_ppm), not_brought_over(.dated_ahead)
     )]
     Missing { store: StoreKind, keys: usize, instances: usize, values: usize, moved_ppm: u32, dated_ahead: Vec<String> },
-    /// Gate `parity`.
+    /// Gate `parity`: some keys exist only in the secondary store.
     #[error(
-        "{store} has {keys} keys that {primary} has not ({such_as}): {}. If they are ours, take them over with \
-         `annulus migrate restore`; if nobody needs them, delete them", would_move(*.moved_ppm)
+        "{store} has {keys} keys that {primary} lacks ({such_as}): {}. If they belong to this cluster, copy them with \
+         `annulus migrate restore`; if they are unused, delete them", would_move(*.moved_ppm)
     )]
     ExtraKeys { store: StoreKind, primary: StoreKind, keys: usize, such_as: String, moved_ppm: u32 },
-    /// Gate `parity`.
+    /// Gate `parity`: some instances exist only in the secondary store.
     #[error(
-        "{store} has {instances} instances that {primary} has not ({such_as}): a flip would give them a part of the \
-         ring, {}. Are they of another cluster? `annulus ring forget` removes them there; if they are ours, \
-         `annulus migrate restore` takes them over", would_move(*.moved_ppm)
+        "{store} has {instances} instances that {primary} lacks ({such_as}): a flip would give them a part of the \
+         ring, and {}. If they belong to another cluster, remove them from that store with `annulus ring forget`; \
+         otherwise copy them with `annulus migrate restore`", would_move(*.moved_ppm)
     )]
     ExtraInstances { store: StoreKind, primary: StoreKind, instances: usize, such_as: String, moved_ppm: u32 },
-    /// Gate `parity`.
-    #[error("{store} says something else than {primary}, for {} s now: {}", .since_ms / 1000, would_move(*.moved_ppm))]
+    /// Gate `parity`: the stores disagree about token ownership.
+    #[error("{store} and {primary} have disagreed on owners for {} s: {}", .since_ms / 1000, would_move(*.moved_ppm))]
     OwnersDiffer { store: StoreKind, primary: StoreKind, since_ms: u64, moved_ppm: u32 },
-    /// Gate `parity`.
-    #[error("what only {store} has is not in {primary} yet, {joined} of {keys} keys{}", behind(": ", .error))]
+    /// Gate `parity`: a restore from the secondary store is in progress.
+    #[error("restoring from {store} into {primary}: {joined} of {keys} keys copied{}", behind(": ", .error))]
     RestoreRuns { store: StoreKind, primary: StoreKind, joined: usize, keys: usize, error: Option<String> },
-    /// Gate `primary`.
+    /// Gate `primary`: the primary store rejects this node's ring writes.
     #[error(
-        "{store} has not taken what this node writes into its rings for {} s: {error}. A flip does not wait for this \
-         gate, but there would be no way back into {store}", .since_ms / 1000
+        "this node's ring writes to {store} have been failing for {} s: {error}. This gate does not block a flip, but \
+         a rollback to {store} would not be possible", .since_ms / 1000
     )]
     WritesRefused { store: StoreKind, since_ms: u64, error: String },
-    /// Gate `members`.
-    #[error("the members are not known yet")]
+    /// Gate `members`: the size of the gossip cluster is not known yet.
+    #[error("the gossip members are not known yet")]
     MembersUnknown,
-    /// Gate `members`.
+    /// Gate `members`: the live members number less than 95 % of the largest ring's instances.
     #[error("only {members} members for {instances} instances")]
     FewMembers { members: usize, instances: usize },
-    /// Gate `propagation`.
-    #[error("no beacon of another node has come yet")]
+    /// Gate `propagation`: no beacon has arrived. Beacons are messages that measure gossip delay.
+    #[error("no gossip beacon has arrived from another node yet")]
     NoBeacon,
-    /// Gate `propagation`.
-    #[error("no beacon of another node has come for {} s", .since_ms / 1000)]
+    /// Gate `propagation`: beacons have stopped arriving.
+    #[error("no gossip beacon has arrived from another node for {} s", .since_ms / 1000)]
     BeaconsOverdue { since_ms: u64 },
-    /// Gate `propagation`.
-    #[error("beacons take up to {worst_ms} ms, of at most {limit_ms} ms")]
+    /// Gate `propagation`: beacons arrive too slowly.
+    #[error("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")]
     SlowBeacons { worst_ms: u64, limit_ms: u64 },
-    /// Gate `ready`.
+    /// Gate `ready`: the node is not ready to serve.
     #[error("{problem}")]
     NotReady { problem: String },
-    /// Gate `rollback`. No age: it is not known since when.
-    #[error("the old store lacks something{} (`annulus problems` there says why)", behind(", for ", &Option::map(*.age_ms, seconds)))]
-    NoWayBack { age_ms: Option<u64> },
-    /// Gate `islands`.
+    /// Gate `rollback`: the old store is missing data. `age_ms` is `None` if the duration is unknown.
     #[error(
-        "{instances} instances write heartbeats into ring {ring} and are not in this node's gossip cluster: {such_as}"
+        "the old store is missing data{} (run `annulus problems` on that node for details)",
+        behind(", for ", &Option::map(*.age_ms, seconds))
+    )]
+    NoWayBack { age_ms: Option<u64> },
+    /// Gate `islands`: some live instances are outside this node's gossip cluster.
+    #[error(
+        "{instances} instances write heartbeats to ring {ring} but are not in this node's gossip cluster: {such_as}"
     )]
     Islands { ring: String, instances: usize, such_as: String },
-    /// Gate `steady`.
+    /// Gate `steady`: the ring changed recently.
     #[error(
         "ring {ring} has changed, or this node has started, within the last {} (migration.steady_for)",
         seconds(*.limit_ms)
     )]
     RingChanges { ring: String, limit_ms: u64 },
-    /// Gate `lookups`.
-    #[error("the two stores name other owners for lookups in ring {ring}, {mismatches} times so far")]
+    /// Gate `lookups`: recent lookups gave different results in the two stores.
+    #[error("the two stores returned different owners for {mismatches} lookups in ring {ring}")]
     LookupsDiffer { ring: String, mismatches: u64 },
-    /// Gate `window`.
+    /// Gate `window`: nodes would read different stores for too long during the flip.
     #[error(
         "nodes would read different stores for {window_ms} ms, more than a quarter of the heartbeat_timeout of ring \
-         {ring}, {timeout_ms} ms"
+         {ring} ({timeout_ms} ms)"
     )]
     LongWindow { ring: String, window_ms: u64, timeout_ms: u64 },
-    /// Gate `health`.
-    #[error("{unhealthy} instances of ring {ring} are unhealthy, {before} were before the flip")]
+    /// Gate `health`: more instances are unhealthy than before the canary flipped.
+    #[error("{unhealthy} instances of ring {ring} are unhealthy, up from {before} before the flip")]
     MoreUnhealthy { ring: String, unhealthy: usize, before: usize },
-    /// Gate `watch`.
-    #[error("the newest heartbeat of others in ring {ring} is {} old", seconds(*.age_ms))]
+    /// Gate `watch`: the canary stopped receiving other instances' heartbeats after its flip.
+    #[error("the newest heartbeat from another instance in ring {ring} is {} old", seconds(*.age_ms))]
     StaleRing { ring: String, age_ms: u64 },
-    /// Gate `skew`.
-    #[error("its clock differs from the leader's by {ahead_ms:+} ms or more, of at most {limit_ms} ms")]
+    /// Gate `skew`: the node's clock is too far from the leader's.
+    #[error("the node's clock differs from the leader's by {ahead_ms:+} ms or more (limit {limit_ms} ms)")]
     ClockOff { ahead_ms: i64, limit_ms: u64 },
-    /// Gate `versions`.
-    #[error("it runs {version}, the node that was asked {expected}: finish the upgrade first")]
+    /// Gate `versions`: the node runs a different major or minor version.
+    #[error("it runs {version}, but the queried node runs {expected}: finish the upgrade first")]
     OtherVersion { version: String, expected: String },
-    /// A code of a newer version.
-    #[error("a reason that this version does not know")]
+    /// A code that only a newer version of Annulus knows.
+    #[error("unknown reason, reported by a newer version")]
     #[serde(other)]
     Unknown,
 }
 
-/// A share from 0 to 1 in millionths.
+/// Converts a fraction from 0 to 1 to parts per million.
 pub(super) fn ppm(share: f64) -> u32 {
     (share * 1e6).round() as u32
 }
@@ -175,7 +179,7 @@ fn not_brought_over(ids: &[String]) -> String {
         return String::new();
     }
     let ids = ids.join(", ");
-    format!("; instances dated ahead of the clock are not brought over: {ids}. Set their clocks, or forget them")
+    format!("; instances with future timestamps are not copied: {ids}. Fix their clocks or forget the instances")
 }
 
 #[cfg(test)]

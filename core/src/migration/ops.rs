@@ -1,4 +1,4 @@
-//! Operations of users: on which store they run, when they are answered, and what of them goes to the other store.
+//! Routes user operations to a store, decides when to reply, and mirrors their changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::side::Side;
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 
-/// An operation that was not answered yet.
+/// An unfinished operation.
 #[derive(Debug)]
 pub(super) struct Op {
     key: Arc<str>,
@@ -23,23 +23,23 @@ pub(super) struct Op {
 
 #[derive(Debug)]
 enum State {
-    /// Waits for the first runtime configuration.
+    /// Held until the first runtime configuration arrives or a restore releases it.
     Held,
     Running {
         side: Side,
-        /// The store leaves a known δ unanswered: at this time it goes to the mirror all the same.
+        /// When to mirror the operation's δ anyway if the store has not responded.
         mirror_at: Option<Instant>,
-        /// The flip left it behind on the old primary: at this time it is run again on the new one.
+        /// When to rerun the operation on the new primary, if it is still running on the old one after a flip.
         rerun_at: Option<Instant>,
     },
-    /// The primary failed with this before the callback ran; the callback runs on the last known value.
+    /// The primary failed before the callback ran, so the callback is running on the last known value.
     OnLast { failed: Side, error: StoreError },
-    /// Written on the old primary after the flip; waits until the new one has it too, up to this position.
+    /// Written to the old primary after a flip. Waiting for delivery to the new primary up to `position`.
     Joining { wrote: Side, into: Side, position: u64 },
 }
 
-/// Whether a failed write may have left its mark, or should leave it in the other store although the primary is in
-/// trouble. Not so when the primary is well and said no: others won, the callback gave up, or the value is of no use.
+/// Returns whether a failed write may have been applied, or should be mirrored despite the primary's failure. Returns
+/// `false` for a conflict, an aborted callback or an invalid value, where the primary itself is healthy.
 pub(super) const fn leaves_delta(error: &StoreError) -> bool {
     !matches!(
         error,
@@ -51,19 +51,20 @@ pub(super) const fn leaves_delta(error: &StoreError) -> bool {
     )
 }
 
-/// Operations of users that were not answered yet.
+/// The unfinished user operations.
 #[derive(Debug, Default)]
 pub(super) struct Ops(BTreeMap<OpId, Op>);
 
 impl Ops {
-    /// How many there are, the held ones included.
+    /// Returns the number of unfinished operations, including held ones.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
     pub(super) fn begin(&mut self, shared: &mut Shared, id: OpId, key: Arc<str>, kind: OpKind, now: Now) {
-        // A deletion clears what is there already. A ring's key was looked at with the configuration; whatever one
-        // store says of it later must not keep this node out of the other.
+        // Reject unstorable keys, with two exceptions. Deletes must be able to remove existing ones. Ring keys were
+        // validated with the configuration, and a later rejection by one store must not keep this node out of the
+        // other.
         if !matches!(kind, OpKind::Delete)
             && !shared.config.rings.contains_key(&*key)
             && let Some(error) = shared.refuses_key(&key)
@@ -76,8 +77,8 @@ impl Ops {
         }
     }
 
-    /// Runs it (again) on the present primary. What an earlier run was about to change elsewhere stays recorded: should
-    /// the caller be gone, there is no further run, and that is all that is known.
+    /// Runs or reruns the operation on the current primary. An earlier run's intent stays recorded: if the caller is
+    /// gone there is no further run, and the intent is the only record of the change.
     fn run(&mut self, shared: &mut Shared, id: OpId, now: Now) {
         let side = shared.durable.primary;
         let Some(op) = self.0.get_mut(&id) else { return };
@@ -88,14 +89,14 @@ impl Ops {
         }
     }
 
-    /// Runs those that had to wait until it was known which store is primary, or until that was restored.
+    /// Runs the operations that were held for the first runtime configuration or for a restore.
     pub(super) fn release(&mut self, shared: &mut Shared, now: Now) {
         for id in self.held() {
             self.run(shared, id, now);
         }
     }
 
-    /// The multi store is closed.
+    /// Fails an operation because the multi store is closed.
     pub(super) fn refuse(&mut self, shared: &mut Shared, id: OpId) {
         self.reply(shared, id, Verdict::Failed(StoreError::Closed(StoreKind::Multi)));
     }
@@ -122,7 +123,7 @@ impl Ops {
         shared.effects.push_back(Output::Reply { id, verdict });
     }
 
-    /// The callback of a running operation is about to change this.
+    /// Records the change that a running operation is about to make.
     pub(super) fn intent(&mut self, shared: &mut Shared, id: OpId, delta: Value, now: Now) {
         let patience = shared.config.patience();
         let Some(Op { key, state: State::Running { side, mirror_at, .. }, .. }) = self.0.get_mut(&id) else { return };
@@ -131,7 +132,7 @@ impl Ops {
         shared.durable.intents.insert(id, intent);
     }
 
-    /// Its caller went away.
+    /// Handles an operation that its caller cancelled.
     pub(super) fn dropped(&mut self, shared: &mut Shared, id: OpId, now: Now) {
         self.0.remove(&id);
         if let Some(intent) = take_intent(shared, id) {
@@ -139,7 +140,7 @@ impl Ops {
         }
     }
 
-    /// A run has ended on a side.
+    /// Handles the result of a run on `side`.
     pub(super) fn done(
         &mut self,
         shared: &mut Shared,
@@ -149,7 +150,7 @@ impl Ops {
         now: Now,
     ) {
         let Some(op) = self.0.get(&id) else { return };
-        // The end of a run that was replaced.
+        // Ignore the result of a superseded run.
         if !matches!(op.state, State::Running { side: runs_on, .. } if runs_on == side) {
             return;
         }
@@ -168,7 +169,7 @@ impl Ops {
                 Ok(_) => {}
             }
         }
-        // One that an earlier run on the other side left says nothing of this run.
+        // Ignore an intent left by an earlier run on the other side.
         let intent = take_intent(shared, id).filter(|intent| intent.side == side);
         match result {
             Ok(OpEffect::Written(delta)) => {
@@ -181,7 +182,7 @@ impl Ops {
                 shared.forget_deleted(&key);
                 self.acknowledged(shared, id, side, &key, None, now);
             }
-            // "As it was" was said of the old primary; only the new one can say it of itself.
+            // "Unchanged" on the old primary does not imply the same on the new one.
             Ok(OpEffect::Unchanged) if !at_primary => self.run(shared, id, now),
             Ok(OpEffect::Unchanged) => {
                 if intent.is_some() {
@@ -197,8 +198,8 @@ impl Ops {
         }
     }
 
-    /// A side acknowledged a write (`None`: a deletion). It goes to where it is missing, and the caller is answered: at
-    /// once when the side is primary, else when the new primary has it too.
+    /// Handles an acknowledged write, or a delete if `delta` is `None`, and queues it for the other side if needed.
+    /// Replies at once if `side` is primary, and otherwise after the new primary also has it.
     fn acknowledged(
         &mut self,
         shared: &mut Shared,
@@ -217,7 +218,7 @@ impl Ops {
             Some(delta) => shared.enqueue(other, key, delta, Reason::Owed, now),
             None => shared.enqueue_delete(other, key, now),
         };
-        // A key that came before it was known of: nothing is sent, so there is nothing to wait for.
+        // The key was written before it was known to be unstorable. No delete is sent, so do not wait for one.
         let unfit = delta.is_none() && shared.config.keys.refusal(other, key).is_some();
         match self.0.get_mut(&id) {
             Some(op) if left_behind && !unfit => op.state = State::Joining { wrote: side, into: other, position },
@@ -225,7 +226,8 @@ impl Ops {
         }
     }
 
-    /// With mirroring on, a primary in trouble does not starve the other store. The caller gets the error all the same.
+    /// Mirrors a write that failed on the primary, so that the secondary stays current. The caller still gets the
+    /// error.
     fn failed_at_primary(
         &mut self,
         shared: &mut Shared,
@@ -267,7 +269,7 @@ impl Ops {
         self.reply(shared, id, Verdict::Failed(error));
     }
 
-    /// The callback was asked about the last known value, and would have changed this.
+    /// Handles the delta from running a CAS callback on the last known value after the primary failed.
     pub(super) fn on_last_done(&mut self, shared: &mut Shared, id: OpId, delta: Option<Value>, now: Now) {
         if !matches!(self.0.get(&id), Some(Op { state: State::OnLast { .. }, .. })) {
             return;
@@ -277,13 +279,13 @@ impl Ops {
             && shared.durable.mirror
         {
             deletions::settled(shared, &key);
-            // Seen from the side that failed, whichever is primary by now: the other one must not starve.
+            // Send it to the side that did not fail, even if a flip has made that side primary.
             shared.enqueue(failed.other(), &key, &delta, Reason::Owed, now);
         }
         self.reply(shared, id, Verdict::Failed(error));
     }
 
-    /// An attempt to bring everything up to a position to a side has ended: answer the writes that waited for it.
+    /// Replies to the operations that waited for delivery of `key` to `side` up to position `up_to`.
     pub(super) fn joined_into(
         &mut self,
         shared: &mut Shared,
@@ -297,12 +299,12 @@ impl Ops {
             _ => false,
         });
         for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
-            // On failure the old primary has it and the outbox keeps it, but the new primary cannot show it now.
+            // After a failure the write is in the old primary and the outbox, but not yet visible in the new primary.
             self.reply(shared, id, error.cloned().map_or(Verdict::Done, Verdict::Failed));
         }
     }
 
-    /// The primary is another one now.
+    /// Updates unfinished operations after a flip.
     pub(super) fn flipped(&mut self, shared: &mut Shared, now: Now) {
         let primary = shared.durable.primary;
         let deadline = now.mono + shared.config.patience();
@@ -319,7 +321,7 @@ impl Ops {
         }
     }
 
-    /// What time alone decides.
+    /// Handles expired mirror and rerun deadlines.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         let due = |at: &Option<Instant>| at.is_some_and(|at| at <= now.mono);
         let mut rerun = Vec::new();
@@ -363,7 +365,7 @@ fn take_intent(shared: &mut Shared, id: OpId) -> Option<Intent> {
     Some(intent)
 }
 
-/// A write may have happened on its side, and nobody will say: wherever it would be missing, it is joined.
+/// Handles a write whose outcome will never be known, by queueing it for the other side if that side needs it.
 pub(super) fn outcome_unknown(shared: &mut Shared, intent: &Intent, now: Now) {
     let other = intent.side.other();
     if shared.mirrors_to(other) || intent.side != shared.durable.primary {
@@ -371,11 +373,10 @@ pub(super) fn outcome_unknown(shared: &mut Shared, intent: &Intent, now: Now) {
     }
 }
 
-/// Whether the primary is well and refused the write itself: the caller gets that error, and it must not appear
-/// anywhere.
+/// Returns whether a healthy primary rejected the write. The caller gets that error, so the write must not be mirrored.
 ///
-/// A ring is another matter: what an instance writes there is nobody's request, but a sign of life that it gives
-/// again and again, and the other store must not starve of it because the account at this one may only read.
+/// Rings are exempt. Their writes are periodic heartbeats, which must keep reaching the secondary even if the account
+/// on the primary is read-only.
 fn refused_for_good(shared: &Shared, key: &str, error: &StoreError) -> bool {
     matches!(error, StoreError::Refused { .. } | StoreError::TooLarge { .. }) && !shared.config.rings.contains_key(key)
 }

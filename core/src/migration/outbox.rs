@@ -1,9 +1,11 @@
-//! What still has to go to one of the stores: one entry a key.
+//! The queue of pending writes for one store, with one entry per key.
 //!
-//! A new δ is joined into the one that waits, so the outbox is bounded by the number of keys and never drops. At most
-//! one task is in flight for a key, so a deletion and a δ keep their order. An outage (no answer) holds back the whole
-//! outbox, and one entry after the other probes; an error of one key (too large, undecodable) holds back only that key.
-//! What is too large is not tried again and again: the value has to become another one first.
+//! A new δ is merged into the queued one, so the outbox is bounded by the number of keys and never drops writes. At
+//! most one task per key is in flight, which keeps deletes and δs in order.
+//!
+//! An outage pauses the whole outbox, and entries take turns probing the store. An error for one key (too large,
+//! undecodable) delays only that key. Oversized values are retried rarely, because they cannot succeed until they
+//! change.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,27 +17,27 @@ use crate::clock::Now;
 use crate::kv::{StoreError, Value};
 use crate::shared_map::SharedMap;
 
-/// Tasks in flight at once while the store answers.
+/// Maximum concurrent tasks while the store is reachable.
 const MAX_IN_FLIGHT: usize = 64;
 
-/// How long a value waits that the store has refused for its size.
+/// Retry delay for a value that the store rejected as too large.
 const TOO_LARGE_RETRY: Duration = Duration::from_secs(300);
 
-/// When something was put in: for the order, and for its age.
+/// The position and time at which a write was queued.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stamp {
-    /// Position among everything ever put into an outbox of this core.
+    /// The position among all writes queued in this core's outboxes.
     pub(super) seq: u64,
-    /// When.
+    /// When the write was queued.
     pub(super) at: Instant,
 }
 
-/// Why something is put in.
+/// The reason why a write is queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
-    /// A write that a mirror or a new primary must get, whatever happens to a pending flip.
+    /// A write that must be delivered even if a pending flip is cancelled.
     Owed,
-    /// Known values for a pending flip; pointless when the flip is called off.
+    /// A known value for a pending flip. Dropped if the flip is cancelled.
     CarryOver,
 }
 
@@ -56,21 +58,21 @@ enum Work {
 
 #[derive(Clone, Debug, Default)]
 struct Entry {
-    /// A deletion waits, with its position. It goes before the δ.
+    /// The position of a queued delete, which is sent before the δ.
     delete: Option<u64>,
-    /// A δ waits.
+    /// The queued δ.
     delta: Option<Value>,
-    /// Stamp of the oldest thing that waits.
+    /// The stamp of the oldest queued write.
     waiting: Option<Stamp>,
-    /// Position of the newest thing ever put in.
+    /// The position of the newest write ever queued in this entry.
     newest: u64,
     flight: Option<Flight>,
     owed: bool,
     failures: u32,
     retry_at: Option<Instant>,
-    /// Attempts in a row that found the store out of reach.
+    /// The number of consecutive attempts that found the store unreachable.
     probes: u32,
-    /// What the store answered, if it refused the last attempt.
+    /// The store's error, if it rejected the last attempt.
     refusal: Option<Arc<str>>,
 }
 
@@ -79,71 +81,70 @@ impl Entry {
         self.flight.as_ref().map(|flight| flight.oldest).or(self.waiting)
     }
 
-    /// Where it stands among those that may be sent, unless it is on its way or nothing waits.
+    /// Returns the entry's place in the send order, or `None` if it is in flight or has nothing queued.
     fn turn(&self) -> Option<Turn> {
         let waiting = self.waiting.filter(|_| self.flight.is_none())?;
         Some((self.probes, waiting.seq))
     }
 }
 
-/// The order in which entries are sent: those first that were tried in vain less often, then the older.
+/// Send order: fewest failed probes first, then oldest first.
 type Turn = (u32, u64);
 
-/// How a flush ended.
+/// The outcome of one delivery attempt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flushed {
-    /// Everything up to this position that concerns the key was part of the attempt, or of an earlier one.
+    /// This attempt or an earlier one included all of the key's writes up to this position.
     pub(super) up_to: u64,
-    /// When the oldest part was put in.
+    /// When the oldest included write was queued.
     pub(super) since: Instant,
-    /// The store was out of reach before, and with this nothing waits for it any more.
+    /// Whether this attempt emptied the outbox after an outage.
     pub(super) recovered: bool,
 }
 
 /// See the [module documentation](self).
 ///
-/// What is next, what becomes ready when, and what is the oldest is kept up with every change of an entry, so that none
-/// of it is searched for among all of them.
+/// The `ready`, `delayed` and `oldest` indexes are updated with every change, so no query scans all entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outbox {
     entries: SharedMap<Arc<str>, Entry>,
-    /// Those that may be sent now, in their turns.
+    /// Entries that can be sent now, in send order.
     ready: SharedMap<(Turn, Arc<str>), ()>,
-    /// Those that wait for a time, by that.
+    /// Entries waiting for a retry, by retry time.
     delayed: SharedMap<(Instant, Arc<str>), ()>,
-    /// What was put in and not acknowledged, by position: the oldest of each entry.
+    /// The oldest unacknowledged write of each entry, by position.
     oldest: SharedMap<(u64, Arc<str>), Instant>,
     in_flight: usize,
     failures: u32,
     retry_at: Option<Instant>,
     had_outage: bool,
-    /// Why the store is out of reach, until it answers again.
+    /// The error of the current outage, if any.
     outage: Option<String>,
 }
 
 impl Outbox {
-    /// Keys with something that was not acknowledged.
+    /// Returns the number of keys with unacknowledged writes.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// When the oldest of all was put in.
+    /// Returns when the oldest unacknowledged write was queued.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.oldest.first().map(|(_, at)| *at)
     }
 
-    /// Why the oldest of all waits, if an attempt has failed.
+    /// Returns the error that is delaying the oldest write, if an attempt has failed.
     pub(super) fn error(&self) -> Option<&str> {
         let ((_, key), _) = self.oldest.first()?;
         self.outage.as_deref().or_else(|| self.entries.get(key)?.refusal.as_deref())
     }
 
-    /// Whether everything up to this position was acknowledged.
+    /// Returns whether all writes up to position `seq` were acknowledged.
     pub(super) fn sent_up_to(&self, seq: u64) -> bool {
         self.oldest.first().is_none_or(|((oldest, _), _)| *oldest > seq)
     }
 
-    /// What waits or is on its way for a key, joined.
+    /// Returns the merge of the key's queued and in-flight δs.
     pub(super) fn pending(&self, key: &str, now: Now) -> Option<Value> {
         let entry = self.entries.get(key)?;
         let flying = entry.flight.as_ref().and_then(|flight| match &flight.work {
@@ -156,13 +157,13 @@ impl Outbox {
         }
     }
 
-    /// Whether a deletion of the key waits.
+    /// Returns whether a delete of the key is queued or in flight.
     pub(super) fn deletes(&self, key: &str) -> bool {
         let flies = |entry: &Entry| matches!(entry.flight, Some(Flight { work: Work::Delete, .. }));
         self.entries.get(key).is_some_and(|entry| entry.delete.is_some() || flies(entry))
     }
 
-    /// Joins δ into what waits for the key.
+    /// Merges `delta` into the key's queued δ.
     pub(super) fn push_delta(&mut self, key: &Arc<str>, delta: &Value, stamp: Stamp, reason: Reason, now: Now) {
         self.change(key, |entry| {
             entry.delta = Some(match entry.delta.take() {
@@ -173,7 +174,7 @@ impl Outbox {
         });
     }
 
-    /// Puts in a deletion, which supersedes what waits for the key.
+    /// Queues a delete, which supersedes the key's queued δ.
     pub(super) fn push_delete(&mut self, key: &Arc<str>, stamp: Stamp) {
         self.change(key, |entry| {
             entry.delta = None;
@@ -182,7 +183,7 @@ impl Outbox {
         });
     }
 
-    /// Changes an entry, which is made if need be, and forgets it when nothing waits or is on its way any more.
+    /// Modifies an entry, creating it if necessary, and updates the indexes. Removes the entry if it ends up empty.
     fn change<R>(&mut self, key: &Arc<str>, change: impl FnOnce(&mut Entry) -> R) -> R {
         let mut entry = self.entries.get(key).cloned().unwrap_or_default();
         self.unlist(key, &entry);
@@ -196,7 +197,7 @@ impl Outbox {
         result
     }
 
-    /// Changes all entries.
+    /// Modifies every entry.
     fn change_all(&mut self, mut change: impl FnMut(&mut Entry)) {
         for key in self.entries.keys().cloned().collect::<Vec<_>>() {
             self.change(&key, &mut change);
@@ -225,7 +226,7 @@ impl Outbox {
         }
     }
 
-    /// Takes the next thing to send, if any may be sent now. `task` becomes its name.
+    /// Starts the next delivery under the ID `task`, if one can be sent now.
     pub(super) fn start(&mut self, task: TaskId, now: Instant) -> Option<(Arc<str>, Task)> {
         let limit = if self.failures > 0 { 1 } else { MAX_IN_FLIGHT };
         if self.in_flight >= limit || self.retry_at.is_some_and(|at| at > now) {
@@ -235,14 +236,14 @@ impl Outbox {
             let key = key.clone();
             self.change(&key, |entry| entry.retry_at = None);
         }
-        // The oldest first, so that one busy key does not keep others waiting; but not the same one again and again
-        // when it is perhaps the key that the store does not answer for, such as one that is too much for a slow line.
+        // Oldest first, so that a busy key does not starve others. Failed probes move a key back, because the key
+        // itself may cause the timeouts, for example a large value on a slow link.
         let key = self.ready.first().map(|((_, key), ())| key.clone())?;
         let (job, flying) = self.change(&key, |entry| {
             let Some(oldest) = entry.waiting.take() else { return (None, false) };
             let (work, newest) = match (entry.delete.take(), entry.delta.take()) {
                 (Some(seq), delta) => {
-                    // The δ behind the deletion still waits.
+                    // The δ queued after the delete stays queued.
                     entry.waiting = delta.is_some().then_some(oldest);
                     entry.delta = delta;
                     (Work::Delete, seq)
@@ -261,7 +262,7 @@ impl Outbox {
         Some((key, job?))
     }
 
-    /// The task ended. `None` when it is not the one that is in flight for the key.
+    /// Handles the result of a task. Returns `None` if it is not the key's in-flight task.
     pub(super) fn finished(
         &mut self,
         key: &Arc<str>,
@@ -289,7 +290,7 @@ impl Outbox {
                         entry.probes = entry.probes.saturating_add(1);
                     } else {
                         entry.failures = entry.failures.saturating_add(1);
-                        // What is too large stays so until the value is another one, and that is looked for elsewhere.
+                        // An oversized value fails until it changes, which `sizes` detects.
                         let delay = match error {
                             StoreError::TooLarge { .. } => TOO_LARGE_RETRY,
                             _ => backoff.delay(entry.failures),
@@ -313,7 +314,7 @@ impl Outbox {
             }
             Some(error) if is_outage(error) => {
                 self.had_outage = true;
-                // Several tasks that were in flight when the store went away count as one failure.
+                // Tasks that were in flight when the outage began count as one failure.
                 if self.retry_at.is_none_or(|at| at <= now.mono) {
                     self.failures = self.failures.saturating_add(1);
                     self.retry_at = Some(now.mono + backoff.delay(self.failures));
@@ -324,14 +325,14 @@ impl Outbox {
         Some(done)
     }
 
-    /// Drops what waits for a key: the store can never hold it.
+    /// Drops the queued writes of a key that the store can never hold.
     pub(super) fn discard(&mut self, key: &Arc<str>) {
         if self.entries.contains_key(key) {
             self.change(key, |entry| (entry.delete, entry.delta, entry.waiting) = (None, None, None));
         }
     }
 
-    /// Forgets that tasks are in flight (their actor died): what they carried waits again.
+    /// Requeues all in-flight writes after an actor restart.
     pub(super) fn restart(&mut self, now: Now) {
         self.in_flight = 0;
         self.change_all(|entry| {
@@ -342,20 +343,20 @@ impl Outbox {
         self.retry_now();
     }
 
-    /// Ends all waiting for a next attempt.
+    /// Clears all retry delays.
     pub(super) fn retry_now(&mut self) {
         self.retry_at = None;
         self.change_all(|entry| entry.retry_at = None);
     }
 
-    /// Ends the waiting of one key.
+    /// Clears one key's retry delay.
     pub(super) fn retry_key_now(&mut self, key: &Arc<str>) {
         if self.entries.contains_key(key) {
             self.change(key, |entry| entry.retry_at = None);
         }
     }
 
-    /// Drops what waits only for a flip: the flip was called off, or (with a key) the key is gone.
+    /// Drops writes that were queued only for a flip: all of them if it was cancelled, or those of one deleted key.
     pub(super) fn drop_carry_over(&mut self, only: Option<&Arc<str>>) {
         let drop = |entry: &mut Entry| {
             if !entry.owed {
@@ -370,14 +371,14 @@ impl Outbox {
         }
     }
 
-    /// When something becomes ready by time alone.
+    /// Returns when the next retry is due.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.entries.is_empty() {
             return None;
         }
         match self.retry_at {
             Some(at) if at > now => Some(at),
-            // Entries without a time wait for a task to end, not for the clock.
+            // Entries without a retry time wait for a task to finish.
             _ => self.delayed.first().map(|((at, _), ())| *at).filter(|at| *at > now),
         }
     }
@@ -390,11 +391,11 @@ impl Entry {
         self.owed |= reason == Reason::Owed;
     }
 
-    /// The attempt failed: what it carried waits again, before what came after it.
+    /// Requeues the writes of a failed attempt ahead of later ones.
     fn put_back(&mut self, flight: Flight, now: Now) {
         match flight.work {
             Work::Delete => self.delete = self.delete.max(Some(flight.newest)),
-            // A deletion that came later supersedes the δ.
+            // A later delete supersedes the δ.
             Work::Join(_) if self.delete.is_some() => {}
             Work::Join(value) => {
                 self.delta = Some(match self.delta.take() {
@@ -407,7 +408,7 @@ impl Entry {
     }
 }
 
-/// Whether the store as a whole does not answer, so that other keys would fail as well.
+/// Returns whether the error affects the whole store rather than one key.
 pub(super) const fn is_outage(error: &StoreError) -> bool {
     matches!(error, StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))
 }

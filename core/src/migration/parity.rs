@@ -1,24 +1,23 @@
-//! Comparing the two stores: all the time against what this node was shown, and thoroughly when somebody asks.
+//! Compares the two stores, both continuously and on request.
 //!
-//! The continuous comparison reads only the other store: what the primary holds is known from its watches, and from
-//! what was read and written here. Of a key that nobody watches, another node may delete it untold: so what the other
-//! store misses is looked for in the primary, and forgotten when that does not have it either. While the other store is
-//! gossip, a comparison costs nothing. It also works while the primary is away, and so tells whether the other store
-//! has all that this node ever saw.
+//! The *continuous* comparison reads only the secondary, and compares it with the values known from this node's
+//! watches, reads and writes. Another node may have deleted an unwatched key, so a key that the secondary lacks is
+//! looked up in the primary and forgotten if it is gone there too. This comparison needs no network requests if the
+//! secondary is gossip. It also works while the primary is down, and then shows whether the secondary has everything
+//! that this node has seen.
 //!
-//! The thorough one lists and reads both stores, the primary twice, because two stores cannot be read at one moment:
-//! only what both readings of the primary show is a difference.
+//! The *thorough* comparison lists and reads both stores. They cannot be read atomically, so it reads the primary twice
+//! and counts only differences that both reads confirm.
 //!
-//! What only the other store has is found by asking both, now and then, which keys they have: what gossip lost in a
-//! crash of all its members, what a server lost that came back empty, or what another cluster brought into it. That
-//! this node was shown a key once does not mean that the primary still has it.
+//! Both stores are listed periodically to find secondary-only keys. These appear when all gossip members crashed, when
+//! a server came back empty, or when another cluster wrote to the secondary. A key that this node once saw is not
+//! necessarily still in the primary.
 //!
-//! Rings say themselves what was written a moment ago and may still be on its way. Other values do not: while writes
-//! are mirrored, a difference of theirs counts only when it is still there at further looks, for as long as a write may
-//! take.
+//! Ring entries have timestamps that identify in-flight writes. Other values do not, so with mirroring on their
+//! differences count only if they persist for as long as a write may take.
 //!
-//! What a comparison finds missing from the other store while mirroring is on is copied there (again), key by key, as a
-//! backfill does it. The continuous one finds it for the keys that this node knows, the thorough one for all.
+//! With mirroring on, the backfill recopies each key that a comparison finds incomplete in the secondary. The
+//! continuous comparison covers the keys that this node knows, and the thorough one covers all keys.
 
 mod gate;
 mod readings;
@@ -42,45 +41,45 @@ use crate::clock::Now;
 use crate::kv::StoreError;
 use crate::ring::{Differences, RingParity};
 
-/// Comparisons of one multi store.
+/// The comparison state of one multi store.
 #[derive(Debug, Default)]
 pub(super) struct Parity {
     run: Option<Run>,
-    /// Who waits for a thorough comparison that has not begun.
+    /// The IDs of requests for a thorough comparison that has not started.
     asked: Vec<u64>,
-    /// When the next continuous one is due.
+    /// When the next continuous comparison is due.
     due: Option<Instant>,
-    /// The last comparison, and when it ended.
+    /// The end time and report of the last comparison.
     pub(super) last: Option<(Instant, Arc<ParityReport>)>,
-    /// Why the last attempt failed, if it did.
+    /// The error from the last attempt, if it failed.
     pub(super) error: Option<String>,
-    /// Since when instances differ, by the key of their ring.
+    /// Since when each instance has differed, by ring key.
     dated: BTreeMap<Arc<str>, Differences>,
-    /// Since when a flip would move a part of a ring.
+    /// Since when the stores have disagreed on ownership.
     moves: Option<Instant>,
-    /// Keys in which something is alive that only the other store has, and since when that is known.
+    /// Secondary-only keys with live entries, and when each was first found.
     only_there: BTreeMap<Arc<str>, Instant>,
-    /// When both stores are next asked which keys they have.
+    /// When both stores are next listed.
     survey: Option<Instant>,
 }
 
 impl Parity {
-    /// Somebody wants a thorough comparison.
+    /// Queues a request for a thorough comparison.
     pub(super) fn ask(&mut self, id: u64) {
         self.asked.push(id);
     }
 
-    /// What was being compared is not what it was: the primary is another one.
+    /// Discards all results after a flip. Requests for a thorough comparison stay queued.
     pub(super) fn restart(&mut self, shared: &mut Shared) {
         if let Some(Run { thorough: Some(asked), .. }) = self.run.take() {
             self.asked.extend(asked);
         }
         shared.requests.withdraw_all(Asker::Parity);
-        // A flip turns everything round: what was dated is another difference now.
+        // A flip reverses every difference, so their start times no longer apply.
         *self = Self { asked: std::mem::take(&mut self.asked), ..Self::default() };
     }
 
-    /// The other store was brought up to date: look at it now.
+    /// Schedules an immediate comparison, for example after the secondary was updated.
     pub(super) fn compare_now(&mut self, now: Now) {
         self.due = Some(now.mono);
     }
@@ -93,7 +92,7 @@ impl Parity {
         due.filter(|due| *due > now)
     }
 
-    /// Begins a comparison that is due, or ends the one in progress.
+    /// Starts a comparison that is due, or finishes the current one.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         if self.run.is_none() {
             self.begin(shared, now);
@@ -129,12 +128,12 @@ impl Parity {
         let requests = &mut shared.requests;
         match (ask, result) {
             (ParityJob::List(side, _), Ok(TaskResult::Keys(keys))) => run.listed(requests, side, Some(keys)),
-            // The comparison itself needs no answer of the primary, which may be away.
+            // A continuous comparison can proceed without a listing. The primary may be down.
             (ParityJob::List(side, _), _) if run.thorough.is_none() => run.listed(requests, side, None),
             (ParityJob::Read(reading, key), Ok(TaskResult::Value(value))) => run.read(requests, &key, reading, value),
             (ParityJob::Read(_, key), Err(error)) if !is_outage(&error) => run.unreadable(key),
             (_, Err(error)) => self.fail(shared, now, error.to_string()),
-            (_, Ok(_)) => self.fail(shared, now, "a store answered another question".to_owned()),
+            (_, Ok(_)) => self.fail(shared, now, "a store's response did not match the request".to_owned()),
         }
     }
 
@@ -170,7 +169,7 @@ impl Parity {
         copy_what_is_missing(shared, &run, &report);
         self.error = None;
         self.last = Some((now.mono, report.clone()));
-        // What may be on its way is looked at again when it would have arrived.
+        // Recheck possibly in-flight differences once they should have been delivered.
         let open = report.rings.values().any(|ring| ring.in_flight > 0) || self.unsettled(now, grace);
         let pause = if open { shared.parity_period().min(grace) } else { shared.parity_period() };
         self.due = Some(now.mono + pause.max(FIRST_LOOK));
@@ -179,7 +178,7 @@ impl Parity {
         }
     }
 
-    /// Notes the keys that only the other store has, where the comparison looked for them.
+    /// Records the secondary-only keys, if the comparison checked for them.
     fn note_only_there(&mut self, shared: &Shared, run: &Run, now: Now) {
         if !run.knows_only_there() {
             return;
@@ -192,26 +191,26 @@ impl Parity {
             .filter(|(key, readings)| readings.compare(now) == Difference::OnlySecondary && !outbox.deletes(key));
         let dated = |key: &Arc<str>| (key.clone(), before.get(key).copied().unwrap_or(now.mono));
         self.only_there = only.map(|(key, _)| dated(key)).collect();
-        // What is there is looked for again soon, to see it go.
+        // While such keys exist, list on every comparison to notice when they disappear.
         let pause = shared.config.parity_period * REMOTE_FACTOR;
         self.survey = self.only_there.is_empty().then(|| now.mono + pause);
     }
 
-    /// Whether something that may be on its way has not been there for so long.
+    /// Returns whether any difference is still within its grace period.
     fn unsettled(&self, now: Now, grace: Duration) -> bool {
         let young = |since: &Instant| now.mono.saturating_duration_since(*since) < grace;
         self.moves.iter().chain(self.only_there.values()).any(young)
     }
 
-    /// Keys that only the other store has, and not only for a moment.
+    /// Returns the keys that have existed only in the secondary for at least `grace`.
     pub(super) fn settled_only_there(&self, now: Now, grace: Duration) -> Vec<&str> {
         let old = |since: &Instant| now.mono.saturating_duration_since(*since) >= grace;
         self.only_there.iter().filter(|(_, since)| old(since)).map(|(key, _)| &**key).collect()
     }
 }
 
-/// The other store had everything once, or is being brought there. When it misses something all the same, it went back
-/// (a snapshot was restored) or somebody else overwrote it: nobody may write those keys again, so they are copied.
+/// Recopies the keys that are incomplete in the secondary. It may have been restored from a snapshot or overwritten by
+/// another writer, and those keys may never be written again.
 fn copy_what_is_missing(shared: &mut Shared, run: &Run, report: &ParityReport) {
     if !shared.durable.mirror || report.secondary_has_all {
         return;

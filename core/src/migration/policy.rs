@@ -1,7 +1,7 @@
-//! The decisions on which the promises of this room rest, in a form that tests can replace.
+//! The decisions behind this module's guarantees, as a trait that tests can override.
 //!
-//! A test hands in a policy that is wrong in one point, and shows that the suites notice. The product has [`Sound`]
-//! alone.
+//! A test supplies a policy with one deliberate fault to prove that the test suites detect it. Production code uses
+//! only [`Sound`].
 
 use std::fmt;
 
@@ -11,23 +11,23 @@ use crate::kv::Value;
 
 /// See the [module documentation](self).
 pub(super) trait Policy: fmt::Debug + Send + Sync {
-    /// What is sent to a store that has `found` so that it has `wanted`. Never takes anything away.
+    /// Returns the data to send so that a store with `found` contains `wanted`. Never removes secondary-only data.
     fn missing(&self, found: Option<&Value>, wanted: &Value, now: Now) -> Option<Missing> {
         missing(found, wanted, now)
     }
 
-    /// Whether a flip brings into the new primary what this node knows, and what the old one still acknowledges.
+    /// Returns whether a flip copies the known values, and late writes to the old primary, into the new primary.
     fn carries_over(&self) -> bool {
         true
     }
 
-    /// Whether the other store gets a write that the primary did not acknowledge, because it is in trouble.
+    /// Returns whether writes are mirrored when a failing primary does not acknowledge them.
     fn mirrors_unacknowledged(&self) -> bool {
         true
     }
 }
 
-/// What the product does.
+/// The production policy.
 #[derive(Debug)]
 pub(super) struct Sound;
 

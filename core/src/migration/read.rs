@@ -1,4 +1,4 @@
-//! What readers are shown over a flip: nothing older than what they saw before.
+//! Keeps watches monotonic across a flip: a reader never sees an older value than before.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,55 +10,55 @@ use super::view::View;
 use crate::clock::Now;
 use crate::kv::Value;
 
-/// A watch of a user, which follows the primary: it says which store to watch, is given what that one reports, and
-/// returns what to show to the user.
+/// The state of a user's watch, which follows the primary. It selects the store to watch and converts that store's
+/// updates into values for the user.
 #[derive(Debug)]
 pub struct WatchJoin {
     view: View,
     tombstone_ttl: Duration,
-    /// What was shown, by key.
+    /// The delivered values, by key.
     seen: BTreeMap<Arc<str>, ReadJoin>,
 }
 
 impl WatchJoin {
-    /// A watch that has shown nothing. For `tombstone_ttl`, see [`ReadJoin::new`].
+    /// Creates a watch that has delivered nothing. For `tombstone_ttl`, see [`ReadJoin::new`].
     #[must_use]
     pub const fn new(view: View, tombstone_ttl: Duration) -> Self {
         Self { view, tombstone_ttl, seen: BTreeMap::new() }
     }
 
-    /// The store to watch.
+    /// Returns the side to watch.
     #[must_use]
     pub const fn side(&self) -> Side {
         self.view.primary
     }
 
-    /// Whether it is not known yet which store is primary, so that none is to be opened.
+    /// Returns whether operations are held, in which case no store watch should be opened yet.
     #[must_use]
     pub const fn waits(&self) -> bool {
         self.view.waiting_for_runtime
     }
 
-    /// Takes note of a view. Returns whether the watch has to be opened anew, on the new primary, which then reports
-    /// its present value at once. What the old one still has to say is not handed in any more.
+    /// Applies a new view. Returns whether the caller must reopen the watch on the new primary, which then reports its
+    /// current value at once. Further updates from the old primary must be discarded.
     pub fn follow(&mut self, view: View) -> bool {
         std::mem::replace(&mut self.view, view).generation != view.generation
     }
 
-    /// The store that is watched reports this. Returns what to show to the user. The core learns, too, what the store
-    /// reported: [`Input::Delivered`](super::Input::Delivered).
+    /// Takes an update from the watched store and returns the value for the user. The caller must also send the update
+    /// to the core as [`Input::Delivered`](super::Input::Delivered).
     pub fn deliver(&mut self, key: &Arc<str>, incoming: Option<Value>, now: Now) -> Option<Value> {
         let seen = self.seen.entry(key.clone()).or_insert_with(|| ReadJoin::new(self.tombstone_ttl));
         let shown = seen.deliver(self.view.generation, incoming, now).into_value();
         if shown.is_none() {
-            // Nothing is held against what comes next, so there is nothing to remember: names come and go without end.
+            // No value needs protecting. Drop the entry, because the set of key names is unbounded.
             self.seen.remove(key);
         }
         shown
     }
 
-    /// What to show with the news that the store is out of reach, when the last that it knows is `last`. A store that
-    /// became primary while it is in trouble may know less than what was shown.
+    /// Returns the value to deliver when the store becomes unreachable, given its `last` known value. A store that
+    /// became primary during an outage may be behind the values already delivered.
     #[must_use]
     pub fn lost(&self, key: &str, last: Option<Value>, now: Now) -> Option<Value> {
         match self.seen.get(key) {
@@ -67,21 +67,23 @@ impl WatchJoin {
         }
     }
 
-    /// Of how many keys it is known what was shown.
+    /// Returns the number of keys whose delivered value is tracked.
     #[must_use]
     pub fn remembered(&self) -> usize {
         self.seen.len()
     }
 }
 
-/// What one watch has delivered of one key, joined.
+/// The merge of all values that one watch has delivered for one key.
 ///
-/// A value is always joined with what was delivered before, so neither a stale answer nor a flip shows an older one.
-/// A deletion is believed when the store that reports it has shown the key *since the last flip*: then the key was
-/// deleted there. A store that became primary and does not have the key *yet* says the same thing, and is not believed:
-/// the reader keeps what it had. (The carry-over of a flip puts every value that was delivered into the new primary
-/// first, so this is the second line of defence.) The price: a key that was deleted in the short time between the flip
-/// and the first answer of the new primary stays visible to this reader until it is written or deleted again.
+/// Each value is merged with the earlier ones, so neither a stale response nor a flip exposes an older value.
+///
+/// A deletion is accepted only if the reporting store has returned the key *since the last flip*. A new primary that
+/// does not have the key *yet* also reports it as absent, and then the reader keeps its value. This is a second
+/// safeguard: the flip's carry-over already copies all delivered values to the new primary.
+///
+/// As a result, a key that is deleted between the flip and the new primary's first response stays visible to this
+/// reader until it is written or deleted again.
 #[derive(Clone, Debug)]
 pub struct ReadJoin {
     seen: Option<Value>,
@@ -91,17 +93,17 @@ pub struct ReadJoin {
     pruned: Option<Instant>,
 }
 
-/// What to hand to the reader.
+/// The result to deliver to a reader.
 #[derive(Clone, Debug)]
 pub enum Read {
-    /// This value.
+    /// The key has this value.
     Value(Value),
-    /// The key does not exist (any more).
+    /// The key does not exist.
     Absent,
 }
 
 impl Read {
-    /// The value, `None` for [`Read::Absent`].
+    /// Returns the value, or `None` for [`Read::Absent`].
     #[must_use]
     pub fn into_value(self) -> Option<Value> {
         match self {
@@ -112,20 +114,23 @@ impl Read {
 }
 
 impl ReadJoin {
-    /// A watch that has delivered nothing. Tombstones of entries are remembered for `tombstone_ttl`
-    /// ([`super::MultiConfig::tombstone_ttl`]; zero: for ever).
+    /// Creates the state for a key with no deliveries. Entry tombstones are kept for `tombstone_ttl`, or forever if it
+    /// is zero. See [`super::MultiConfig::tombstone_ttl`].
     #[must_use]
     pub const fn new(tombstone_ttl: Duration) -> Self {
         Self { seen: None, generation: 0, shown_here: false, tombstone_ttl, pruned: None }
     }
 
-    /// What to deliver, when a store reports `incoming`. `generation` is that of the [`super::View`] under which the
-    /// report was asked for; late reports from before a flip are joined, and their deletions ignored.
+    /// Returns the result to deliver when a store reports `incoming`.
+    ///
+    /// `generation` is that of the [`super::View`] under which the report was requested. Late values from before a flip
+    /// are merged, and late deletions are ignored.
     pub fn deliver(&mut self, generation: u64, incoming: Option<Value>, now: Now) -> Read {
         if generation > self.generation {
             self.generation = generation;
             self.shown_here = false;
-            // A flip does not carry over what is dated ahead, and those who start later have never seen it.
+            // Drop entries with future timestamps: a flip does not carry them over, and readers that start later never
+            // see them.
             self.seen = self.seen.take().map(|seen| crate::ring::ahead::without(&seen, now));
         }
         let current = generation == self.generation;
@@ -147,8 +152,8 @@ impl ReadJoin {
         self.seen.clone().map_or(Read::Absent, Read::Value)
     }
 
-    /// What to hand on with the news that the store is out of reach, when the last that is known of it is `last`:
-    /// nothing older than what was delivered, and no deletion.
+    /// Returns the value to deliver when the store becomes unreachable, given its `last` known value. The result is
+    /// never older than an earlier delivery and never a deletion.
     #[must_use]
     pub fn lost(&self, last: Option<Value>, now: Now) -> Option<Value> {
         match (&self.seen, last) {

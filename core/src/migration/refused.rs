@@ -1,8 +1,8 @@
-//! A primary that answers reads and does not take what this node writes into a ring.
+//! Detects a primary that serves reads but rejects this node's ring writes.
 //!
-//! With the mirror on, heartbeats go on into the other store meanwhile, and nothing of a move seems to be wrong:
-//! nothing waits, and the other store has everything. So it is noted what the primary answered, as a condition of its
-//! own. It does not hold up a flip: leaving such a store is what a flip is for. But there is no way back into it.
+//! With mirroring on, heartbeats still reach the secondary, so the outbox is empty and the migration looks healthy. The
+//! primary's error is therefore tracked as a gate of its own. That gate does not block a flip, which is the remedy for
+//! such a store, but a rollback to the store would not work.
 
 use super::durable::RefusedWrite;
 use super::objection::Objection;
@@ -15,8 +15,8 @@ use crate::kv::StoreError;
 use crate::ring::Desc;
 
 impl Shared {
-    /// A write to the primary ended. Of a ring: those are written again and again, and one that ends well proves that
-    /// the store takes writes.
+    /// Records the outcome of a write to the primary. Only rings count: they are written regularly, and one success
+    /// proves that the store accepts writes.
     pub(super) fn note_write(&mut self, key: &str, side: Side, error: Option<&StoreError>, now: Now) {
         let known = self.durable.known.get(key).is_some_and(|value| value.is::<Desc>());
         if !known && !self.config.rings.contains_key(key) {
@@ -30,13 +30,13 @@ impl Shared {
                 let answer = error.to_string();
                 self.durable.refused = Some(RefusedWrite { side, since, at: now.mono, answer });
             }
-            // Others won, or the callback gave up: that says nothing of the store.
+            // A conflict or an aborted callback is not a fault of the store.
             Some(_) => {}
         }
     }
 
-    /// What the present primary answers, while it takes nothing. Rings are written in each heartbeat period: what was
-    /// answered a whole timeout ago is not so any more, or nobody writes.
+    /// Returns the current primary's write failure, if any. Rings are written every heartbeat period, so a failure
+    /// older than the heartbeat timeout is ignored.
     pub(super) fn refused(&self, now: Now) -> Option<&RefusedWrite> {
         self.durable.refused.as_ref().filter(|refused| {
             refused.side == self.durable.primary
@@ -44,11 +44,11 @@ impl Shared {
         })
     }
 
-    /// The gate `primary`.
+    /// Evaluates the `primary` gate.
     pub(super) fn primary_gate(&self, now: Now) -> Result<String, Objection> {
         let store = self.config.kind(self.durable.primary);
         match self.refused(now) {
-            None => Ok(format!("{store} takes writes")),
+            None => Ok(format!("{store} accepts writes")),
             Some(refused) => {
                 let since_ms = millis(now.mono.saturating_duration_since(refused.since));
                 Err(Objection::WritesRefused { store, since_ms, error: refused.answer.clone() })

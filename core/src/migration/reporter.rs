@@ -1,4 +1,4 @@
-//! Reports how a move goes, for logs and subscribers: what changed, once when it changes.
+//! Emits an event when the migration's phase, gates or outbox length change.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,27 +10,27 @@ use super::status::Gate;
 use super::view::Phase;
 use crate::clock::Now;
 
-/// How often the gates are looked at. What does not last from one look to the next is not reported.
+/// Interval between gate checks. A change is reported only if two consecutive checks see it.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Fewer keys in the outbox than this are never worth a report.
+/// The smallest outbox length that is reported.
 const FIRST_HIGH_WATER: usize = 16;
 
-/// What was reported last.
+/// The last reported state.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
     phase: Option<Phase>,
-    /// Whether each gate is open: as it was reported, and as it was seen last.
+    /// Whether each gate is open: (last reported, last seen).
     gates: BTreeMap<Cow<'static, str>, (bool, bool)>,
     looked: Option<Instant>,
-    /// The most keys that ever waited at once.
+    /// The maximum outbox length so far.
     pub(super) high_water: usize,
-    /// The high water that was reported last.
+    /// The last reported maximum.
     reported: usize,
 }
 
 impl Reporter {
-    /// Reports a new phase, and an outbox that has grown.
+    /// Reports a phase change or a new maximum outbox length.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         let to = shared.view().phase;
         if let Some(from) = self.phase.replace(to).filter(|from| *from != to) {
@@ -45,7 +45,7 @@ impl Reporter {
         }
     }
 
-    /// Whether the gates are to be looked at now: once in a while, and while the mirror is on or a flip waits.
+    /// Returns whether a gate check is due. Gates are checked only while mirroring is on or a flip is pending.
     pub(super) fn looks_at_gates(&mut self, shared: &Shared, now: Now) -> bool {
         if !shared.durable.mirror && shared.durable.pending.is_none() {
             self.gates.clear();
@@ -58,10 +58,10 @@ impl Reporter {
         looks
     }
 
-    /// Reports the gates that have changed and stay so.
+    /// Reports gate changes that have lasted for two checks.
     pub(super) fn gates(&mut self, shared: &mut Shared, gates: Vec<Gate>) {
         for Gate { name, open, reason, .. } in gates {
-            // Gates that were always open are no news.
+            // Gates start as open, so one that never closes is never reported.
             let (reported, seen) = self.gates.entry(name.clone()).or_insert((true, true));
             let lasts = std::mem::replace(seen, open) == open;
             if lasts && *reported != open {

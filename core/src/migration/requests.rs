@@ -1,9 +1,9 @@
-//! The one queue of questions to the stores, for all machines that have any.
+//! The queue of store requests that all state machines share.
 //!
-//! A machine says what it wants to know, and hears the answer when there is one. Here is what they have in common: how
-//! many questions are in flight, which is next, what was withdrawn, and what happens while a store is out of reach.
+//! A machine submits a request and later receives its result. The queue handles concurrency limits, ordering,
+//! cancellation and retries during an outage.
 //!
-//! Each machine has a share of its own, so that none waits for another's thousands of keys.
+//! Each machine has its own share of the concurrency, so none waits behind another's thousands of keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -23,17 +23,16 @@ pub(super) struct Requests {
     in_flight: BTreeMap<TaskId, Job>,
 }
 
-/// The questions of one machine.
+/// One machine's requests.
 #[derive(Debug, Default)]
 struct Share {
     open: BTreeMap<Job, Request>,
-    /// Those that may be asked now, those first that were asked in vain less often: it is perhaps this one key that a
-    /// store does not answer for.
+    /// Requests that can be sent now, fewest failed attempts first, because one key may be the cause of the timeouts.
     ready: BTreeSet<(u32, Job)>,
-    /// Those that wait for a time.
+    /// Requests scheduled for later.
     delayed: BTreeSet<(Instant, Job)>,
     in_flight: usize,
-    /// Outages in a row.
+    /// The number of consecutive outage errors.
     failures: u32,
     retry_at: Option<Instant>,
 }
@@ -42,7 +41,7 @@ struct Share {
 struct Request {
     side: Side,
     task: Task,
-    /// How often a store was out of reach for it.
+    /// The number of attempts that found the store unreachable.
     tries: u32,
     state: State,
 }
@@ -55,8 +54,8 @@ enum State {
 }
 
 impl Requests {
-    /// Asks a store. A question that waits already goes on waiting. One that is in flight is asked anew: its answer may
-    /// be older than this.
+    /// Submits a request. An already queued request keeps its place. One that is in flight is reissued, because its
+    /// result may predate this call.
     pub(super) fn ask(&mut self, job: Job, side: Side, task: Task) {
         let waits = |share: &Share| share.open.get(&job).is_some_and(|open| !matches!(open.state, State::Asked(_)));
         if !self.shares.get(&job.asker()).is_some_and(waits) {
@@ -64,7 +63,7 @@ impl Requests {
         }
     }
 
-    /// Asks a store at that time and not before.
+    /// Schedules a request for the time `at`.
     pub(super) fn ask_at(&mut self, at: Instant, job: Job, side: Side, task: Task) {
         self.put(job, side, task, State::Delayed(at));
     }
@@ -79,7 +78,7 @@ impl Requests {
         share.open.insert(job, Request { side, task, tries: 0, state });
     }
 
-    /// The answer is of no use any more.
+    /// Cancels a request. Its result will be ignored.
     pub(super) fn withdraw(&mut self, job: &Job) {
         let Some(share) = self.shares.get_mut(&job.asker()) else { return };
         let Some(request) = share.open.remove(job) else { return };
@@ -93,24 +92,24 @@ impl Requests {
         }
     }
 
-    /// No answer is of any use to this machine any more.
+    /// Cancels all requests of one machine.
     pub(super) fn withdraw_all(&mut self, asker: Asker) {
         if self.shares.remove(&asker).is_some() {
             self.in_flight.retain(|_, job| job.asker() != asker);
         }
     }
 
-    /// Whether a question waits or is in flight.
+    /// Returns whether the request is queued or in flight.
     pub(super) fn is_open(&self, job: &Job) -> bool {
         self.shares.get(&job.asker()).is_some_and(|share| share.open.contains_key(job))
     }
 
-    /// Whether a machine has heard all that it asked for.
+    /// Returns whether the machine has no outstanding requests.
     pub(super) fn all_answered(&self, asker: Asker) -> bool {
         self.shares.get(&asker).is_none_or(|share| share.open.is_empty())
     }
 
-    /// The next question that may be asked now, of those machines that may ask. `id` becomes its name.
+    /// Starts the next ready request of a machine that `may` allows, under the task ID `id`.
     pub(super) fn next(&mut self, id: TaskId, now: Instant, may: impl Fn(Asker) -> bool) -> Option<(Side, Task)> {
         for (asker, share) in self.shares.iter_mut().filter(|(asker, _)| may(**asker)) {
             let limit = if share.failures > 0 { 1 } else { asker.limit() };
@@ -128,8 +127,8 @@ impl Requests {
         None
     }
 
-    /// A store answered, or did not. Returns what the question was about, unless it was withdrawn. One of a machine
-    /// that insists is asked again by itself after an outage.
+    /// Handles a task's result and returns its job, unless it was cancelled. After an outage error, requeues the
+    /// request if its machine insists (see `Asker::insists`).
     pub(super) fn answered(
         &mut self,
         id: TaskId,
@@ -146,7 +145,7 @@ impl Requests {
                 request.tries = request.tries.saturating_add(1);
                 request.state = State::Ready;
                 share.ready.insert((request.tries, job.clone()));
-                // Several that were in flight when the store went away count as one failure.
+                // Requests that were in flight when the outage began count as one failure.
                 if share.retry_at.is_none_or(|at| at <= now.mono) {
                     share.failures = share.failures.saturating_add(1);
                     share.retry_at = Some(now.mono + backoff.delay(share.failures));
@@ -160,7 +159,7 @@ impl Requests {
         Some(job)
     }
 
-    /// When a question may be asked by time alone.
+    /// Returns when the next delayed request or retry is due.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let times = |share: &Share| [share.retry_at, share.delayed.first().map(|(at, _)| *at)];
         self.shares.values().flat_map(times).flatten().filter(|at| *at > now).min()
@@ -168,7 +167,7 @@ impl Requests {
 }
 
 impl Share {
-    /// Those whose time has come may be asked.
+    /// Moves due requests to the ready set.
     fn wake(&mut self, now: Instant) {
         while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
             let Some((_, job)) = self.delayed.pop_first() else { return };
@@ -211,7 +210,7 @@ mod tests {
         Err(StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() })
     }
 
-    /// The keys that are asked for now.
+    /// Starts all ready requests and returns their keys.
     fn sent(requests: &mut Requests, last: &mut u64, now: Now) -> Vec<(TaskId, Arc<str>)> {
         let mut sent = Vec::new();
         while let Some((_, Task::Get { key } | Task::Exists { key })) =

@@ -1,20 +1,20 @@
-//! A fleet whose gossip is gone: what only the other store still has is joined into it before the first write.
+//! Restores an empty gossip store from the secondary before the first write.
 //!
-//! Gossip lives in its members. When all of them are killed at once and start again, it is empty, and the other store,
-//! into which everything was mirrored, has it all. Whoever then wrote first would found an empty ring beside it: keys
-//! that nobody writes again would be gone, instances would draw new tokens, and "all keys of the primary are in the
-//! other store" would be true of nothing.
+//! Gossip state exists only in its members. If all of them are killed at once, it restarts empty while the mirrored
+//! secondary still has everything. Without a restore, the first writer would create an empty ring. Keys that are never
+//! rewritten would be lost, instances would generate new tokens, and the backfill would pass vacuously.
 //!
-//! So a node that starts with gossip as primary and the mirror on first asks its own gossip store (which answers when
-//! the first attempts to join are over) whether anything alive is there. If so, it has joined a cluster that has state,
-//! and nothing is taken from the other store: that might hold what this cluster has deleted. If not, what the other
-//! store has is the truth, as the memory of deletions went with gossip, and all of it is joined in, key by key.
-//! Operations wait for that. Many nodes may do it at once: joins are idempotent.
+//! A node that starts with gossip as primary and mirroring on therefore checks its gossip store for live data. That
+//! store responds once the first join attempts are over. If it has data, the node joined a cluster with state and
+//! restores nothing, because the secondary might hold keys that this cluster deleted. Otherwise the record of deletions
+//! is lost too, so the secondary is authoritative and each of its keys is merged in. Operations wait for this. Many
+//! nodes may restore at once, because merges are idempotent.
 //!
-//! The other store may be away at that moment. The wait is bounded; then the node goes on with an empty store, says so,
-//! and joins the rest when that store is back. Never is anything taken in the other direction, out of gossip: what
-//! gossip brings may be another cluster's, whose member came by an address of ours. The other store is named in the
-//! configuration.
+//! If the secondary is unreachable, the wait is bounded. The node then continues with an empty store, reports a
+//! problem, and finishes the restore when the secondary returns.
+//!
+//! Data is never restored automatically *from* gossip. Gossip data may come from another cluster whose member reached
+//! one of this cluster's addresses, whereas the secondary is named in the configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,16 +41,17 @@ pub(super) struct Restore(Option<Run>);
 #[derive(Debug)]
 struct Run {
     since: Instant,
-    /// Somebody asked for it: what the primary has does not matter, and nobody waits.
+    /// Whether an operator requested the restore. If so, it runs regardless of the primary's content and holds no
+    /// operations.
     asked: bool,
-    /// The other store is asked.
+    /// Whether copying from the secondary has started.
     takes: bool,
-    /// When operations go on without it; known once the other store is asked.
+    /// When to release held operations. Set once copying starts or a listing is rejected.
     until: Option<Instant>,
     found: BTreeSet<Arc<str>>,
     joined: usize,
     left_out: BTreeMap<String, String>,
-    /// How often a store refused to say which keys it has.
+    /// The number of rejected listings.
     refusals: u32,
     last_error: Option<String>,
 }
@@ -70,13 +71,13 @@ impl Run {
         }
     }
 
-    /// What the store said that did not answer last.
+    /// Returns the last store error, for messages.
     fn trouble(&self) -> String {
-        self.last_error.clone().unwrap_or_else(|| "it does not answer".to_owned())
+        self.last_error.clone().unwrap_or_else(|| "no response".to_owned())
     }
 }
 
-/// Asks a store which keys it has, at that time or now.
+/// Schedules a listing of the primary (if `own`) or the secondary for the time `at`.
 fn list(shared: &mut Shared, own: bool, prefix: String, at: Instant) {
     let (side, ask) = if own {
         (shared.durable.primary, RestoreJob::OwnKeys(prefix.clone()))
@@ -87,12 +88,12 @@ fn list(shared: &mut Shared, own: bool, prefix: String, at: Instant) {
 }
 
 impl Restore {
-    /// Whether something is being restored.
+    /// Returns whether a restore is running.
     pub(super) const fn runs(&self) -> bool {
         self.0.is_some()
     }
 
-    /// A node starts, or learns for the first time which store is primary: whether something has to be restored first.
+    /// Checks whether a restore is needed. Called when the node starts or first learns which store is primary.
     pub(super) fn before_the_first_write(&mut self, shared: &mut Shared, now: Now) {
         let volatile = |kind| kind == StoreKind::Memberlist;
         if !shared.durable.mirror || !volatile(shared.primary_kind()) || volatile(shared.other_kind()) || self.runs() {
@@ -106,7 +107,7 @@ impl Restore {
         }
     }
 
-    /// The actor died over a restore, and its successor goes on with it.
+    /// Continues a restore after the actor restarted.
     pub(super) fn resume(&mut self, shared: &mut Shared, stage: RestoreStage, now: Now) {
         match stage {
             RestoreStage::None => {}
@@ -115,7 +116,7 @@ impl Restore {
         }
     }
 
-    /// Somebody says that what the other store has and the primary has not is ours.
+    /// Starts a restore at an operator's request.
     pub(super) fn ask(&mut self, shared: &mut Shared, now: Now) {
         if !self.runs() {
             self.take_over(shared, true, now);
@@ -123,13 +124,13 @@ impl Restore {
         }
     }
 
-    /// Joins what the other store has into the primary, and holds nothing up.
+    /// Merges the secondary into the primary without holding operations.
     fn take_over(&mut self, shared: &mut Shared, asked: bool, now: Now) {
         self.0 = Some(Run::new(now.mono, asked, true));
         take(shared, now);
     }
 
-    /// The primary is another one, the mirror is off, there is a cluster that has state, or the node ends.
+    /// Stops the restore after a flip, when mirroring is turned off, when the primary has data, or at shutdown.
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
         self.0 = None;
         shared.requests.withdraw_all(Asker::Restore);
@@ -141,7 +142,7 @@ impl Restore {
         self.0.as_ref()?.until.filter(|until| shared.restoring && *until > now)
     }
 
-    /// Goes on to the other store, ends what is over, and ends the waiting of operations.
+    /// Advances the restore, and releases held operations when it finishes or times out.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         let Some(run) = self.0.as_mut() else { return };
         if shared.restoring && run.until.is_some_and(|until| until <= now.mono) {
@@ -152,7 +153,7 @@ impl Restore {
             return;
         }
         if !run.takes {
-            // Nothing alive is in the primary.
+            // The primary has no live data.
             run.takes = true;
             run.until.get_or_insert(now.mono + shared.config.restore_patience);
             take(shared, now);
@@ -173,7 +174,7 @@ impl Restore {
         let deleted_here = |key: &str| shared.durable.outbox.iter().any(|outbox| outbox.deletes(key));
         let Some(run) = self.0.as_mut() else { return };
         match (ask, result) {
-            // It is asked again by itself.
+            // `requests` retries this automatically.
             (_, Err(error)) if is_outage(&error) => run.last_error = Some(error.to_string()),
             (RestoreJob::OwnKeys(_), Ok(TaskResult::Keys(keys))) => {
                 for key in keys {
@@ -182,7 +183,7 @@ impl Restore {
                     shared.requests.ask(job, shared.durable.primary, Task::Get { key });
                 }
             }
-            // There is a cluster that has state.
+            // The gossip cluster has state, so nothing is restored.
             (RestoreJob::Own(_), Ok(TaskResult::Value(value))) if lives(value.as_ref()) => self.cancel(shared),
             (RestoreJob::Keys(_), Ok(TaskResult::Keys(keys))) => {
                 for key in keys {
@@ -198,14 +199,14 @@ impl Restore {
                 shared.requests.ask(job, shared.durable.primary, Task::Restore { key, value });
             }
             (RestoreJob::Write(_), Ok(_)) => run.joined += 1,
-            // Deleted meanwhile, there or here; or nothing is alive.
+            // The key was deleted from either store meanwhile, or has no live entries.
             (RestoreJob::Write(_), Err(StoreError::Absent { .. }))
             | (RestoreJob::Read(_) | RestoreJob::Own(_), Ok(_)) => {}
             (RestoreJob::Read(key) | RestoreJob::Write(key) | RestoreJob::Own(key), Err(error)) => {
                 run.last_error = Some(error.to_string());
                 run.left_out.insert(key.to_string(), error.to_string());
             }
-            // Which keys there are is refused: asked again, as an account may be mended.
+            // Retry a rejected listing, because the permissions may be fixed.
             (ask @ (RestoreJob::OwnKeys(_) | RestoreJob::Keys(_)), result) => {
                 run.last_error = result.err().map(|error| error.to_string());
                 run.refusals = run.refusals.saturating_add(1);
@@ -242,21 +243,21 @@ impl Restore {
         })
     }
 
-    /// Why the stores cannot be reported as equal while this goes on.
+    /// Returns the blocker that keeps the `parity` gate closed during a restore.
     pub(super) fn keeps_apart(&self, shared: &Shared) -> Option<Objection> {
         let run = self.0.as_ref()?;
         let (store, primary, joined, keys) = (shared.other_kind(), shared.primary_kind(), run.joined, run.found.len());
         Some(Objection::RestoreRuns { store, primary, joined, keys, error: run.last_error.clone() })
     }
 
-    /// How long a restore has been going on without holding anything up, and what it waits for.
+    /// Returns the duration and last error of an automatic restore that no longer holds operations.
     pub(super) fn waits(&self, shared: &Shared, now: Now) -> Option<(Duration, String)> {
         let run = self.0.as_ref().filter(|run| !shared.restoring && !run.asked)?;
         Some((now.mono.saturating_duration_since(run.since), run.trouble()))
     }
 }
 
-/// Asks the other store for all that it has.
+/// Starts copying by listing the secondary.
 fn take(shared: &mut Shared, now: Now) {
     shared.durable.restores = RestoreStage::Takes;
     for prefix in shared.config.prefixes.clone() {
@@ -264,7 +265,7 @@ fn take(shared: &mut Shared, now: Now) {
     }
 }
 
-/// Operations wait no longer.
+/// Releases the held operations.
 fn release(shared: &mut Shared) {
     if std::mem::take(&mut shared.restoring) {
         shared.publish();

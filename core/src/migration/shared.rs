@@ -1,8 +1,7 @@
-//! What every machine of the room works with: what is durable, and what the actor is to do.
+//! State shared by all the state machines, including the durable state and the actor's output queue.
 //!
-//! The owner lends it to one machine after the other. Whatever concerns more than one of them is here; what concerns
-//! only one is in that one. Machines do not know each other: what one wants of another is a [`Signal`], and the owner
-//! passes it on.
+//! The core lends it to one machine at a time. State that only one machine needs lives in that machine. Machines do not
+//! call each other: they emit a [`Signal`], which the core dispatches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,7 +21,7 @@ use super::view::{Phase, View};
 use crate::clock::Now;
 use crate::kv::{StoreKind, Value};
 
-/// How much longer the time between continuous comparisons is when the other store is a server: each costs a read.
+/// Multiplier for the comparison interval when the secondary is a remote server, where each comparison costs reads.
 pub(super) const REMOTE_FACTOR: u32 = 6;
 
 /// See the [module documentation](self).
@@ -32,42 +31,42 @@ pub(super) struct Shared {
     pub(super) durable: Durable,
     pub(super) backoff: Jittered,
     pub(super) requests: Requests,
-    /// Keys that one of the stores can never hold, by its side, with the reason.
+    /// For each side, the keys that it can never hold, with the reasons.
     pub(super) unfit: [BTreeMap<Arc<str>, String>; 2],
-    /// What the actor has to do, in this order.
+    /// The actions for the actor, in order.
     pub(super) effects: VecDeque<Output>,
-    /// The side to which a flip carries what is known, while it does. What is new goes there as well.
+    /// The target side of a running carry-over. Newly seen values are sent there too.
     pub(super) carrying: Option<Side>,
-    /// Whether operations wait until an empty primary has what the other store has.
+    /// Whether operations are held while an empty primary is restored.
     pub(super) restoring: bool,
     pub(super) signals: VecDeque<Signal>,
-    /// Whether the whole fleet was asked about its gates before this node is told to flip: then it does not ask again.
+    /// Whether a guided migration checked the fleet's gates already, so that a flip skips the local check.
     pub(super) guided: bool,
-    /// Whether the other store was given up for good.
+    /// Whether the old store has been retired.
     pub(super) given_up: bool,
-    /// Another one only in tests.
+    /// `Sound`, except in tests.
     pub(super) policy: Arc<dyn Policy>,
-    /// When old tombstones were last left out of what is known.
+    /// When expired tombstones were last removed from the known values.
     pub(super) pruned: Instant,
     published: Option<View>,
 }
 
-/// What one machine wants of others.
+/// A notification from one state machine to others.
 #[derive(Debug)]
 pub(super) enum Signal {
-    /// Something was heard of the key, so it exists: an answer that is on its way and says otherwise may be older.
+    /// The key was just seen to exist. An in-flight response that says otherwise may be stale.
     Heard(Arc<str>),
-    /// The key is gone for certain: what was read of it before must not be copied.
+    /// The key is confirmed deleted. Values read earlier must not be copied.
     Deleted(Arc<str>),
-    /// The other store may miss something of the key: compare it, and copy what is missing.
+    /// The key may be incomplete in the secondary. Compare it and copy any missing data.
     Recheck(Arc<str>),
-    /// What a backfill left out for its size fits now.
+    /// Values that the backfill skipped as too large now fit.
     CopyLeftOut,
-    /// The other store was brought up to date: compare the stores now.
+    /// A store was brought up to date. Compare the stores now.
     CompareNow,
-    /// Some values were left out for their sizes: look soon whether they still are too large.
+    /// Values were skipped as too large. Check their sizes again soon.
     MeasureSoon,
-    /// Nothing holds up the operations any more.
+    /// Held operations can run.
     Release,
 }
 
@@ -91,17 +90,17 @@ impl Shared {
         }
     }
 
-    /// The kind of the store that is read.
+    /// Returns the primary's store kind.
     pub(super) fn primary_kind(&self) -> StoreKind {
         self.config.kind(self.durable.primary)
     }
 
-    /// The side that is not primary.
+    /// Returns the secondary's side.
     pub(super) fn other(&self) -> Side {
         self.durable.primary.other()
     }
 
-    /// The kind of the store that is not primary.
+    /// Returns the secondary's store kind.
     pub(super) fn other_kind(&self) -> StoreKind {
         self.config.kind(self.other())
     }
@@ -110,7 +109,7 @@ impl Shared {
         self.effects.push_back(Output::Event(event));
     }
 
-    /// What readers and watches act on now.
+    /// Returns the current view.
     pub(super) fn view(&self) -> View {
         let durable = &self.durable;
         let phase = match (durable.pending.is_some(), durable.primary, durable.mirror) {
@@ -129,12 +128,12 @@ impl Shared {
         }
     }
 
-    /// Whether operations have to wait: it is not known yet which store is primary, or that is being restored.
+    /// Returns whether operations are held because the primary is not known yet or is being restored.
     pub(super) const fn holds(&self) -> bool {
         self.durable.waiting || self.restoring
     }
 
-    /// Publishes the view if it is another one than before.
+    /// Publishes the view if it has changed.
     pub(super) fn publish(&mut self) {
         let view = self.view();
         if self.published != Some(view) {
@@ -147,7 +146,7 @@ impl Shared {
         self.signals.push_back(signal);
     }
 
-    /// Sends the questions that may be asked now, of those machines that may ask.
+    /// Sends the ready requests of the machines that `may` allows.
     pub(super) fn send_requests(&mut self, now: Now, may: impl Fn(Asker) -> bool) {
         loop {
             let id = TaskId(self.durable.last_task + 1);
@@ -157,20 +156,20 @@ impl Shared {
         }
     }
 
-    /// Puts δ into the outbox to a side. Returns its position.
+    /// Queues a δ for `side`. Returns its outbox position.
     pub(super) fn enqueue(&mut self, side: Side, key: &Arc<str>, delta: &Value, reason: Reason, now: Now) -> u64 {
         let stamp = self.stamp(now);
-        // What a store can never hold would wait for it for ever.
+        // An unstorable key would stay queued forever.
         if !self.is_unfit(side, key) {
             self.durable.outbox[side.index()].push_delta(key, delta, stamp, reason, now);
         }
         stamp.seq
     }
 
-    /// Puts a deletion into the outbox to a side. Returns its position.
+    /// Queues a delete for `side`. Returns its outbox position.
     pub(super) fn enqueue_delete(&mut self, side: Side, key: &Arc<str>, now: Now) -> u64 {
         let stamp = self.stamp(now);
-        // What is not there, and never can be, need not be deleted there.
+        // An unstorable key cannot exist there, so it needs no delete.
         if self.config.keys.refusal(side, key).is_none() {
             self.durable.outbox[side.index()].push_delete(key, stamp);
         }
@@ -182,32 +181,32 @@ impl Shared {
         Stamp { seq: self.durable.seq, at: now.mono }
     }
 
-    /// Whether what the present primary acknowledges must go to this side as well.
+    /// Returns whether writes acknowledged by the primary must also go to `side`.
     pub(super) fn mirrors_to(&self, side: Side) -> bool {
         side != self.durable.primary && (self.durable.mirror || self.carrying.is_some())
     }
 
-    /// How long the last mirrored write waited, or how long the oldest waits now, whichever is more.
+    /// Returns the delay of the last mirrored write or the age of the oldest queued write, whichever is greater.
     pub(super) fn mirror_lag(&self, now: Now) -> Duration {
         let waiting = self.durable.oldest_write(now).unwrap_or_default();
-        // A lag that is over says something for a while, until the next write would have shown another.
+        // A past delay counts only until the next write should have replaced it.
         let memory = self.config.heartbeat_timeout / 4;
         let last = self.durable.totals.last_lag;
         let last = last.filter(|(_, at)| now.mono.saturating_duration_since(*at) <= memory);
         waiting.max(last.map(|(lag, _)| lag).unwrap_or_default())
     }
 
-    /// How long it takes until every node has tried again to send what waits in its outbox.
+    /// Returns the time within which every node retries the writes in its outbox.
     pub(super) const fn settle_time(&self) -> Duration {
         self.config.retry_max.saturating_add(self.config.patience())
     }
 
-    /// How long a write may be on its way. Without a mirror nothing is.
+    /// Returns how long a write may be in flight. Zero if mirroring is off.
     pub(super) const fn grace(&self) -> Duration {
         if self.durable.mirror { self.config.in_flight } else { Duration::ZERO }
     }
 
-    /// The time between continuous comparisons.
+    /// Returns the interval between continuous comparisons.
     pub(super) fn parity_period(&self) -> Duration {
         self.config.parity_period * if self.other_kind().is_remote() { REMOTE_FACTOR } else { 1 }
     }

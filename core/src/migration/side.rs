@@ -1,18 +1,18 @@
-//! The two stores, whichever of them is primary.
+//! Fixed names for the two stores.
 
 use serde::Serialize;
 
-/// One of the two stores. The sides never change; which of them is primary does.
+/// One of the two stores. A store keeps its side when a flip changes the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 pub enum Side {
-    /// The store that the static configuration calls primary.
+    /// The store configured as `primary` in the static configuration.
     A,
-    /// The store that the static configuration calls secondary.
+    /// The store configured as `secondary` in the static configuration.
     B,
 }
 
 impl Side {
-    /// The opposite side.
+    /// Returns the opposite side.
     #[must_use]
     pub const fn other(self) -> Self {
         match self {
@@ -21,7 +21,7 @@ impl Side {
         }
     }
 
-    /// 0 for A, 1 for B.
+    /// Returns 0 for A and 1 for B.
     #[must_use]
     pub const fn index(self) -> usize {
         match self {

@@ -1,8 +1,8 @@
-//! Whether everything that the primary holds fits into the other store, known before the mirror is switched on.
+//! Checks that every value in the primary fits the secondary, even before mirroring is turned on.
 //!
-//! Consul and etcd take values up to a limit, gossip practically any. Each key of the primary is read once in a while,
-//! and what it would be as bytes in the other store is compared with that store's limit. Where the other store has no
-//! limit, nothing is read. A server can be set to a lower limit than usual: what it refuses teaches the real one.
+//! Consul and etcd limit the size of values, while gossip has practically no limit. Each key of the primary is read
+//! periodically, and its encoded size is compared with the secondary's limit. Nothing is read if the secondary has no
+//! limit. If a server is configured with a lower limit than usual, that limit is learned from its rejections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,28 +19,29 @@ use super::status::{Gate, LargeValue, named};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value, ValueSize};
 
-/// Time between two looks. A server as primary is asked for every key, so it is asked less often.
+/// Interval between checks. A check reads every key, so a remote primary is checked less often.
 const PERIOD: Duration = Duration::from_secs(60);
 const PERIOD_OF_SERVERS: Duration = Duration::from_secs(300);
 
-/// How soon after a look that failed the next one comes.
+/// Delay after a failed check.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// And after one that found something too large: somebody is about to make it smaller, and waits for us to see it.
+/// Interval while a value is too large, so that an operator's fix is noticed soon.
 const WHILE_TOO_LARGE: Duration = Duration::from_secs(30);
 
-/// What is known about sizes in the present direction.
+/// The size check's state for the current primary and secondary.
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
     run: Option<Run>,
     due: Option<Instant>,
-    /// Whether a look was finished since the direction changed.
+    /// Whether a check has finished since the last restart.
     looked: bool,
     /// Values near or above the limit.
     large: BTreeMap<Arc<str>, ValueSize>,
-    /// Why the last look failed.
+    /// The error from the last check, if it failed.
     error: Option<String>,
-    /// A limit that a store has shown by refusing. Holds until it takes more, or the mirror is turned on again.
+    /// Each side's limit as learned from a rejection. Cleared when the store accepts a larger value or mirroring is
+    /// turned on again.
     learned: [Option<usize>; 2],
 }
 
@@ -51,7 +52,7 @@ struct Run {
 }
 
 impl Sizes {
-    /// The size of a value in the store that is not primary, when that is near or above its limit.
+    /// Returns the value's size in the secondary, if it is near or above the limit.
     fn large(&self, shared: &Shared, key: &str, value: &Value) -> Option<ValueSize> {
         let (side, sizer) = (shared.other(), &shared.config.sizer);
         if !sizer.limited[side.index()] {
@@ -62,12 +63,12 @@ impl Sizes {
         size.is_near().then_some(size)
     }
 
-    /// The size of a value that the other store would not take.
+    /// Returns the value's size in the secondary, if it is above the limit.
     pub(super) fn too_large(&self, shared: &Shared, key: &str, value: &Value) -> Option<ValueSize> {
         self.large(shared, key, value).filter(ValueSize::is_over)
     }
 
-    /// The direction changed, or there are other keys to look at.
+    /// Discards the results after a flip or when prefixes are added.
     pub(super) fn restart(&mut self, shared: &mut Shared) {
         shared.requests.withdraw_all(Asker::Sizes);
         *self = Self { learned: self.learned, ..Self::default() };
@@ -77,7 +78,7 @@ impl Sizes {
         self.due.filter(|due| self.run.is_none() && *due > now)
     }
 
-    /// Begins a look that is due, or ends the one in progress.
+    /// Starts a check that is due, or finishes the current one.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         if !shared.config.sizer.limited[shared.other().index()] || shared.durable.waiting {
             return;
@@ -121,10 +122,10 @@ impl Sizes {
                 }
             }
             (SizesJob::Read(_), Ok(TaskResult::Value(None))) => {}
-            // Nobody can read this one, so nobody can mirror it: the backfill says so.
+            // An unreadable value cannot be mirrored at all. The backfill reports it.
             (SizesJob::Read(_), Err(error)) if !is_outage(&error) => {}
             (_, Err(error)) => self.fail(shared, now, error.to_string()),
-            (_, Ok(_)) => self.fail(shared, now, "a store answered another question".to_owned()),
+            (_, Ok(_)) => self.fail(shared, now, "a store's response did not match the request".to_owned()),
         }
     }
 
@@ -142,7 +143,7 @@ impl Sizes {
         self.error = None;
         let period = match shared.primary_kind().is_remote() {
             _ if run.large.values().any(ValueSize::is_over) => WHILE_TOO_LARGE,
-            // Somebody is about to delete what does not fit, and waits for us to see it.
+            // Check often, so that the deletion of an unstorable key is noticed soon.
             _ if !shared.unfit[shared.other().index()].is_empty() => WHILE_TOO_LARGE,
             true => PERIOD_OF_SERVERS,
             false => PERIOD,
@@ -158,19 +159,19 @@ impl Sizes {
         for key in over(&before).difference(&over(&self.large)) {
             fits_now(shared, key);
         }
-        // A run that had given up a value, which became smaller before the run was over, has to be made good as well.
+        // Also covers a value that a backfill skipped but that shrank before that run ended.
         if over(&self.large).is_empty() {
             shared.signal(Signal::CopyLeftOut);
         }
     }
 
-    /// A run of the backfill went on without some values: look soon whether they are still too large.
+    /// Schedules an early check after a backfill skipped oversized values.
     pub(super) fn look_soon(&mut self, now: Now) {
         let soon = now.mono + WHILE_TOO_LARGE;
         self.due = Some(self.due.map_or(soon, |due| due.min(soon)));
     }
 
-    /// The other store refused a value for its size, or would.
+    /// Records an oversized value. `refused` means that the store actually rejected it.
     pub(super) fn note_too_large(
         &mut self,
         shared: &mut Shared,
@@ -189,24 +190,24 @@ impl Sizes {
         }
     }
 
-    /// The other store took a value, whatever was thought of its size.
+    /// Records that the secondary accepted a value, which clears any "too large" state for it.
     pub(super) fn note_taken(&mut self, shared: &mut Shared, side: Side, key: &Arc<str>) {
         if side != shared.durable.primary
             && let Some(taken) = self.large.get(key).copied().filter(ValueSize::is_over)
         {
             self.large.remove(key);
-            // It takes more than it did when it refused: somebody has set it to another limit.
+            // The store accepted more than the learned limit, so its limit was raised.
             self.learned[side.index()].take_if(|learned| *learned < taken.size);
             fits_now(shared, key);
         }
     }
 
-    /// Whoever turns the mirror on may have set a store to another limit before.
+    /// Clears the learned limits. The operator may have raised them before turning mirroring on.
     pub(super) fn forget_learned_limits(&mut self) {
         self.learned = [None, None];
     }
 
-    /// Values near or above the limit of the other store, the largest part of their limit first.
+    /// Returns the values near or above the secondary's limit, highest ratio of size to limit first.
     pub(super) fn large_values(&self) -> Vec<LargeValue> {
         let large = self.large.iter();
         let mut large: Vec<_> =
@@ -215,14 +216,14 @@ impl Sizes {
         large
     }
 
-    /// Those that are too large for the other store.
+    /// Returns the blocker for values that are too large for the secondary, if any.
     pub(super) fn too_large_for(&self, shared: &Shared) -> Option<Objection> {
         let over: Vec<_> = self.large_values().into_iter().filter(|value| value.size > value.limit).collect();
         let (store, values) = (shared.other_kind(), over.len());
         (values > 0).then(|| Objection::TooLarge { store, values, such_as: named(&over) })
     }
 
-    /// The gate `size`, which is there only where there is a limit.
+    /// Evaluates the `size` gate, which exists only if the secondary has a limit.
     pub(super) fn gate(&self, shared: &Shared) -> Option<Gate> {
         let other = shared.other();
         let over = self.too_large_for(shared);
@@ -241,7 +242,7 @@ impl Sizes {
     }
 }
 
-/// A value that was too large is smaller now, or gone: what waits for it is sent, and it is copied.
+/// Retries the queued writes and the backfill of a formerly oversized value that has shrunk or been deleted.
 fn fits_now(shared: &mut Shared, key: &Arc<str>) {
     let (other, store) = (shared.other(), shared.other_kind());
     shared.event(MigrationEvent::ValueFits { store, key: key.to_string() });
@@ -249,7 +250,7 @@ fn fits_now(shared: &mut Shared, key: &Arc<str>) {
     shared.signal(Signal::CopyLeftOut);
 }
 
-/// Reports a value that is near or above the limit, once.
+/// Emits an event when a value first nears the limit, or crosses it.
 fn report(shared: &mut Shared, before: Option<&ValueSize>, key: &Arc<str>, size: ValueSize) {
     if before.is_some_and(|before| before.is_over() == size.is_over()) {
         return;

@@ -1,4 +1,4 @@
-//! What an operator sees.
+//! Migration status types for operators.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,166 +10,166 @@ use super::objection::Objection;
 use super::view::Phase;
 use crate::kv::StoreKind;
 
-/// The state of a multi store at one moment. Durations are in milliseconds.
+/// A snapshot of a multi store's state. Durations are in milliseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MigrationStatus {
-    /// The phase.
+    /// The current phase.
     pub phase: Phase,
-    /// The store that is read.
+    /// The store that serves reads.
     pub primary: StoreKind,
-    /// The other one.
+    /// The store that receives mirrored writes.
     pub secondary: StoreKind,
-    /// Whether writes go to both.
+    /// Whether writes go to both stores.
     pub mirror_enabled: bool,
-    /// Number of flips of this store since its start.
+    /// The number of flips since this multi store started.
     pub generation: u64,
-    /// Keys with something that still has to go to a store.
+    /// The number of keys with writes queued for a store.
     pub outbox_len: usize,
-    /// Age of the oldest of them; 0 when there is none.
+    /// The age of the oldest queued write, or 0 if there is none.
     pub oldest_outbox_age_ms: u64,
-    /// How long the last mirrored write waited, or how long the oldest waits now, whichever is more.
+    /// The delay of the last mirrored write or the age of the oldest queued write, whichever is greater.
     pub mirror_lag_ms: u64,
-    /// The backfill.
+    /// The progress of the backfill.
     pub backfill: BackfillStatus,
-    /// Values of the primary that are near or above the limit of the other store, the worst first.
+    /// Values in the primary that are near or above the secondary's size limit, worst first.
     pub large_values: Vec<LargeValue>,
-    /// A flip that was asked for and has not happened.
+    /// A flip that was requested but has not completed.
     pub pending_flip: Option<PendingFlip>,
-    /// Operations of users that have not been answered, the held ones included.
+    /// The number of unfinished user operations, including held ones.
     pub in_flight: usize,
-    /// What is being taken from the other store into an empty primary.
+    /// The progress of a restore from the secondary into the primary, if one is running.
     pub restore: Option<RestoreStatus>,
-    /// The last error of a background task, and `outbox_len` shows whether it still matters.
+    /// The last error of a background task. Check `outbox_len` to see whether writes are still affected.
     pub last_error_secondary: Option<String>,
-    /// Whether operations are held until the first runtime configuration, or for `restore`.
+    /// Whether operations are held, either until the first runtime configuration arrives or for a restore.
     pub waiting_for_runtime: bool,
-    /// Writes that reached the other store.
+    /// The number of writes delivered from the outbox.
     pub mirrored_total: u64,
-    /// Attempts that failed.
+    /// The number of failed delivery attempts.
     pub mirror_errors_total: u64,
-    /// Writes that were not made, because their key was deleted meanwhile.
+    /// The number of queued writes dropped because their key was deleted.
     pub mirror_dropped_total: u64,
-    /// The most keys that ever waited in the outbox at once.
+    /// The maximum number of keys that have been in the outbox at once.
     pub outbox_high_water: usize,
-    /// Flips that happened.
+    /// The number of completed flips.
     pub flips_total: u64,
-    /// How long the last one took, from request to swap.
+    /// The duration of the last flip, from request to switch.
     pub last_flip_took_ms: Option<u64>,
-    /// Whether a flip to the other store is safe on this node, condition by condition.
+    /// The conditions for a safe flip to the secondary on this node.
     pub gates: Vec<Gate>,
-    /// Whether the way back is open.
+    /// Whether a rollback is safe.
     pub rollback: Rollback,
-    /// The last comparison of the stores.
+    /// A summary of the last comparison of the stores.
     pub parity: Option<ParitySummary>,
-    /// Why the last attempt to compare them failed, if it did.
+    /// The error from the last comparison, if it failed.
     pub parity_error: Option<String>,
 }
 
-/// The last comparison of the stores, in short.
+/// A summary of the last comparison of the stores.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ParitySummary {
-    /// How long ago.
+    /// The age of the comparison, in milliseconds.
     pub age_ms: u64,
-    /// Whether both hold the same.
+    /// Whether both stores hold the same data.
     pub equal: bool,
-    /// Whether the secondary has all that the primary has.
+    /// Whether the secondary has all of the primary's data.
     pub secondary_has_all: bool,
-    /// The part of the circle, 0 to 1, whose first owner a flip would change.
+    /// The fraction of the token space, from 0 to 1, whose first owner a flip would change.
     pub ownership_delta: f64,
-    /// The part of the circle whose replicas a flip would change.
+    /// The fraction of the token space whose replica set a flip would change.
     pub replica_set_delta: f64,
 }
 
-/// How far the backfill is.
+/// The progress of the backfill, which copies existing keys to the secondary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackfillStatus {
-    /// Whether one is running.
+    /// Whether a backfill is running.
     pub running: bool,
-    /// Keys found so far by this run, or by the last one.
+    /// The number of keys found by the current or last run.
     pub keys: usize,
-    /// Keys of which the other store has everything.
+    /// The number of keys that are complete in the secondary.
     pub done: usize,
-    /// Keys that the other store does not take, because their values are too large for it.
+    /// The number of keys skipped because their values are too large for the secondary.
     pub too_large: usize,
-    /// Whether a whole run in the present direction is through, each key read back and compared.
+    /// Whether a full run from the current primary has finished, with every key read back and compared.
     pub verified: bool,
 }
 
-/// A flip that waits.
+/// A flip that was requested but has not completed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingFlip {
     /// The store that should become primary.
     pub to: StoreKind,
-    /// For how long it waits.
+    /// How long the flip has been pending, in milliseconds.
     pub since_ms: u64,
-    /// What it waits for.
+    /// Why the flip has not completed.
     pub reason: String,
 }
 
-/// For a status: whole milliseconds.
+/// Converts a duration to whole milliseconds, saturating.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What there is to see of a restore. Durations are in milliseconds.
+/// The progress of a restore from the secondary into the primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreStatus {
-    /// Whether operations wait for it.
+    /// Whether operations are held until the restore finishes.
     pub holds: bool,
-    /// For how long it has been going on.
+    /// How long the restore has been running, in milliseconds.
     pub since_ms: u64,
-    /// Keys of the other store found so far.
+    /// The number of keys found in the secondary so far.
     pub keys: usize,
-    /// Of those, the ones that are in the primary now.
+    /// The number of those keys merged into the primary.
     pub joined: usize,
-    /// Keys that could not be read or written, with the reason.
+    /// The first few keys that could not be read or written, each with its error.
     pub left_out: BTreeMap<String, String>,
-    /// What the store said that did not answer last.
+    /// The last error from either store.
     pub last_error: Option<String>,
 }
 
-/// A value of the primary that is near or above the limit of the other store.
+/// A value in the primary that is near or above the secondary's size limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LargeValue {
-    /// Its key.
+    /// The value's key.
     pub key: String,
-    /// Bytes that it has, or would have, in the other store.
+    /// The value's encoded size in the secondary, in bytes.
     pub size: usize,
-    /// The most that the other store takes for this key.
+    /// The secondary's size limit for this key, in bytes.
     pub limit: usize,
 }
 
-/// One condition for a flip to the other store.
+/// One condition for a safe flip to the secondary store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
-    /// Its name: `mirror`, `keys` (while there are some that do not fit), `size`, `backfill`, `outbox`, `lag`,
-    /// `parity`, `primary`, `members`, `propagation`.
+    /// The gate's name: `mirror`, `keys` (present only while closed), `size`, `backfill`, `outbox`, `lag`, `parity`,
+    /// `primary`, `members` or `propagation`.
     pub name: Cow<'static, str>,
-    /// Whether it is fulfilled.
+    /// Whether the condition is met.
     pub open: bool,
-    /// What is so, in words.
+    /// A human-readable description of the gate's state.
     pub reason: String,
-    /// Why it is closed, for programs.
+    /// The machine-readable reason why the gate is closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub objection: Option<Objection>,
-    /// What will close it when it goes on like this, or what an operator should know although it is open.
+    /// A condition that needs attention or that will close the gate if it persists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
-/// Whether the store that was primary before can become primary again without a loss.
+/// Whether the original primary can become primary again without data loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", tag = "state")]
 pub enum Rollback {
-    /// It has everything.
+    /// The old store has all the data.
     Safe,
-    /// It lacks what was written for this long. Going back joins what this node knows; what only others know comes with
-    /// their own flip.
+    /// The old store is missing recent writes. A rollback merges in the values that this node knows. Values known only
+    /// to other nodes arrive when those nodes flip back.
     Stale {
-        /// Since it last had everything, in milliseconds.
+        /// The time since the old store last had all the data, in milliseconds.
         age_ms: u64,
     },
-    /// It is being given up: `migration.teardown` is set, or a guided migration is sealed.
+    /// The old store is being retired: `migration.teardown` is set, or a guided migration is sealed.
     Impossible,
 }
 
@@ -184,7 +184,7 @@ impl std::fmt::Display for Rollback {
 }
 
 impl Gate {
-    /// A gate that is open for this reason, or closed for that one.
+    /// Creates an open gate from `Ok(description)` or a closed one from `Err(objection)`.
     pub(crate) fn new(name: &'static str, state: Result<String, Objection>) -> Self {
         let (reason, objection) = match state {
             Ok(reason) => (reason, None),
@@ -194,15 +194,15 @@ impl Gate {
     }
 }
 
-/// How many keys a message names.
+/// Maximum number of keys listed in a message.
 pub(super) const NAMED: usize = 3;
 
-/// The first few, with their sizes.
+/// Formats the first few values with their sizes.
 pub(super) fn named(values: &[LargeValue]) -> String {
     let shown: Vec<_> = values
         .iter()
         .take(NAMED)
-        .map(|LargeValue { key, size, limit }| format!("{key:?} has {size} bytes of at most {limit}"))
+        .map(|LargeValue { key, size, limit }| format!("{key:?} has {size} bytes (limit {limit})"))
         .collect();
     let more = match values.len().saturating_sub(NAMED) {
         0 => String::new(),

@@ -1,23 +1,23 @@
-//! What is wrong with a move although it goes on, for whoever keeps the list of what is wrong on a node.
+//! Migration problems for the node's problem list.
 
 use super::core::MultiCore;
 use super::side::Side;
 use super::status::{NAMED, Rollback};
 use crate::clock::Now;
 
-/// Something that is wrong now.
+/// A current problem with the migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// Its kind.
+    /// The problem code, such as `mirror_behind`.
     pub code: &'static str,
-    /// What it is about: a ring's key, a store.
+    /// The affected ring key or store.
     pub subject: String,
-    /// What is wrong, why it matters, and what to do.
+    /// A message with the problem, its impact and the remedy.
     pub text: String,
 }
 
 impl MultiCore {
-    /// All that is wrong now; empty when all is well.
+    /// Returns the current problems, if any.
     #[must_use]
     pub fn troubles(&self, now: Now) -> Vec<Trouble> {
         let of_rings = self.elsewhere.troubles(&self.shared, now).map(|(key, text)| Trouble {
@@ -33,9 +33,9 @@ impl MultiCore {
         let (since, error) = self.restore.waits(&self.shared, now)?;
         let (primary, other) = (self.shared.primary_kind(), self.shared.other_kind());
         let text = format!(
-            "this node started with nothing in {primary} and for {} s has tried to take what {other} has: {error}. Keys \
-             that nobody writes again are missing until then, and instances without a tokens file may have drawn new \
-             tokens. Bring {other} back",
+            "this node started with no data in {primary} and has been trying to restore from {other} for {} s: \
+             {error}. Until it succeeds, keys that are not rewritten are missing, and instances without a tokens \
+             file may have generated new tokens. Make {other} available again",
             since.as_secs()
         );
         Some(Trouble { code: "restore_waits", subject: other.to_string(), text })
@@ -54,15 +54,15 @@ impl MultiCore {
         let named = keys.iter().take(NAMED).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
         let (primary, other) = (shared.primary_kind(), shared.other_kind());
         let text = format!(
-            "{other} has {} keys that {primary}, which is read, has not ({named}). If they are ours (a fleet that crashed, a \
-             store that was set back or came back empty), take them over with `annulus migrate restore`; if nobody needs \
-             them, delete them: a flip would bring them",
+            "{other} has {} keys that are missing from the primary store {primary} ({named}). If they belong to this \
+             cluster (the whole fleet crashed, or a store was rolled back or came back empty), copy them with \
+             `annulus migrate restore`. If they are unused, delete them, or a flip will make them visible",
             keys.len()
         );
         Some(Trouble { code: "only_in_other_store", subject: other.to_string(), text })
     }
 
-    /// What is written here does not get into the other store, which therefore is no way back, or no place to go to.
+    /// Reports that local writes are not reaching the secondary, which makes a flip or rollback to it unsafe.
     fn mirror_behind(&self, now: Now) -> Option<Trouble> {
         let (shared, other) = (&self.shared, self.shared.other_kind());
         if !shared.durable.mirror {
@@ -70,11 +70,11 @@ impl MultiCore {
         }
         let outbox = &shared.durable.outbox[shared.other().index()];
         let waits = outbox.oldest().map(|oldest| now.mono.saturating_duration_since(oldest));
-        // A restart of that store is no reason to call anybody.
+        // Allow enough time that a restart of the store does not raise a problem.
         let allowed = shared.config.patience().max(shared.config.heartbeat_timeout / 4);
         let waiting = waits.filter(|waits| *waits > allowed).map(|waits| {
-            let answer = outbox.error().unwrap_or("it does not answer");
-            format!("{} keys wait for {other}, the oldest for {} s: {answer}", outbox.len(), waits.as_secs())
+            let answer = outbox.error().unwrap_or("no response");
+            format!("{} keys are queued for {other}, the oldest for {} s: {answer}", outbox.len(), waits.as_secs())
         });
         let unfit = shared.keys_gate().map(|gate| gate.reason);
         let too_large = self.sizes.too_large_for(shared).map(|objection| objection.to_string());
@@ -83,13 +83,13 @@ impl MultiCore {
             return None;
         }
         let harm = match self.rollback(now) {
-            Rollback::Impossible => "That store is being given up: turn the mirror off".to_owned(),
+            Rollback::Impossible => "That store is being retired: turn mirroring off".to_owned(),
             Rollback::Stale { age_ms } if shared.durable.primary == Side::B => format!(
-                "The way back to {other} has been stale for {} s. What waits is sent by itself when {other} takes it: see to \
-                 its rights, space and limits",
+                "A rollback to {other} has been unsafe for {} s. Queued writes are sent automatically once {other} \
+                 accepts them: check its permissions, free space and limits",
                 age_ms / 1000
             ),
-            _ => format!("{other} is not ready to become primary. What waits is sent by itself when it takes it"),
+            _ => format!("{other} is not ready to become primary. Queued writes are retried automatically"),
         };
         let text = format!("{}. {harm}", lacks.join("; "));
         Some(Trouble { code: "mirror_behind", subject: other.to_string(), text })

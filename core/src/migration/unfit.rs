@@ -1,8 +1,8 @@
-//! Keys that one of the two stores can never hold, such as `a//b` in Consul.
+//! Unstorable keys: names that one of the two stores can never hold, such as `a//b` in Consul.
 //!
-//! To wait for such a store would be to wait for ever. So what is written here under such a key is refused while there
-//! are two stores, and where one is there already it is left out of the outbox, named in a gate, and gone when it is
-//! deleted. A flip waits for those that this node handed to somebody, as it does for values that are too large.
+//! Retrying such a key would never succeed, so local writes to it are rejected while two stores are configured. An
+//! existing one is kept out of the outbox and listed in the `keys` gate until it is deleted. Like an oversized value,
+//! it blocks a flip if this node has returned it to a caller.
 
 use std::sync::Arc;
 
@@ -13,41 +13,41 @@ use super::side::Side;
 use super::status::{Gate, NAMED};
 use crate::kv::StoreError;
 
-/// Most keys that are remembered for one store. Others decide how many there are; a gate names three.
+/// Maximum number of unstorable keys tracked per store. Other writers control the total, and a gate lists only three.
 const MOST: usize = 1000;
 
 impl Shared {
-    /// Whether a side can never hold a key. If so, it is remembered and reported.
+    /// Returns whether `side` can never hold `key`. If so, records and reports the key.
     pub(super) fn is_unfit(&mut self, side: Side, key: &Arc<str>) -> bool {
         let Some(reason) = self.config.keys.refusal(side, key) else { return false };
         let found = &mut self.unfit[side.index()];
         if found.len() < MOST && found.insert(key.clone(), reason.clone()).is_none() {
             let store = self.config.kind(side);
-            let reason =
-                format!("{store} can never hold this key: {reason}; delete it, or write it under another name");
+            let reason = format!("{store} cannot store this key: {reason}; delete or rename it");
             self.event(MigrationEvent::KeyNotCopied { key: key.to_string(), reason });
         }
         true
     }
 
-    /// Why a write under this key is refused while there are two stores.
+    /// Returns the error for a write to `key` if either store cannot hold it.
     pub(super) fn refuses_key(&self, key: &str) -> Option<StoreError> {
         [Side::A, Side::B].into_iter().find_map(|side| {
             let reason = self.config.keys.refusal(side, key)?;
             let (store, operation) = (self.config.kind(side), "write");
-            let reason = format!("it can never hold this key ({reason}), and a key must fit both stores of a move");
+            let reason =
+                format!("the key is not valid there ({reason}); during a migration both stores must accept it");
             Some(StoreError::Refused { store, operation, key: key.to_owned(), reason })
         })
     }
 
-    /// A key is gone: nothing keeps it from being anywhere.
+    /// Stops tracking a key that no longer exists.
     pub(super) fn no_longer_unfit(&mut self, key: &str) {
         for found in &mut self.unfit {
             found.remove(key);
         }
     }
 
-    /// These are all keys of the primary: what is not among them is gone, and the others are looked at.
+    /// Rebuilds the secondary's list of unstorable keys from a full listing of the primary.
     pub(super) fn look_at_keys<'a>(&mut self, keys: impl Iterator<Item = &'a Arc<str>>) {
         let other = self.durable.primary.other();
         let before = std::mem::take(&mut self.unfit[other.index()]);
@@ -64,13 +64,13 @@ impl Shared {
         }
     }
 
-    /// What this node has handed out and the store of a side cannot hold, in words.
+    /// Describes the keys that this node has returned to callers and that `side` cannot hold.
     pub(super) fn keeps_from(&self, side: Side) -> Option<String> {
         let found = self.unfit[side.index()].iter().filter(|(key, _)| self.durable.known.contains_key(*key));
         self.named(side, found.collect()).map(|objection| objection.to_string())
     }
 
-    /// The gate `keys`, which is there only while it is closed.
+    /// Returns the `keys` gate, which exists only while it is closed.
     pub(super) fn keys_gate(&self) -> Option<Gate> {
         let other = self.durable.primary.other();
         self.named(other, self.unfit[other.index()].iter().collect()).map(|reason| Gate::new("keys", Err(reason)))

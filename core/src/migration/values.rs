@@ -1,4 +1,4 @@
-//! Joining values, and leaving out what is old of them.
+//! Helpers for merging values and expiring tombstones.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use crate::clock::Now;
 use crate::kv::Value;
 use crate::ring::ahead;
 
-/// How often tombstones are looked at.
+/// Interval between checks for expired tombstones.
 pub(super) const PRUNE_EVERY: Duration = Duration::from_secs(60);
 
-/// The value without tombstones older than `ttl`, or `None` when it has none (or none is ever old: `ttl` is zero).
+/// Returns the value without tombstones older than `ttl`, or `None` if it has none. A zero `ttl` disables expiry.
 pub(super) fn without_old_tombstones(value: &Value, ttl: Duration, now: Now) -> Option<Value> {
     if ttl.is_zero() {
         return None;
@@ -19,8 +19,8 @@ pub(super) fn without_old_tombstones(value: &Value, ttl: Duration, now: Now) -> 
     (forgotten > 0).then_some(pruned)
 }
 
-/// `a ⊔ b`, where an entry of `a` that is dated ahead yields to one of `b` that is not. The type of a key's value is
-/// fixed by its codec; should two types meet all the same, the later one is kept.
+/// Returns `a ⊔ b`, where an entry of `a` with a future timestamp loses to an entry of `b` without one. A key's codec
+/// fixes its type; if the types differ anyway, returns `b`.
 pub(super) fn joined(a: &Value, b: &Value, now: Now) -> Value {
     ahead::join(a, b, now).map_or_else(|_| b.clone(), |joined| joined.value)
 }

@@ -1,31 +1,33 @@
-//! What readers and watches act on.
+//! The multi store's routing state, as published to readers and watches.
 
 use serde::{Deserialize, Serialize};
 
 use super::side::Side;
 use crate::kv::StoreKind;
 
-/// What a node does with its stores, as metrics and the API say it. People read the [stage](crate::guide::Stage). The
-/// names are the same ones, as far as stages can be told apart by the stores alone.
+/// How a node currently uses its two stores, as reported in metrics and the API.
+///
+/// User-facing output shows the [stage](crate::guide::Stage) instead. Phases and stages share names where the store
+/// settings alone identify the stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Phase {
-    /// Both stores are there, only the static primary is used.
+    /// Both stores are configured, but only the configured primary is used.
     Wired,
-    /// Both are written, the static primary is read.
+    /// Writes go to both stores, and reads go to the configured primary.
     Dual,
-    /// A flip was asked for and the carry-over is not through: the old primary is still read and written.
+    /// A flip was requested but has not completed. The old primary still serves reads and writes.
     Flipping,
-    /// The static secondary is primary.
+    /// The store configured as secondary is now the primary.
     Flipped,
 }
 
 impl Phase {
-    /// All of them, in the order of a move.
+    /// All phases, in migration order.
     pub const ALL: &[Self] = &[Self::Wired, Self::Dual, Self::Flipping, Self::Flipped];
 
-    /// The name in metrics and events.
+    /// Returns the name used in metrics and events.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -37,20 +39,20 @@ impl Phase {
     }
 }
 
-/// What readers and watches act on: an immutable snapshot.
+/// An immutable snapshot of the multi store's routing state, for readers and watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct View {
     /// The side to read from.
     pub primary: Side,
-    /// Its kind.
+    /// The kind of the primary store.
     pub primary_kind: StoreKind,
-    /// Whether writes go to the other side as well.
+    /// Whether writes are mirrored to the secondary.
     pub mirror_enabled: bool,
-    /// Grows by one with every flip.
+    /// The number of flips so far.
     pub generation: u64,
-    /// The phase.
+    /// The current phase.
     pub phase: Phase,
-    /// Whether operations are held: until the first runtime configuration, or until what only the other store has is
-    /// joined into an empty gossip store.
+    /// Whether operations are held, either until the first runtime configuration arrives or until an empty gossip store
+    /// is restored from the secondary.
     pub waiting_for_runtime: bool,
 }

@@ -1,4 +1,4 @@
-//! Where two maps differ, found without a look at what they share.
+//! Finds the differences between two maps without visiting their shared subtrees.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -8,28 +8,28 @@ use smallvec::SmallVec;
 use super::cursor::DEPTH;
 use super::{Node, SharedNode};
 
-/// One key of two maps, with its value in each.
+/// A key with its values in two versions of a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'a, K, V> {
     /// The key.
     pub key: &'a K,
-    /// Its value in the earlier map.
+    /// The value in the earlier map, if present.
     pub before: Option<&'a V>,
-    /// Its value in the later one.
+    /// The value in the later map, if present.
     pub after: Option<&'a V>,
 }
 
-/// What is left of a map, the lowest level last.
+/// The unvisited part of a map, as a stack with the deepest level last.
 struct Rest<'a, K, V>(SmallVec<[Level<'a, K, V>; DEPTH]>);
 
-/// What is left of one node.
+/// The unvisited part of one node.
 enum Level<'a, K, V> {
     Entries(&'a [(K, V)]),
-    /// With how high these are above the entries, counted from 1.
+    /// The remaining children and their height. Leaves have height 1.
     Children(&'a [Arc<Node<K, V>>], usize),
 }
 
-/// What comes next.
+/// The next unvisited item.
 enum Next<'a, K, V> {
     Entry(&'a (K, V)),
     Node(&'a Arc<Node<K, V>>, usize),
@@ -58,7 +58,7 @@ impl<'a, K, V> Rest<'a, K, V> {
         rest
     }
 
-    /// Puts what is in a node in front. `height`: that of its children.
+    /// Pushes a node's contents onto the stack. `height` is the height of its children.
     fn enter(&mut self, node: &'a Node<K, V>, height: usize) {
         self.0.push(match node {
             Node::Leaf(entries) => Level::Entries(entries),
@@ -77,7 +77,7 @@ impl<'a, K, V> Rest<'a, K, V> {
         }
     }
 
-    /// Passes over so many of what comes next.
+    /// Skips `count` items on the current level.
     fn pass(&mut self, count: usize) {
         match self.0.last_mut() {
             Some(Level::Entries(entries)) => *entries = entries.get(count..).unwrap_or_default(),
@@ -87,12 +87,11 @@ impl<'a, K, V> Rest<'a, K, V> {
     }
 }
 
-/// Whether two entries are known to be the same, without a comparison of what is in them.
+/// A cheap test that two entries are identical, without comparing their contents.
 type Same<K, V> = fn(&(K, V), &(K, V)) -> bool;
 
-/// The lowest nodes of two maps that have between them all in which the maps differ. After one entry was written, as
-/// with every heartbeat, these are the leaves that it is in: a few glances at pointers instead of a walk with all its
-/// steps.
+/// Returns the deepest pair of nodes that contains all differences between two maps. After a single write, such as a
+/// heartbeat, this finds the changed leaf with a few pointer comparisons instead of a full traversal.
 fn where_they_differ<'a, K, V>(
     mut before: &'a SharedNode<K, V>,
     mut after: &'a SharedNode<K, V>,
@@ -133,7 +132,7 @@ impl<'a, K, V> Changes<'a, K, V> {
         Self { before: rest(before), after: rest(after), same }
     }
 
-    /// Passes over what both share and have at the same height. Returns whether there was something.
+    /// Skips the items that both maps share at the same height. Returns whether any were skipped.
     fn pass_shared(&mut self) -> bool {
         let shared = match (self.before.0.last(), self.after.0.last()) {
             (Some(Level::Children(old, height)), Some(Level::Children(new, other))) if height == other => {
@@ -162,7 +161,7 @@ impl<'a, K: Ord, V> Iterator for Changes<'a, K, V> {
             if self.pass_shared() {
                 continue;
             }
-            // The higher one first: below it may be what the other one shares.
+            // Descend into the higher node first, because it may contain a subtree that the other map shares.
             let highest = old.height().max(new.height());
             if highest == 0 {
                 break (old, new);
@@ -178,7 +177,7 @@ impl<'a, K: Ord, V> Iterator for Changes<'a, K, V> {
         };
         let entry = |next: Next<'a, K, V>| if let Next::Entry((key, value)) = next { Some((key, value)) } else { None };
         let (old, new) = (entry(old), entry(new));
-        // Keys are compared once: most are texts.
+        // Compare the keys only once, because most are strings.
         let order = match (old, new) {
             (Some((old, _)), Some((new, _))) => old.cmp(new),
             (Some(_), None) => Ordering::Less,

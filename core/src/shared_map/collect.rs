@@ -1,15 +1,15 @@
-//! Many entries at once. A new map is built from its leaves up, without a search for the place of each entry.
+//! Bulk construction. A new map is built from the leaves up, without searching for each entry's position.
 
 use std::sync::Arc;
 
 use super::{Child, MOST, Node, SharedMap, most_entries};
 
-/// So many are put into each node of a new map that has room for `most`, which leaves room to grow.
+/// Returns the initial width of a node with capacity `most`, leaving room to grow.
 const fn fill(most: usize) -> usize {
     most * 3 / 4
 }
 
-/// Of several entries with one key the last one counts.
+/// If a key occurs more than once, the last entry wins.
 impl<K: Ord + Clone, V> FromIterator<(K, V)> for SharedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         Self::from_vec(entries.into_iter().collect())
@@ -17,7 +17,7 @@ impl<K: Ord + Clone, V> FromIterator<(K, V)> for SharedMap<K, V> {
 }
 
 impl<K: Ord + Clone, V> SharedMap<K, V> {
-    /// Apart from `from_iter`, so that the sort is not compiled anew for each type of iterator.
+    /// Separate from `from_iter` so that the sort is not compiled again for each iterator type.
     fn from_vec(mut entries: Vec<(K, V)>) -> Self {
         if !entries.is_sorted_by(|one, next| one.0 < next.0) {
             entries.sort_by(|one, other| one.0.cmp(&other.0));
@@ -42,7 +42,7 @@ impl<K: Ord + Clone, V> SharedMap<K, V> {
     }
 }
 
-/// Puts sorted entries or children into nodes, so many into each.
+/// Groups sorted entries or children into nodes of `each` items.
 fn nodes<K: Clone, V, T>(list: Vec<(K, T)>, each: usize, node: impl Fn(Vec<(K, T)>) -> Node<K, V>) -> Vec<Child<K, V>> {
     let mut nodes = Vec::with_capacity(list.len().div_ceil(each));
     let mut list = list.into_iter().peekable();

@@ -1,4 +1,4 @@
-//! Ways through a map.
+//! Iterators over a map.
 
 use std::borrow::Borrow;
 
@@ -6,19 +6,19 @@ use smallvec::SmallVec;
 
 use super::{Node, SharedNode, child_of};
 
-/// Levels of a map that are passed without an allocation: enough for a hundred thousand entries at the least.
+/// The tree depth that can be traversed without allocating: enough for at least 100,000 entries.
 pub(super) const DEPTH: usize = 8;
 
-/// The entries from somewhere in a map on, in the order of keys.
+/// An iterator over a map's entries from a starting point, in key order.
 #[derive(Clone)]
 pub struct Cursor<'a, K, V> {
-    /// Of each node on the way down, the children behind it; the lowest last.
+    /// The remaining children of each node on the current path, deepest last.
     above: SmallVec<[&'a [SharedNode<K, V>]; DEPTH]>,
     leaf: &'a [(K, V)],
 }
 
 impl<'a, K, V> Cursor<'a, K, V> {
-    /// All that is below a node.
+    /// Creates a cursor over a whole subtree.
     pub(super) fn of(root: Option<&'a Node<K, V>>) -> Self {
         let mut cursor = Self { above: SmallVec::new(), leaf: &[] };
         if let Some(root) = root {
@@ -27,7 +27,7 @@ impl<'a, K, V> Cursor<'a, K, V> {
         cursor
     }
 
-    /// What is below a node, from a key on.
+    /// Creates a cursor over a subtree, starting at `key`.
     pub(super) fn from<Q: Ord + ?Sized>(root: Option<&'a Node<K, V>>, key: &Q) -> Self
     where
         K: Borrow<Q>,
@@ -82,7 +82,7 @@ impl<'a, K, V> Iterator for Cursor<'a, K, V> {
     }
 }
 
-/// All entries of a map, in the order of keys.
+/// An iterator over all entries of a map, in key order.
 #[derive(Clone)]
 pub struct Iter<'a, K, V> {
     entries: Cursor<'a, K, V>,

@@ -1,5 +1,4 @@
-//! Changes of single entries. Each copies the way to its entry where the map is shared, and sees to it that no node on
-//! the way becomes too wide or stays too narrow.
+//! Single-entry changes. Each copies the shared nodes on the path to its entry, and splits or merges nodes as needed.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -9,12 +8,12 @@ use smallvec::SmallVec;
 use super::cursor::DEPTH;
 use super::{Child, MOST, Node, SharedMap, child_of, find, most_entries};
 
-/// Of a node with room for so many: if it has fewer than this, it is put together with one beside it, if there is room.
+/// Returns the minimum width of a node with capacity `most`. A narrower node is merged with a sibling if both fit.
 const fn least(most: usize) -> usize {
     most / 4
 }
 
-/// The place in each node on the way to an entry, from the root on; the last one is that of the entry.
+/// The index in each node on the path from the root to an entry. The last index is the entry's.
 type Way = SmallVec<[usize; DEPTH]>;
 
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
@@ -25,7 +24,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         if let Some(half) = half
             && let Some(left) = self.root.take()
         {
-            // The key of the first child counts for nothing.
+            // The first child's lower bound is ignored.
             self.root = Some(Arc::new(Node::inner(vec![(half.0.clone(), left), half])));
         }
         self.len += usize::from(old.is_none());
@@ -37,7 +36,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        // Nothing is copied for a key that is not there.
+        // Avoid copying nodes if the key is absent.
         self.get(key)?;
         let root = self.root.as_mut()?;
         let value = remove(Arc::make_mut(root), key)?;
@@ -53,7 +52,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         Some(value)
     }
 
-    /// The value of a key, to change it. Copies the way to it if the map is shared.
+    /// Returns a mutable reference to the value of `key`, copying any shared nodes on its path.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -62,8 +61,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         self.at_end_of(&way)
     }
 
-    /// Sets the value of a key that is there to what `new` makes of it, if that is something, and returns the old one.
-    /// The key is looked for once, and nothing is copied for a value that stays.
+    /// Replaces the value of an existing key if `new` returns `Some`, and returns the old value. Searches once, and
+    /// copies nothing if the value is kept.
     pub(crate) fn replace_if<Q: Ord + ?Sized>(&mut self, key: &Q, new: impl FnOnce(&V) -> Option<V>) -> Option<V>
     where
         K: Borrow<Q>,
@@ -94,7 +93,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         }
     }
 
-    /// The value at the end of a way, to change it. Copies the way if the map is shared.
+    /// Returns a mutable reference to the value at the end of a path, copying any shared nodes on it.
     fn at_end_of(&mut self, way: &Way) -> Option<&mut V> {
         let mut node = Arc::make_mut(self.root.as_mut()?);
         for at in way {
@@ -106,7 +105,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         None
     }
 
-    /// Removes all entries of which `keep` says no.
+    /// Keeps only the entries for which `keep` returns `true`.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &V) -> bool) {
         let gone: Vec<K> = self.iter().filter(|(key, value)| !keep(key, value)).map(|(key, _)| key.clone()).collect();
         for key in &gone {
@@ -115,7 +114,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 }
 
-/// Inserts below a node. Returns the old value, and the second half of the node if it became too wide.
+/// Inserts into a subtree. Returns the old value, and the right half of the node if it was split.
 fn insert<K: Ord + Clone, V: Clone>(node: &mut Node<K, V>, key: K, value: V) -> (Option<V>, Option<Child<K, V>>) {
     match node {
         Node::Leaf(entries) => match find(entries, &key) {
@@ -135,7 +134,7 @@ fn insert<K: Ord + Clone, V: Clone>(node: &mut Node<K, V>, key: K, value: V) -> 
     }
 }
 
-/// Puts a child beside the others. Returns the second half of the node if it became too wide.
+/// Inserts a child at index `at`. Returns the right half of the node if it was split.
 fn insert_child<K: Clone, V>(
     keys: &mut Arc<[K]>,
     children: &mut Vec<Arc<Node<K, V>>>,
@@ -164,15 +163,14 @@ fn remove<K: Borrow<Q> + Clone, Q: Ord + ?Sized, V: Clone>(node: &mut Node<K, V>
     }
 }
 
-/// Removes a child that has become empty, and puts one that has become narrow together with one beside it, if there is
-/// room.
+/// Removes the child at `at` if it is empty, or merges it with a sibling if it is too narrow and both fit in one node.
 fn widen<K: Clone, V: Clone>(keys: &mut Arc<[K]>, children: &mut Vec<Arc<Node<K, V>>>, at: usize) {
     let width = |at: usize| children.get(at).map_or(usize::MAX / 2, |child| child.width());
     let most = children.get(at).map_or(MOST, |child| child.most());
     if width(at) >= least(most) {
         return;
     }
-    // An inner node has no keys any more without its children, so there is nothing to put together.
+    // An inner node without children has no keys either, so there is nothing to merge.
     if width(at) == 0 {
         remove_child(keys, children, at);
         return;
@@ -185,7 +183,7 @@ fn widen<K: Clone, V: Clone>(keys: &mut Arc<[K]>, children: &mut Vec<Arc<Node<K,
     match (Arc::make_mut(&mut children[left]), Arc::unwrap_or_clone(right)) {
         (Node::Leaf(left), Node::Leaf(right)) => left.extend(right),
         (Node::Inner(keys, left), Node::Inner(other_keys, right)) => {
-            // The first child of the right one is not the first any more, so its key counts.
+            // The right node's first child is no longer first, so it needs a valid lower bound.
             let others = other_keys.iter().skip(1).cloned();
             *keys = keys.iter().cloned().chain([lowest]).chain(others).collect();
             left.extend(right);

@@ -1,7 +1,7 @@
-//! Consul's key-value API over HTTP, as far as the store needs it: requests out, checked answers back.
+//! A client for the parts of Consul's key-value HTTP API that the store uses.
 //!
-//! Answers are hostile input: they are read piece by piece up to a limit, redirects are not followed, and whatever is
-//! not exactly an answer to the question is an error.
+//! Responses are untrusted input. Bodies are read in chunks up to a limit, redirects are not followed, and a response
+//! that does not exactly match the request is an error.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,60 +20,60 @@ use crate::config::consul_key;
 use crate::stores::remote::Pair;
 use crate::stores::target::Target;
 
-/// The answer for one key: 512 KiB in base64 are 700 KB, and servers may be configured for somewhat more.
+/// Response size limit for one key. 512 KiB is 700 KB in base64, and servers may be configured to allow more.
 const KEY_BODY_LIMIT: usize = 2 * 1024 * 1024;
-/// The answer for all keys under a prefix.
+/// Response size limit for all keys under a prefix.
 const PREFIX_BODY_LIMIT: usize = 32 * 1024 * 1024;
-/// How much of an error's text is worth reading.
+/// Maximum number of bytes read from an error response.
 const ERROR_BODY_LIMIT: usize = 512;
 
-/// From which server a read may be answered.
+/// Selects which servers may serve a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Consistency {
-    /// Any server, however far behind.
+    /// Any server, however stale.
     Stale,
-    /// The one that holds itself to be the leader.
+    /// The server that believes it is the leader.
     Leader,
-    /// The leader, after it made sure that it still is.
+    /// The leader, after it confirms its leadership.
     Consistent,
 }
 
-/// The answer to a read: no pair when nothing is there.
+/// The result of a read. `pairs` is empty if no key matches.
 #[derive(Debug)]
 pub(super) struct Reply {
-    /// `X-Consul-Index`, if it was there and a number.
+    /// `X-Consul-Index`, if present and numeric.
     pub(super) index: Option<u64>,
     pub(super) pairs: Vec<Pair>,
 }
 
-/// A blocking query: answer when the index grows beyond this one, or when the time is over.
+/// Parameters of a blocking query, which returns when the index exceeds `index` or after `wait`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Block {
     pub(super) index: u64,
     pub(super) wait: Duration,
 }
 
-/// Most keys that are remembered as none.
+/// Maximum number of rejected key names remembered.
 const MOST_BAD_KEYS: usize = 1024;
-/// With this header Consul says that it left out of a list what the token may not read.
+/// The header that Consul sets when ACLs filtered a listing.
 const HIDDEN: &str = "x-consul-results-filtered-by-acls";
-/// How often that is logged.
+/// Minimum interval between warnings about filtered listings.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Where all keys are.
+/// The path prefix of the key-value API.
 const BASE: &str = "/v1/kv/";
 
-/// The client of one store.
+/// The Consul client of one store.
 #[derive(Debug)]
 pub(super) struct Client {
     http: Http,
-    /// Keys of which Consul has said that they are no keys.
+    /// Key names that Consul rejected as invalid.
     bad_keys: Mutex<BTreeSet<String>>,
-    /// When it was logged that keys are hidden from us.
+    /// When the last warning about a filtered listing was logged.
     hidden_logged: Mutex<Option<Instant>>,
 }
 
-/// Consul's JSON. Fields that nobody needs are not looked at.
+/// One entry of Consul's JSON response. Unused fields are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct RawPair {
@@ -88,7 +88,7 @@ impl Client {
         Ok(Self { http: Http::new(config)?, bad_keys: Mutex::default(), hidden_logged: Mutex::default() })
     }
 
-    /// Reads a key or all keys under a prefix, at once or when something has changed.
+    /// Reads a key or all keys under a prefix. With `block`, waits for a change first.
     pub(super) async fn read(
         &self,
         target: &Target,
@@ -122,7 +122,7 @@ impl Client {
         Ok(Reply { index, pairs: parse_pairs(&body, target)? })
     }
 
-    /// The keys under a prefix, without their values, and the index of the latest change below it.
+    /// Returns the key names under a prefix and the index of the latest change under it.
     pub(super) async fn keys(
         &self,
         prefix: &str,
@@ -145,20 +145,20 @@ impl Client {
         Ok((keys, index))
     }
 
-    /// The `ModifyIndex` of a key that exists, without reading its value where that can be avoided.
+    /// Returns the `ModifyIndex` of an existing key, without fetching its value if possible.
     pub(super) async fn modify_index(&self, key: &str) -> Result<Option<u64>, StoreError> {
         if let (keys, Some(index)) = self.keys(key, Consistency::Leader).await?
             && keys == [key]
         {
             return Ok(Some(index));
         }
-        // Other keys begin with this one, and the index may be theirs.
+        // Other keys start with this name, so the listing's index may belong to one of them.
         let reply = self.read(&Target::Key(key.into()), Consistency::Leader, None).await?;
         Ok(reply.pairs.first().map(|pair| pair.version))
     }
 
-    /// Writes a value if the key's `ModifyIndex` still is `index` (0: if the key does not exist). Returns whether it
-    /// was written.
+    /// Writes a value if the key's `ModifyIndex` is still `index` (0: the key must not exist). Returns whether it was
+    /// written.
     pub(super) async fn write(&self, key: &str, value: Vec<u8>, index: u64) -> Result<bool, StoreError> {
         let size = value.len();
         let too_large = |limit| StoreError::TooLarge { store: StoreKind::Consul, key: key.to_owned(), size, limit };
@@ -166,9 +166,9 @@ impl Client {
             return Err(too_large(VALUE_LIMIT));
         }
         let url = format!("{}?cas={index}", self.key_url("write", key)?);
-        // A connection that was reset says nothing of the size, however large the value: the server may have been
-        // stopped just then, after the write. One that refuses answers before it has read the body, and keeps the
-        // connection open for long enough that the refusal arrives.
+        // Never treat a connection reset as "too large": the server may have stopped just after the write. A server
+        // that rejects the size responds before reading the body, and keeps the connection open long enough for the
+        // response to arrive.
         let response = self.http.send(Method::PUT, &url, value).await.map_err(|failed| self.http.error(failed))?;
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
             let text = self.error_text(response).await;
@@ -180,7 +180,7 @@ impl Client {
         self.verdict(response).await
     }
 
-    /// Deletes a key, whatever its value.
+    /// Deletes a key unconditionally.
     pub(super) async fn delete(&self, key: &str) -> Result<(), StoreError> {
         let response = self.send(Method::DELETE, &self.key_url("delete", key)?).await?;
         let response = self.check("delete", key, response).await?;
@@ -190,13 +190,13 @@ impl Client {
         }
     }
 
-    /// The URL of one key, which must not be the empty name: that means all of them.
+    /// Returns the URL of one key. Rejects the empty name, which would address all keys.
     fn key_url(&self, operation: &'static str, key: &str) -> Result<String, StoreError> {
         if key.is_empty() { Err(bad_key(operation, key)) } else { self.url(operation, key) }
     }
 
     fn url(&self, operation: &'static str, key: &str) -> Result<String, StoreError> {
-        // Dots and empty parts would be "normalised" on the way, and so address another key.
+        // Dot and empty segments would be normalised in transit and address a different key.
         if !key.is_empty() && consul_key::refusal(key).is_some() {
             return Err(bad_key(operation, key));
         }
@@ -207,29 +207,31 @@ impl Client {
         self.http.send(method, url, Vec::new()).await.map_err(|failed| self.http.error(failed))
     }
 
-    /// Of an answer with status 404: the index, if it is Consul's way to say that nothing is there. A 404 without an
-    /// index comes from something else at this address (a proxy, another server), and says nothing about the store.
+    /// Returns the index of a 404 response that means "no such key". A 404 without an index comes from something else
+    /// at this address, such as a proxy, and is an error.
     async fn nothing_there(&self, response: Answer, index: Option<u64>) -> Result<u64, StoreError> {
         match index {
             Some(index) => Ok(index),
             None => {
                 let text = self.error_text(response).await;
-                Err(malformed(&format!("404 without X-Consul-Index, so it is not Consul's: {text}; check the address")))
+                Err(malformed(&format!(
+                    "404 without X-Consul-Index, so it is not from Consul: {text}; check the address"
+                )))
             }
         }
     }
 
-    /// Why Consul can never hold a key, as far as that is known or was answered.
+    /// Returns why Consul cannot store `key`, based on the known naming rules and on earlier rejections.
     pub(super) fn refuses_key(&self, key: &str) -> Option<String> {
         let learnt = || {
             let bad = self.bad_keys.lock();
-            bad.contains(key).then_some("Consul said so")
+            bad.contains(key).then_some("Consul rejected the name")
         };
         consul_key::refusal(key).or_else(learnt).map(str::to_owned)
     }
 
-    /// Versions of Consul differ in the names that they take: what one says of a name is remembered. A request that was
-    /// bad for another reason, such as plain HTTP to a port for TLS, says nothing of the key.
+    /// Remembers a key name that Consul rejected, because versions differ in the names they accept. Ignores bad
+    /// requests with other causes, such as plain HTTP sent to a TLS port.
     fn learn_key(&self, key: &str, status: StatusCode, text: &str) {
         let text = text.to_ascii_lowercase();
         let about_key = ["invalid key", "key name", "non-printable"].iter().any(|part| text.contains(part));
@@ -242,8 +244,8 @@ impl Client {
         }
     }
 
-    /// Says in the log, once a minute, that Consul left keys out which the token may not read: to whoever compares two
-    /// stores they look as if they were not there.
+    /// Warns, at most once a minute, that ACLs filtered a listing. Hidden keys look absent when the stores are
+    /// compared.
     fn report_hidden(&self, prefix: &str, response: &Answer) {
         let hidden = response.headers().get(HIDDEN).is_some_and(|value| value.as_bytes() == b"true");
         let mut logged = self.hidden_logged.lock();
@@ -251,13 +253,13 @@ impl Client {
             *logged = Some(Instant::now());
             tracing::warn!(
                 prefix,
-                "Consul hides keys from our ACL token; backfill, parity and preflight do not see them: see \
-                 \"Consul's ACLs\" in docs/operations.md for the rules that the token needs"
+                "Consul hides some keys from this node's ACL token, so backfill, parity and preflight checks miss \
+                 them. See docs/security.md for the ACL rules that the token needs"
             );
         }
     }
 
-    /// Turns every status but 200 into an error.
+    /// Converts any status other than 200 into an error.
     async fn check(&self, operation: &'static str, key: &str, response: Answer) -> Result<Answer, StoreError> {
         let status = response.status();
         if status == StatusCode::OK {
@@ -276,7 +278,7 @@ impl Client {
         match self.body(response, ERROR_BODY_LIMIT).await?.trim_ascii() {
             b"true" => Ok(true),
             b"false" => Ok(false),
-            _ => Err(malformed("neither true nor false")),
+            _ => Err(malformed("the body is neither true nor false")),
         }
     }
 
@@ -295,7 +297,7 @@ impl Client {
         Ok(body)
     }
 
-    /// The text of an error answer, shortened and safe to log.
+    /// Returns the body of an error response, truncated and safe to log.
     async fn error_text(&self, mut response: Answer) -> String {
         let mut text = Vec::new();
         while text.len() < ERROR_BODY_LIMIT {
@@ -317,12 +319,12 @@ impl Consistency {
     }
 }
 
-/// Reads Consul's answer to a read of `target`, which must not be about anything else.
+/// Parses the response to a read of `target`, rejecting keys outside the target.
 pub(super) fn parse_pairs(body: &[u8], target: &Target) -> Result<Vec<Pair>, StoreError> {
     let raw: Vec<RawPair> = serde_json::from_slice(body).map_err(|error| malformed(&error.to_string()))?;
     match target {
         Target::Key(key) if raw.len() != 1 || raw.iter().any(|pair| pair.key != **key) => {
-            return Err(malformed("it is not about the key that was asked for"));
+            return Err(malformed("it does not match the requested key"));
         }
         Target::Prefix(prefix) if raw.iter().any(|pair| !pair.key.starts_with(&**prefix)) => {
             return Err(malformed("it has keys outside of the prefix"));
@@ -358,7 +360,7 @@ fn unavailable(reason: impl Into<String>) -> StoreError {
 }
 
 fn malformed(what: &str) -> StoreError {
-    unavailable(format!("its answer makes no sense: {what}"))
+    unavailable(format!("invalid response: {what}"))
 }
 
 fn bad_key(operation: &'static str, key: &str) -> StoreError {
@@ -366,7 +368,9 @@ fn bad_key(operation: &'static str, key: &str) -> StoreError {
         store: StoreKind::Consul,
         operation,
         key: key.to_owned(),
-        reason: "keys must not be empty, begin with a slash, or have empty parts, dots alone, or control characters"
-            .to_owned(),
+        reason:
+            "keys must not be empty, begin with a slash, or contain control characters or segments that are empty, \
+                 \".\" or \"..\""
+                .to_owned(),
     }
 }

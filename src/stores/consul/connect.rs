@@ -1,4 +1,4 @@
-//! New connections to Consul: TCP, and TLS over it where that is wanted; or a socket of this machine.
+//! Opens connections to Consul over TCP, TLS or a Unix socket.
 
 use std::error::Error as StdError;
 use std::path::PathBuf;
@@ -12,13 +12,13 @@ use tower_service::Service;
 
 use super::tls::{Io, Tls};
 
-/// Opens connections.
+/// The connector for the HTTP connection pool.
 #[derive(Clone)]
 pub(super) struct Connector {
     tcp: HttpConnector,
     tls: Tls,
-    /// The socket to connect to in place of the address.
-    #[cfg_attr(not(unix), allow(dead_code, reason = "there are none"))]
+    /// A Unix socket to use instead of the address.
+    #[cfg_attr(not(unix), allow(dead_code, reason = "Unix sockets are not available"))]
     socket: Option<PathBuf>,
 }
 

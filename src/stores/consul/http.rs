@@ -1,7 +1,7 @@
-//! HTTP to one Consul: a pool of connections, with or without TLS, and a deadline for every answer.
+//! The HTTP transport for Consul: a connection pool, optional TLS, and a deadline for every response.
 //!
-//! Redirects are not followed, proxies from the environment are not used, and every answer is read piece by piece by
-//! whoever asked, up to a limit.
+//! Redirects are not followed and proxy environment variables are ignored. Callers read bodies in chunks and enforce
+//! their own size limits.
 
 use std::error::Error as StdError;
 use std::fmt::Write as _;
@@ -30,9 +30,9 @@ const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 /// The HTTP client of one store.
 pub(super) struct Http {
     client: legacy::Client<Connector, Full<Bytes>>,
-    /// `http://HOST:PORT`, or with `https`.
+    /// `http://HOST:PORT` or `https://HOST:PORT`.
     base: String,
-    /// Data centre, namespace and partition as parameters of every request.
+    /// The datacenter, namespace and partition query parameters added to every request.
     scope: String,
     token: Token,
     tls: Tls,
@@ -45,18 +45,18 @@ impl std::fmt::Debug for Http {
     }
 }
 
-/// What Consul answered; the body is still to be read, and only as long as the request had time.
+/// A response whose body has not been read yet. The request's deadline also applies to the body.
 pub(super) struct Answer {
     response: Response<Incoming>,
     end: Instant,
 }
 
-/// Why there is no answer.
+/// The reason why a request produced no response.
 #[derive(Debug)]
 pub(super) enum Failed {
-    /// It took too long.
+    /// The request timed out.
     Late,
-    /// Anything else, in words.
+    /// Any other failure, with its message.
     Other(String),
 }
 
@@ -85,7 +85,7 @@ impl Http {
         Ok(Self { client, base, scope, token, tls, timeout: config.http_client_timeout })
     }
 
-    /// Sends a request to a path (with its query) and waits for the head of the answer.
+    /// Sends a request to `path`, which includes the query, and waits for the response headers.
     pub(super) async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Answer, Failed> {
         let mut request = Request::new(Full::new(Bytes::from(body)));
         *request.method_mut() = method;
@@ -95,7 +95,7 @@ impl Http {
             (_, false) => "?",
         };
         let uri = format!("{}{path}{more}{}", self.base, self.scope);
-        *request.uri_mut() = uri.parse().map_err(|_| Failed::Other("this key cannot be asked for".into()))?;
+        *request.uri_mut() = uri.parse().map_err(|_| Failed::Other("the key does not form a valid URL".into()))?;
         request.headers_mut().extend(self.token.current().await.map(|token| (TOKEN, token)));
         let end = Instant::now() + self.timeout;
         match tokio::time::timeout_at(end, self.client.request(request)).await {
@@ -105,7 +105,7 @@ impl Http {
         }
     }
 
-    /// The next piece of an answer, or `None` at its end.
+    /// Returns the next chunk of the body, or `None` at its end.
     pub(super) async fn chunk(&self, answer: &mut Answer) -> Result<Option<Bytes>, Failed> {
         loop {
             match tokio::time::timeout_at(answer.end, answer.response.body_mut().frame()).await {
@@ -121,7 +121,7 @@ impl Http {
         }
     }
 
-    /// What a failed request is in terms of the store.
+    /// Converts a request failure into a store error.
     pub(super) fn error(&self, failed: Failed) -> StoreError {
         match failed {
             Failed::Late => StoreError::Timeout { store: StoreKind::Consul, after: self.timeout },
@@ -135,7 +135,7 @@ impl Http {
         if let Some(reason) = io().find_map(|error| self.tls.explain(error)) {
             return Failed::Other(reason);
         }
-        // The outermost alone ("client error") says nothing.
+        // Include all causes: the outermost error is just "client error".
         let mut text = String::new();
         for cause in &causes {
             let _ = write!(text, "{}{cause}", if text.is_empty() { "" } else { ": " });
@@ -144,14 +144,14 @@ impl Http {
     }
 }
 
-/// Where requests go.
+/// The parsed address of Consul.
 struct Server {
-    /// What URLs begin with.
+    /// The scheme and authority of request URLs.
     base: String,
-    /// Whom the certificate must name.
+    /// The name expected in the server certificate.
     host: String,
     secure: bool,
-    /// The socket in place of an address.
+    /// A Unix socket to use instead of the address.
     socket: Option<PathBuf>,
 }
 
@@ -159,7 +159,10 @@ impl Server {
     fn of(config: &ConsulOptions) -> Result<Self, StoreError> {
         if let Some(path) = config.host.strip_prefix("unix://") {
             if !cfg!(unix) || !path.starts_with('/') || config.tls.is_some() {
-                return Err(unavailable("a socket takes a whole path (unix:///run/consul.sock), no TLS, and Unix"));
+                return Err(unavailable(
+                    "a Unix socket needs an absolute path (unix:///run/consul.sock), no TLS settings and a Unix \
+                     platform",
+                ));
             }
             let (base, host) = ("http://localhost".to_owned(), "localhost".to_owned());
             return Ok(Self { base, host, secure: false, socket: Some(path.into()) });
@@ -172,7 +175,7 @@ impl Server {
             return Err(unavailable(format!("the host must be HOST:PORT, not {:?}", config.host)));
         }
         if secure && config.host.starts_with("http://") {
-            return Err(unavailable("there are TLS settings, and the host begins with http://; take that away"));
+            return Err(unavailable("TLS is configured but the host begins with http://; remove that prefix"));
         }
         let base = format!("{}://{host}", if secure { "https" } else { "http" });
         let uri = base.parse::<Uri>().ok().filter(|uri| uri.port_u16().is_some_and(|port| port > 0));
@@ -191,7 +194,7 @@ impl Answer {
         self.response.headers()
     }
 
-    /// The length of the body, where Consul says it.
+    /// Returns the `Content-Length`, if present.
     pub(super) fn length(&self) -> Option<u64> {
         self.headers().get(hyper::header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
     }
@@ -201,7 +204,7 @@ fn unavailable(reason: impl Into<String>) -> StoreError {
     StoreError::Unavailable { store: StoreKind::Consul, reason: reason.into() }
 }
 
-/// Escapes everything but what RFC 3986 calls unreserved, and the slash between the parts of a key.
+/// Percent-encodes everything except `/` and the unreserved characters of RFC 3986.
 pub(super) fn escape(key: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
     utf8_percent_encode(key, ESCAPED).to_string()

@@ -1,7 +1,7 @@
-//! TLS to Consul.
+//! TLS for connections to Consul.
 //!
-//! Files are read when the store is opened, so that a mistake is an error at once, and again for every new connection:
-//! see `src/tls`.
+//! Files are read when the store is opened, so that mistakes fail early, and again for every new connection. See
+//! `src/tls`.
 
 use std::io;
 #[cfg(feature = "consul-tls")]
@@ -13,12 +13,12 @@ use tokio::net::TcpStream;
 
 use super::ConsulTls;
 
-/// A connection, whatever is below it.
+/// A connection over any transport.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// Whether and how a connection is made secure.
+/// The optional TLS layer of a connection.
 #[derive(Clone)]
 pub(super) struct Tls {
     #[cfg(feature = "consul-tls")]
@@ -26,7 +26,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Connections as they are.
+    /// Disables TLS.
     pub(super) fn none() -> Self {
         Self {
             #[cfg(feature = "consul-tls")]
@@ -34,19 +34,19 @@ impl Tls {
         }
     }
 
-    /// TLS with the Consul at this host.
+    /// Enables TLS for the Consul server at `host`.
     #[cfg(feature = "consul-tls")]
     pub(super) fn new(config: ConsulTls, host: &str) -> Result<Self, StoreError> {
         Ok(Self { with: Some(Arc::new(with_rustls::Settings::new(config, host).map_err(unavailable)?)) })
     }
 
-    /// TLS with the Consul at this host: not in this build.
+    /// Always fails: this build has no TLS support for Consul.
     #[cfg(not(feature = "consul-tls"))]
     pub(super) fn new(_: ConsulTls, _: &str) -> Result<Self, StoreError> {
-        Err(unavailable("TLS needs the crate's feature `consul-tls`".to_owned()))
+        Err(unavailable("TLS requires a build with the `consul-tls` feature".to_owned()))
     }
 
-    /// The connection as HTTP is spoken over it.
+    /// Performs the TLS handshake if TLS is enabled, and returns the stream to use for HTTP.
     #[cfg_attr(not(feature = "consul-tls"), allow(clippy::unused_async))]
     pub(super) async fn secure(&self, stream: TcpStream) -> io::Result<Box<dyn Io>> {
         #[cfg(feature = "consul-tls")]
@@ -56,7 +56,7 @@ impl Tls {
         Ok(Box::new(stream))
     }
 
-    /// What an error of TLS means, and what to do about it. `None` when it is none.
+    /// Returns the cause of a TLS error and its remedy, or `None` if `error` is not a TLS error.
     pub(super) fn explain(&self, error: &io::Error) -> Option<String> {
         #[cfg(feature = "consul-tls")]
         if let Some(settings) = &self.with {
@@ -82,13 +82,13 @@ mod with_rustls {
     use super::ConsulTls;
     use crate::tls::{Authorities, BadCertificate, Connector, Fault, OwnCertificate};
 
-    /// The setting that names an authority.
+    /// The configuration key of the CA file.
     const CA_PATH: &str = "kv.consul.tls_ca_path";
 
-    /// The settings, and what connects by them.
+    /// The TLS settings and the connector built from them.
     pub(super) struct Settings {
         config: ConsulTls,
-        /// What must stand in Consul's certificate.
+        /// The name expected in Consul's certificate.
         name: ServerName<'static>,
         connector: Connector,
     }
@@ -97,16 +97,16 @@ mod with_rustls {
         pub(super) fn new(config: ConsulTls, host: &str) -> Result<Self, String> {
             let name = config.server_name.as_deref().unwrap_or(host.trim_matches(['[', ']'])).to_owned();
             let name = ServerName::try_from(name.clone())
-                .map_err(|_| format!("{name:?} is no name that a certificate could have; set the server name"))?;
+                .map_err(|_| format!("{name:?} is not a valid TLS server name; set kv.consul.tls_server_name"))?;
             let own = match (config.cert_path.clone(), config.key_path.clone()) {
                 (Some(cert), Some(key)) => Some(OwnCertificate { cert, key }),
                 (None, None) => None,
-                _ => return Err("a certificate needs its key, and a key its certificate".to_owned()),
+                _ => return Err("the client certificate and its key must be set together".to_owned()),
             };
             if config.insecure_skip_verify {
                 tracing::warn!(
-                    "Consul's certificate is not checked (tls_insecure_skip_verify): whoever can redirect the connection \
-                     can read the ACL token and change the ring"
+                    "Consul's certificate is not checked (tls_insecure_skip_verify): an attacker who can redirect the \
+                     connection can read the ACL token and modify the ring"
                 );
             }
             let authorities = match &config.ca_path {
@@ -127,15 +127,14 @@ mod with_rustls {
             let name = self.name.to_str();
             let authorities = match &self.config.ca_path {
                 Some(path) => format!("the authorities in {}", path.display()),
-                None => format!("the authorities of the system; name another by {CA_PATH}"),
+                None => format!("the system's authorities; set {CA_PATH} to use another CA"),
             };
             let about_own = || match &self.config.cert_path {
-                None => {
-                    "it wants a certificate from us: set kv.consul.tls_cert_path and kv.consul.tls_key_path".to_owned()
-                }
+                None => "Consul requires a client certificate: set kv.consul.tls_cert_path and kv.consul.tls_key_path"
+                    .to_owned(),
                 Some(path) => format!(
-                    "it does not accept our certificate in {}: is it signed by Consul's ca_file, still valid, and for \
-                     clients?",
+                    "Consul rejected the client certificate in {}: check that it is signed by Consul's ca_file, has \
+                     not expired, and allows client authentication",
                     path.display()
                 ),
             };
@@ -147,10 +146,10 @@ mod with_rustls {
                 Fault::Certificate(bad) => format!("its certificate {}", bad.explain(&authorities, &name)),
                 Fault::Refused(_) => about_own(),
                 Fault::NoTls => {
-                    "it speaks no TLS at this port: take the port of Consul's `ports.https`, or do without TLS"
+                    "Consul does not use TLS on this port: use the port in Consul's `ports.https`, or disable TLS"
                         .to_owned()
                 }
-                Fault::NoCertificate => "TLS: it shows no certificate".to_owned(),
+                Fault::NoCertificate => "TLS: the server presented no certificate".to_owned(),
                 Fault::NothingInCommon(error) | Fault::Other(error) => format!("TLS: {error}"),
             })
         }

@@ -1,4 +1,4 @@
-//! The ACL token that goes with every request: written in the configuration, or in a file that is read again.
+//! The ACL token sent with every request, from the configuration or from a reloaded file.
 
 use std::path::Path;
 
@@ -6,32 +6,32 @@ use hyper::header::HeaderValue;
 
 use crate::stores::secret_file::SecretFile;
 
-/// Where the token comes from.
+/// The source of the token.
 pub(super) enum Token {
-    /// It never changes; `None` sends none.
+    /// A constant token. `None` sends no token.
     Fixed(Option<HeaderValue>),
-    /// It stands in a file.
+    /// A token read from a file.
     File(SecretFile),
 }
 
 impl Token {
-    /// A token as it stands in the configuration; the empty one is none.
+    /// Creates a constant token. The empty string means no token.
     ///
     /// # Errors
-    /// In words, when it cannot be sent.
+    /// Returns a message if the token is not a valid header value.
     pub(super) fn fixed(token: &str) -> Result<Self, String> {
         if token.is_empty() { Ok(Self::Fixed(None)) } else { Ok(Self::Fixed(Some(header(token)?))) }
     }
 
-    /// The token in a file, which must be there now.
+    /// Reads the token from a file, which must already exist.
     ///
     /// # Errors
-    /// In words, when it cannot be read or holds nothing that could be sent.
+    /// Returns a message if the file is unreadable or holds no valid token.
     pub(super) fn file(path: &Path) -> Result<Self, String> {
         SecretFile::open("Consul's ACL token", path, |token| header(token).map(drop)).map(Self::File)
     }
 
-    /// The token to send now.
+    /// Returns the token for the next request.
     pub(super) async fn current(&self) -> Option<HeaderValue> {
         match self {
             Self::Fixed(token) => token.clone(),
@@ -41,8 +41,8 @@ impl Token {
 }
 
 fn header(token: &str) -> Result<HeaderValue, String> {
-    let mut token =
-        HeaderValue::from_str(token).map_err(|_| "the ACL token has characters that cannot be sent".to_owned())?;
+    let mut token = HeaderValue::from_str(token)
+        .map_err(|_| "the ACL token has characters that cannot be sent in an HTTP header".to_owned())?;
     token.set_sensitive(true);
     Ok(token)
 }

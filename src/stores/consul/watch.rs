@@ -1,4 +1,4 @@
-//! Watching: a task that asks Consul with blocking queries, and a stream that its reader polls.
+//! Consul watches: a task sends blocking queries and feeds the stream that the reader polls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::stores::remote::pause;
 use crate::stores::remote::view::WatchView;
 use crate::stores::target::Target;
 
-/// How long Consul may hold an answer back, at most.
+/// Maximum wait of a blocking query.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(10);
@@ -25,32 +25,32 @@ pub(super) fn start(shared: Arc<Shared>, target: Target) -> Watch {
     watch_task(shared.env.clone(), shared.watches.clone(), move |reader| run(shared, target, reader))
 }
 
-/// What an answer's index says about it.
+/// How a response's index compares with the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IndexChange {
-    /// Something changed, or it is the first answer.
+    /// The data changed, or this is the first response.
     Forward,
     /// Nothing changed.
     Same,
-    /// The answer comes from a server that is behind: ask the leader.
+    /// The response came from a lagging server. Query the leader next.
     Behind,
-    /// The leader itself went back: Consul was restored from a snapshot, or is another one.
+    /// The leader's index decreased: Consul was restored from a snapshot or replaced.
     Back,
 }
 
-/// Where the watch stands in Consul's history.
+/// The watch's position in Consul's history.
 #[derive(Debug, Default)]
 pub(super) struct WatchPosition {
-    /// The index of the last answer, 0 before the first.
+    /// The index of the last response, or 0 before the first.
     index: u64,
-    /// Whether the next query waits for a change. It does not after failures: whether the store is back must be known
-    /// at once, and if the index was reset meanwhile, waiting for the old one would take all the time there is.
+    /// Whether the next query blocks. It does not after a failure, so that recovery is detected at once. If the index
+    /// was reset meanwhile, blocking on the old index would also use up the whole wait.
     block: bool,
     ask_leader: bool,
 }
 
 impl WatchPosition {
-    /// The index to wait for, if any.
+    /// Returns the index to block on, if any.
     pub(super) fn wait_for(&self) -> Option<u64> {
         self.block.then_some(self.index)
     }
@@ -59,12 +59,13 @@ impl WatchPosition {
         self.ask_leader
     }
 
-    /// The query failed.
+    /// Records a failed query.
     pub(super) fn failed(&mut self) {
         self.block = false;
     }
 
-    /// The query was answered with this index. Index 0, or none, must never be waited for: that does not block.
+    /// Records the index of a response. A zero or missing index counts as 1, because a query with index 0 does not
+    /// block.
     pub(super) fn answered(&mut self, index: Option<u64>) -> IndexChange {
         let index = index.unwrap_or(0).max(1);
         let progress = match index.cmp(&self.index) {
@@ -101,7 +102,7 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
         };
         let block = position.wait_for().map(|index| Block { index, wait });
         let asked = Instant::now();
-        // Consul adds up to a sixteenth of the wait, so that watches do not come all at once.
+        // Consul adds up to 1/16 of the wait as jitter.
         let patience = if block.is_some() { patience + wait + wait / 16 } else { patience };
         let late = || StoreError::Timeout { store: StoreKind::Consul, after: patience };
         let answer = tokio::time::timeout(patience, client.read(&target, consistency, block)).await;
@@ -109,7 +110,7 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
             Ok(reply) => reply,
             Err(error) => {
                 if !std::mem::replace(&mut out_of_reach, true) {
-                    tracing::warn!(target = &**target.name(), %error, "a watch lost Consul; trying again");
+                    tracing::warn!(target = &**target.name(), %error, "watch cannot reach Consul; retrying");
                     view.out_of_reach().into_iter().for_each(|change| reader.send(change));
                 }
                 position.failed();
@@ -125,11 +126,11 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
         let now = env.now();
         reader.heard(now);
         if progress == IndexChange::Back {
-            tracing::warn!(target = &**target.name(), "Consul's index went back; joining with what was known");
+            tracing::warn!(target = &**target.name(), "Consul's index decreased; merging with the last known values");
             view.index_went_back(now);
         }
         if std::mem::take(&mut out_of_reach) {
-            tracing::info!(target = &**target.name(), "a watch reached Consul again");
+            tracing::info!(target = &**target.name(), "watch reconnected to Consul");
             view.found(pairs, true, now)
         } else {
             view.found(pairs, false, now)
@@ -139,7 +140,7 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
         if progress == IndexChange::Forward {
             backoff.reset();
         } else if asked.elapsed() < wait / 2 {
-            // A server that neither has news nor waits for them would otherwise be asked in a tight loop.
+            // Avoid a busy loop if the server returns early without a change.
             pause(&mut backoff).await;
         }
     }

@@ -1,7 +1,7 @@
-//! Calls to one of several etcd servers: which one, with whose token, and what its refusals mean.
+//! gRPC calls to etcd: server failover, authentication and error classification.
 //!
-//! One server is asked until it fails; then it is the next one's turn. A call that changes something is never repeated
-//! by itself, because a lost answer does not tell whether it happened.
+//! Calls go to one server until it fails, then to the next. A mutating call is never retried automatically, because it
+//! may have been applied even though its response was lost.
 
 use std::error::Error as _;
 use std::fmt::Write as _;
@@ -28,30 +28,30 @@ use super::proto::{
 use crate::config::Secret;
 use crate::stores::secret_file::SecretFile;
 
-/// The largest answer that is read: all keys under a prefix.
+/// Response size limit, sized for all keys under a prefix.
 const ANSWER_LIMIT: usize = 32 * 1024 * 1024;
-/// The largest answer of a watch: more than one value comes in fragments.
+/// Size limit for one watch response. Larger batches of events arrive in fragments.
 const WATCH_ANSWER_LIMIT: usize = 4 * 1024 * 1024;
-/// How much of an error's text is worth keeping.
+/// Maximum length of an error message, in characters.
 const REASON_LIMIT: usize = 512;
 
-/// What is called, and what it is called in messages.
+/// An RPC's path, with the operation and key to name in error messages.
 pub(super) struct Rpc<'a> {
     pub(super) operation: &'static str,
     pub(super) key: &'a str,
     pub(super) path: &'static str,
-    /// Whether doing it twice is the same as doing it once.
+    /// Whether the call is idempotent.
     pub(super) repeatable: bool,
 }
 
 type Token = MetadataValue<Ascii>;
 
-/// What is known about how to prove who we are.
+/// The authentication state.
 #[derive(Clone, Debug)]
 enum Proof {
-    /// Nothing yet.
+    /// Not logged in yet.
     Unknown,
-    /// The servers do not want to know.
+    /// Authentication is disabled on the servers.
     NotNeeded,
     Token(Token),
 }
@@ -62,7 +62,7 @@ struct Account {
     proof: tokio::sync::Mutex<Proof>,
 }
 
-/// What the account logs in with.
+/// The source of the account's password.
 enum Password {
     Fixed(Secret),
     File(SecretFile),
@@ -77,12 +77,12 @@ impl Password {
     }
 }
 
-/// One server. Its channel connects by itself; it is replaced after a failure, because the runtime that drives it may
-/// have been the one of a thread that ended.
+/// One etcd server. Its channel connects lazily. The channel is replaced after a failure, because the runtime that
+/// drove it may have belonged to a thread that has exited.
 struct Server {
     endpoint: Endpoint,
     channel: Mutex<Option<Channel>>,
-    /// How it failed, if it has not answered since.
+    /// The last error, if the server has not responded since.
     failure: Mutex<Option<String>>,
 }
 
@@ -92,7 +92,7 @@ impl Server {
     }
 }
 
-/// The servers, and the account there.
+/// The etcd servers and the account used on them.
 pub(super) struct Calls {
     servers: Vec<Server>,
     current: AtomicUsize,
@@ -113,10 +113,10 @@ impl Calls {
             return Err(unavailable("no endpoints are configured"));
         }
         if config.dial_timeout.is_zero() || config.request_timeout.is_zero() {
-            return Err(unavailable("the timeouts must not be zero"));
+            return Err(unavailable("the dial and request timeouts must not be zero"));
         }
         if config.username.is_empty() && (!config.password.is_empty() || config.password_file.is_some()) {
-            return Err(unavailable("there is a password without a user name"));
+            return Err(unavailable("a password is configured without a user name"));
         }
         let servers = config.endpoints.iter().map(|address| {
             let endpoint = endpoint(address, config)?;
@@ -139,7 +139,7 @@ impl Calls {
         })
     }
 
-    /// A call with one answer.
+    /// Makes a unary call.
     pub(super) async fn unary<Q, A>(&self, call: &Rpc<'_>, request: Q) -> Result<A, StoreError>
     where
         Q: Message + Clone + Send + Sync + 'static,
@@ -156,7 +156,7 @@ impl Calls {
         .await
     }
 
-    /// A watch. Returns when the server has said that it is one.
+    /// Opens a watch stream. Returns once the server has accepted the call.
     pub(super) async fn streaming<S>(
         &self,
         call: &Rpc<'_>,
@@ -168,7 +168,7 @@ impl Calls {
         let path = call.path;
         self.attempts(call, move |grpc, token| {
             let mut request = with_token(Request::new(requests()), token);
-            // A server that has lost the others would otherwise stay silent for ever.
+            // Without this header, a server that has lost its leader would stay silent forever.
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
             let mut grpc = grpc.max_decoding_message_size(WATCH_ANSWER_LIMIT);
             async move { Ok(grpc.streaming(request, uri_path(path)?, ProstCodec::default()).await?.into_inner()) }
@@ -182,7 +182,7 @@ impl Calls {
         }
     }
 
-    /// Tries a call on one server, and where it may be repeated on each of the others, until the time is over.
+    /// Tries a call on the current server. An idempotent call fails over to each other server until the timeout.
     async fn attempts<A, F>(
         &self,
         call: &Rpc<'_>,
@@ -196,7 +196,7 @@ impl Calls {
         let mut new_proof = false;
         loop {
             let at = self.current.load(Ordering::Relaxed);
-            // A server that hangs must leave time for the others.
+            // Split the remaining time so that a hung server leaves some for the others.
             let share = u32::try_from(left.max(1)).map_or(self.timeout, |left| (end - Instant::now()) / left);
             let answer = tokio::time::timeout(share, async {
                 let token = self.token(at).await?;
@@ -223,7 +223,7 @@ impl Calls {
                     Meaning::Refusal => return Err(refused(&Rpc { operation: "log-in", ..*call }, &status)),
                     Meaning::Failure => unavailable(describe(&status)),
                 },
-                Ok(Err(Failure::BadToken)) => return Err(malformed("its token cannot be sent")),
+                Ok(Err(Failure::BadToken)) => return Err(malformed("the auth token is not a valid header value")),
                 Err(_) => StoreError::Timeout { store: StoreKind::Etcd, after: self.timeout },
             };
             self.server(at).set_failure(Some(error.to_string()));
@@ -235,7 +235,7 @@ impl Calls {
         }
     }
 
-    /// The token to send to this server, after a log-in if need be; `None` where none is wanted.
+    /// Returns the auth token, logging in first if necessary. Returns `None` if authentication is not used.
     async fn token(&self, at: usize) -> Result<Option<Token>, Failure> {
         let Some(account) = &self.account else { return Ok(None) };
         let mut proof = account.proof.lock().await;
@@ -262,11 +262,11 @@ impl Calls {
     }
 
     fn server(&self, at: usize) -> &Server {
-        // There is at least one, or `new` would have refused.
+        // `new` guarantees at least one server.
         &self.servers[at % self.servers.len()]
     }
 
-    /// A client of this server that takes one call. It connects when the call is made.
+    /// Returns a client that is ready for one call to this server. It connects when the call is made.
     async fn grpc(&self, at: usize) -> Result<Grpc<Channel>, Status> {
         let server = self.server(at);
         let channel = {
@@ -278,7 +278,7 @@ impl Calls {
         Ok(grpc)
     }
 
-    /// The servers that failed, where there are others.
+    /// Returns the servers that have failed. Empty if only one server is configured.
     pub(super) fn failed_servers(&self) -> Vec<FailedServer> {
         let failed = |server: &Server| {
             let reason = server.failure.lock().clone()?;
@@ -289,7 +289,7 @@ impl Calls {
         if self.servers.len() < 2 { Vec::new() } else { self.servers.iter().filter_map(failed).collect() }
     }
 
-    /// Asks those for a key that need not exist. A refusal is an answer, too.
+    /// Probes each failed server by reading a key that need not exist. A rejection also proves that the server is up.
     pub(super) async fn ask_failed_servers(&self) {
         if self.servers.len() < 2 {
             return;
@@ -321,7 +321,7 @@ impl Calls {
         }
     }
 
-    /// The server failed: the next one's turn, unless somebody else has moved on already.
+    /// Moves on to the next server after a failure, unless another call already did.
     fn leave(&self, at: usize) {
         if self.current.compare_exchange(at, at.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             *self.server(at).channel.lock() = None;
@@ -329,21 +329,21 @@ impl Calls {
     }
 }
 
-/// Why an attempt failed.
+/// The reason why an attempt failed.
 enum Failure {
-    /// The call itself.
+    /// The call failed.
     Status(Status),
-    /// The log-in before it.
+    /// The login before the call failed.
     Login(Status),
     BadToken,
 }
 
-/// What kind of error a status is.
+/// The class of a gRPC error.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// The server understood and will not do it.
+    /// The server understood the request and rejected it.
     Refusal,
-    /// The server cannot do it now, or was not reached.
+    /// The server is unreachable or temporarily unable to serve the request.
     Failure,
 }
 
@@ -355,13 +355,13 @@ pub(super) fn meaning(status: &Status) -> Meaning {
         | Code::PermissionDenied
         | Code::Unauthenticated
         | Code::Unimplemented => Meaning::Refusal,
-        // "not leader" and the like.
+        // For example, "not leader".
         _ => Meaning::Failure,
     }
 }
 
-/// The token has expired, is another cluster's, was made before accounts changed, or is missing because accounts were
-/// switched on only now. Nothing was done.
+/// Returns whether the call was rejected, without effect, because of its auth token. The token has expired, belongs to
+/// another cluster, predates a change of accounts, or is missing because authentication was just enabled.
 pub(super) fn is_about_token(status: &Status) -> bool {
     let about = ["invalid auth token", "revision of auth store is old", "user name is empty"];
     status.code() == Code::Unauthenticated || about.iter().any(|text| status.message().contains(text))
@@ -376,7 +376,7 @@ fn refused(call: &Rpc<'_>, status: &Status) -> StoreError {
     }
 }
 
-/// What a status says, with the causes of a broken connection, shortened and safe to log.
+/// Formats a status and its causes, truncated and safe to log.
 pub(super) fn describe(status: &Status) -> String {
     let mut text = if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() };
     let mut cause = status.source();
@@ -394,7 +394,7 @@ fn with_token<T>(mut request: Request<T>, token: Option<Token>) -> Request<T> {
     request
 }
 
-/// The path of a call, in whatever type the transport has for it.
+/// Parses an RPC path into the transport's path type.
 fn uri_path<P: std::str::FromStr>(path: &str) -> Result<P, Status> {
-    path.parse().map_err(|_| Status::internal("not a path"))
+    path.parse().map_err(|_| Status::internal("invalid RPC path"))
 }

@@ -1,7 +1,7 @@
-//! etcd's version 3 API, as far as the store needs it: requests out, checked answers back.
+//! A client for the parts of etcd's v3 API that the store uses.
 //!
-//! Answers are hostile input: gRPC messages have a size limit, and whatever is not exactly an answer to the question is
-//! an error.
+//! Responses are untrusted input. gRPC messages have a size limit, and a response that does not exactly match the
+//! request is an error.
 
 use annulus_core::kv::{StoreError, StoreKind};
 use futures_util::{StreamExt as _, stream};
@@ -19,10 +19,10 @@ use super::proto::{
 use crate::stores::remote::Pair;
 use crate::stores::target::Target;
 
-/// What etcd adds to a request before it compares it with its limit: a header with the name of the user.
+/// Bytes allowed for the header that etcd adds before checking a request's size, excluding the user name in it.
 const REQUEST_OVERHEAD: usize = 128;
 
-/// Where an answer stands in the history of the store.
+/// A response's position in the store's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) cluster: u64,
@@ -30,14 +30,14 @@ pub(super) struct Position {
     pub(super) revision: u64,
 }
 
-/// The answer to a read: no pair when nothing is there.
+/// The result of a read. `pairs` is empty if no key matches.
 #[derive(Debug)]
 pub(super) struct Reply {
     pub(super) position: Position,
     pub(super) pairs: Vec<Pair>,
 }
 
-/// Something that happened to a key: written or, with no pair, deleted.
+/// A write to a key, or a deletion if `pair` is `None`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) key: String,
@@ -45,18 +45,18 @@ pub(super) struct Change {
     pub(super) revision: u64,
 }
 
-/// An answer of a watch.
+/// One response on a watch stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Report {
-    /// What happened; nothing, when the server only shows that it is there.
+    /// A batch of changes. Empty for a progress notification.
     Changes(Vec<Change>),
-    /// The history from where the watch should begin is gone.
+    /// The watch's start revision has been compacted.
     Compacted,
     /// The server ended the watch.
     Cancelled(String),
 }
 
-/// The client of one store.
+/// The etcd client of one store.
 #[derive(Debug)]
 pub(super) struct Client {
     calls: Calls,
@@ -70,7 +70,7 @@ impl Client {
         Ok(Self { calls: Calls::new(config)?, overhead, max_request: config.max_request_bytes })
     }
 
-    /// What it calls.
+    /// Returns the underlying gRPC client.
     pub(super) fn calls(&self) -> &Calls {
         &self.calls
     }
@@ -80,13 +80,13 @@ impl Client {
         self.range("read", target, false).await
     }
 
-    /// The keys under a prefix, in order, without their values.
+    /// Returns the sorted key names under a prefix.
     pub(super) async fn keys(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
         let reply = self.range("list", &Target::Prefix(prefix.into()), true).await?;
         Ok(reply.pairs.into_iter().map(|pair| pair.key).collect())
     }
 
-    /// Asks for a key without its value: whether the server answers, and the revision of the key's last write.
+    /// Returns the revision of the key's last write, without fetching its value. Also serves as a liveness probe.
     pub(super) async fn revision_of(&self, key: &str) -> Result<Option<u64>, StoreError> {
         let reply = self.range("read", &Target::Key(key.into()), true).await?;
         Ok(reply.pairs.first().map(|pair| pair.version))
@@ -100,8 +100,8 @@ impl Client {
         checked_range(answer, target)
     }
 
-    /// Writes a value if the key's `mod_revision` still is `revision` (0: if the key does not exist). Returns the
-    /// revision of the write, or `None` if it was not written.
+    /// Writes a value if the key's `mod_revision` is still `revision` (0: the key must not exist). Returns the revision
+    /// of the write, or `None` on a conflict.
     pub(super) async fn write(&self, key: &str, value: Vec<u8>, revision: u64) -> Result<Option<u64>, StoreError> {
         let size = value.len();
         let request = write_request(key, value, revision)?;
@@ -111,7 +111,7 @@ impl Client {
         }
         let call = Rpc { operation: "write", key, path: path::TXN, repeatable: false };
         let answer: TxnResponse = match self.calls.unary(&call, request).await {
-            // The server has a lower limit than usual. It does not say which.
+            // The server's limit is lower than configured here, and the error does not include it.
             Err(StoreError::Refused { reason, .. }) if reason.contains("request is too large") => {
                 let limit = size.saturating_sub(1);
                 return Err(StoreError::TooLarge { store: StoreKind::Etcd, key: key.to_owned(), size, limit });
@@ -122,7 +122,7 @@ impl Client {
         Ok(answer.succeeded.then_some(position.revision))
     }
 
-    /// The most that a value of about this size may have.
+    /// Returns the size limit for a value of about `size` bytes under `key`.
     pub(super) fn value_limit(&self, key: &str, size: usize) -> usize {
         write_request(key, vec![0; size], u64::MAX >> 1).map_or(0, |request| self.limit_of(&request, size))
     }
@@ -132,7 +132,7 @@ impl Client {
         self.max_request.saturating_sub(around)
     }
 
-    /// Deletes a key, whatever its value.
+    /// Deletes a key unconditionally.
     pub(super) async fn delete(&self, key: &str) -> Result<(), StoreError> {
         let (bytes, _) = range_of("delete", &Target::Key(key.into()))?;
         let call = Rpc { operation: "delete", key, path: path::DELETE_RANGE, repeatable: false };
@@ -140,25 +140,25 @@ impl Client {
         position_of(answer.header).map(drop)
     }
 
-    /// Follows what happens to a key or to the keys under a prefix from a revision on.
+    /// Watches a key or prefix from revision `start`.
     pub(super) async fn watch(&self, target: &Target, start: u64) -> Result<Reports, StoreError> {
         let (key, range_end) = range_of("watch", target)?;
         let start_revision = i64::try_from(start).map_err(|_| malformed("a revision is out of range"))?;
         let create = WatchCreateRequest { key, range_end, start_revision, progress_notify: true, fragment: true };
         let request = WatchRequest { create_request: Some(create) };
         let call = Rpc { operation: "watch", key: target.name(), path: path::WATCH, repeatable: true };
-        // The end of the requests would end the watch.
+        // Keep the request stream open, because closing it would end the watch.
         let requests = || stream::once(std::future::ready(request.clone())).chain(stream::pending());
         Ok(Reports { answers: self.calls.streaming(&call, requests).await?, target: target.clone() })
     }
 
-    /// The account may have changed: prove who we are before the next call.
+    /// Forces a new login before the next call, in case the account has changed.
     pub(super) async fn forget_token(&self) {
         self.calls.forget_token().await;
     }
 }
 
-/// The answers of one watch.
+/// The response stream of one watch.
 #[derive(Debug)]
 pub(super) struct Reports {
     answers: Streaming<WatchResponse>,
@@ -166,17 +166,17 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// The next answer; an error when the connection is gone.
+    /// Returns the next response, or an error if the stream has ended.
     pub(super) async fn next(&mut self) -> Result<Report, StoreError> {
         match self.answers.message().await {
             Ok(Some(answer)) => checked_watch(answer, &self.target),
-            Ok(None) => Err(unavailable("it closed a watch")),
-            Err(status) => Err(unavailable(format!("a watch broke off: {}", describe(&status)))),
+            Ok(None) => Err(unavailable("the server closed the watch stream")),
+            Err(status) => Err(unavailable(format!("the watch stream failed: {}", describe(&status)))),
         }
     }
 }
 
-/// A write on the condition that the key's `mod_revision` is this one.
+/// Builds a write that is conditional on the key's `mod_revision`.
 fn write_request(key: &str, value: Vec<u8>, revision: u64) -> Result<TxnRequest, StoreError> {
     let (bytes, _) = range_of("write", &Target::Key(key.into()))?;
     let compare = Compare {
@@ -189,16 +189,16 @@ fn write_request(key: &str, value: Vec<u8>, revision: u64) -> Result<TxnRequest,
     Ok(TxnRequest { compare: vec![compare], success: vec![put] })
 }
 
-/// Reads etcd's answer to a read of `target`, which must not be about anything else.
+/// Validates the response to a read of `target`, rejecting keys outside the target.
 pub(super) fn checked_range(answer: RangeResponse, target: &Target) -> Result<Reply, StoreError> {
     let position = position_of(answer.header)?;
     if matches!(target, Target::Key(_)) && answer.kvs.len() > 1 {
-        return Err(malformed("it is about more than one key"));
+        return Err(malformed("it contains more than one key"));
     }
     let mut pairs = Vec::with_capacity(answer.kvs.len());
     for kv in answer.kvs {
         let revision = revision_of(&kv, target)?;
-        // Names in the store are texts. Somebody else's keys may be anything.
+        // Skip keys that are not UTF-8. They belong to other etcd clients.
         if let Ok(key) = String::from_utf8(kv.key) {
             pairs.push(Pair { key, value: kv.value, version: revision });
         }
@@ -207,7 +207,7 @@ pub(super) fn checked_range(answer: RangeResponse, target: &Target) -> Result<Re
     Ok(Reply { position, pairs })
 }
 
-/// Reads an answer to a watch of `target`, which must not be about anything else.
+/// Validates a response to a watch of `target`, rejecting keys outside the target.
 pub(super) fn checked_watch(answer: WatchResponse, target: &Target) -> Result<Report, StoreError> {
     if answer.compact_revision != 0 {
         return Ok(Report::Compacted);
@@ -218,7 +218,7 @@ pub(super) fn checked_watch(answer: WatchResponse, target: &Target) -> Result<Re
     }
     let mut changes = Vec::with_capacity(answer.events.len());
     for Event { kind, kv } in answer.events {
-        let kv = kv.ok_or_else(|| malformed("an event is about no key"))?;
+        let kv = kv.ok_or_else(|| malformed("an event has no key"))?;
         let revision = revision_of(&kv, target)?;
         let Ok(key) = String::from_utf8(kv.key) else { continue };
         let pair = match kind {
@@ -233,7 +233,7 @@ pub(super) fn checked_watch(answer: WatchResponse, target: &Target) -> Result<Re
 
 fn revision_of(kv: &KeyValue, target: &Target) -> Result<u64, StoreError> {
     match target {
-        Target::Key(key) if kv.key != key.as_bytes() => Err(malformed("it is not about the key that was asked for")),
+        Target::Key(key) if kv.key != key.as_bytes() => Err(malformed("it does not match the requested key")),
         Target::Prefix(prefix) if !kv.key.starts_with(prefix.as_bytes()) => {
             Err(malformed("it has keys outside of the prefix"))
         }
@@ -250,7 +250,7 @@ fn positive(revision: i64) -> Result<u64, StoreError> {
     u64::try_from(revision).ok().filter(|revision| *revision > 0).ok_or_else(|| malformed("a revision is not positive"))
 }
 
-/// `key` and `range_end` of a request.
+/// Returns the `key` and `range_end` fields that select `target`.
 pub(super) fn range_of(operation: &'static str, target: &Target) -> Result<(Vec<u8>, Vec<u8>), StoreError> {
     match target {
         Target::Key(key) if key.is_empty() => Err(StoreError::Refused {
@@ -260,11 +260,11 @@ pub(super) fn range_of(operation: &'static str, target: &Target) -> Result<(Vec<
             reason: "keys must not be empty".to_owned(),
         }),
         Target::Key(key) => Ok((key.as_bytes().to_vec(), Vec::new())),
-        // From the smallest key on, without an end.
+        // This range selects all keys.
         Target::Prefix(prefix) if prefix.is_empty() => Ok((vec![0], vec![0])),
         Target::Prefix(prefix) => {
             let mut end = prefix.as_bytes().to_vec();
-            // The last byte of a text is never 255, so there is always a next one.
+            // UTF-8 never contains the byte 255, so the increment cannot overflow.
             if let Some(last) = end.last_mut() {
                 *last = last.saturating_add(1);
             }

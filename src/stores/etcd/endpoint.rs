@@ -1,4 +1,4 @@
-//! Where one etcd server is, and how to speak with it.
+//! Builds the connection settings for one etcd server.
 
 #[cfg(feature = "etcd-tls")]
 use std::error::Error as _;
@@ -10,11 +10,11 @@ use tonic::transport::Endpoint;
 use super::EtcdOptions;
 use super::error::unavailable;
 
-/// etcd throws out who sends HTTP/2 pings more often than every 5 s.
+/// etcd disconnects clients that send HTTP/2 pings more often than every 5 s.
 const SHORTEST_KEEPALIVE: Duration = Duration::from_secs(6);
 const LONGEST_KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// The settings of connections to the server at this address.
+/// Validates `address` and returns its endpoint.
 pub(super) fn endpoint(address: &str, config: &EtcdOptions) -> Result<Endpoint, StoreError> {
     let bad = || unavailable(format!("an endpoint must be HOST:PORT, not {address:?}"));
     let host = match config.tls {
@@ -53,14 +53,14 @@ fn with_tls(endpoint: Endpoint, config: &EtcdOptions) -> Result<Endpoint, StoreE
     match (&tls.cert_path, &tls.key_path) {
         (Some(cert), Some(key)) => settings = settings.identity(Identity::from_pem(read(cert)?, read(key)?)),
         (None, None) => {}
-        _ => return Err(unavailable("a certificate needs its key, and a key its certificate")),
+        _ => return Err(unavailable("the client certificate and its key must be set together")),
     }
     if let Some(name) = &tls.server_name {
         settings = settings.domain_name(name.clone());
     }
     endpoint.tls_config(settings).map_err(|error| {
         let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        unavailable(format!("these TLS settings cannot be used: {error}{cause}"))
+        unavailable(format!("invalid TLS settings: {error}{cause}"))
     })
 }
 
@@ -68,6 +68,6 @@ fn with_tls(endpoint: Endpoint, config: &EtcdOptions) -> Result<Endpoint, StoreE
 fn with_tls(endpoint: Endpoint, config: &EtcdOptions) -> Result<Endpoint, StoreError> {
     match config.tls {
         None => Ok(endpoint),
-        Some(_) => Err(unavailable("TLS needs the crate's feature `etcd-tls`")),
+        Some(_) => Err(unavailable("TLS requires a build with the `etcd-tls` feature")),
     }
 }

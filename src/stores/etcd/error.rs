@@ -1,13 +1,13 @@
-//! What goes wrong with etcd, as errors of a store.
+//! Constructors for the etcd store's errors.
 
 use annulus_core::kv::{StoreError, StoreKind};
 
-/// The servers were not reached, or cannot be with this configuration.
+/// Returns the error for unreachable servers or an unusable configuration.
 pub(super) fn unavailable(reason: impl Into<String>) -> StoreError {
     StoreError::Unavailable { store: StoreKind::Etcd, reason: reason.into() }
 }
 
-/// An answer that cannot be one to the question.
+/// Returns the error for a response that is not valid for its request.
 pub(super) fn malformed(what: &str) -> StoreError {
-    unavailable(format!("its answer makes no sense: {what}"))
+    unavailable(format!("invalid response: {what}"))
 }

@@ -1,13 +1,12 @@
-//! The messages of etcd's version 3 API that the store needs, written by hand.
+//! The messages of etcd's v3 API that the store uses, defined without a code generator.
 //!
-//! Names and field numbers are those of `api/etcdserverpb/rpc.proto` and `api/mvccpb/kv.proto` in etcd (checked with
-//! 3.5.16; the same since 3.4). Fields that nobody here sends or reads are left out: a reader skips what it does not
-//! know. Where etcd has a `oneof`, the one branch that is used stands here as an optional field, which looks the same
-//! on the wire, also for a zero.
+//! Names and field numbers match `api/etcdserverpb/rpc.proto` and `api/mvccpb/kv.proto` in etcd (checked against
+//! 3.5.16; unchanged since 3.4). Unused fields are omitted, because decoders skip unknown fields. For a `oneof`, the
+//! one branch in use is declared as an optional field, which has the same encoding even for a zero value.
 
 use prost::Message;
 
-/// The paths of the calls.
+/// The RPC paths.
 pub(super) mod path {
     pub(in super::super) const RANGE: &str = "/etcdserverpb.KV/Range";
     pub(in super::super) const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -16,12 +15,12 @@ pub(super) mod path {
     pub(in super::super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 }
 
-/// Part of every answer.
+/// The header of every response.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct ResponseHeader {
     #[prost(uint64, tag = "1")]
     pub(super) cluster_id: u64,
-    /// Of the whole store when the answer was made.
+    /// The store's revision when the response was produced.
     #[prost(int64, tag = "3")]
     pub(super) revision: i64,
 }
@@ -31,21 +30,22 @@ pub(super) struct ResponseHeader {
 pub(super) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
-    /// Revision of the last write to the key. `version`, field 4, counts from 1 again after a deletion: not for us.
+    /// The revision of the key's last write. `version` (field 4) is unsuitable because it restarts at 1 after a
+    /// deletion.
     #[prost(int64, tag = "3")]
     pub(super) mod_revision: i64,
     #[prost(bytes = "vec", tag = "5")]
     pub(super) value: Vec<u8>,
 }
 
-/// Reads a key, or all from `key` up to, but without, `range_end`.
+/// Reads one key, or the half-open range from `key` to `range_end`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) range_end: Vec<u8>,
-    /// `true` would let any member answer with what it has: never set here, reads are linearizable.
+    /// Always `false`, which makes reads linearizable. `true` would let any member serve possibly stale data.
     #[prost(bool, tag = "7")]
     pub(super) serializable: bool,
     #[prost(bool, tag = "8")]
@@ -104,7 +104,7 @@ pub(super) struct RequestOp {
     pub(super) request_put: Option<PutRequest>,
 }
 
-/// If all comparisons hold, `success` is done, all of it at one revision.
+/// Applies `success` atomically, at one revision, if all comparisons hold.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct TxnRequest {
     #[prost(message, repeated, tag = "1")]
@@ -127,13 +127,13 @@ pub(super) struct WatchCreateRequest {
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) range_end: Vec<u8>,
-    /// 0 would mean from now on, and is a way to lose events: never sent.
+    /// Never 0, which means "from now" and could lose events.
     #[prost(int64, tag = "3")]
     pub(super) start_revision: i64,
-    /// Answers without events from time to time, so that a quiet watch is known to live.
+    /// Requests periodic empty responses, which show that an idle watch is alive.
     #[prost(bool, tag = "4")]
     pub(super) progress_notify: bool,
-    /// Events that do not fit into one answer come in several.
+    /// Allows a large batch of events to be split over several responses.
     #[prost(bool, tag = "8")]
     pub(super) fragment: bool,
 }
@@ -153,7 +153,7 @@ pub(super) struct Event {
     /// Event.EventType
     #[prost(int32, tag = "1")]
     pub(super) kind: i32,
-    /// Of a deletion: key and revision, without a value.
+    /// For a deletion, holds the key and revision but no value.
     #[prost(message, optional, tag = "2")]
     pub(super) kv: Option<KeyValue>,
 }
@@ -167,7 +167,7 @@ pub(super) struct WatchResponse {
     /// The watch has ended.
     #[prost(bool, tag = "4")]
     pub(super) canceled: bool,
-    /// Not 0: the watch ended because the revision to start from was older than this, and is forgotten.
+    /// If nonzero, the watch ended because its start revision is older than this one and has been compacted.
     #[prost(int64, tag = "5")]
     pub(super) compact_revision: i64,
     #[prost(string, tag = "6")]

@@ -1,8 +1,8 @@
-//! Watching: read, then follow what happens from the next revision on; after anything that may have lost an event, read
-//! again.
+//! etcd watches: read the current state, then stream changes from the next revision. Read again whenever an event may
+//! have been lost.
 //!
-//! Reading again shows a key that was deleted and created meanwhile as its newest value, which is what a watch
-//! promises: the last value always, those in between perhaps.
+//! If a key was deleted and recreated in between, the new read reports only its latest value. That meets the watch
+//! contract: the latest value is always delivered, but intermediate values may be skipped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::stores::target::Target;
 
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(5);
-/// How often a watch is compared with what is stored, in case that a server did not report a change: that has happened
-/// (etcd#18089, etcd#19179).
+/// Interval between full reads that catch changes which a server failed to report. etcd has had such bugs (etcd#18089,
+/// etcd#19179).
 const COMPARE_PERIOD: Duration = Duration::from_secs(60);
 
 /// See [`watch_task`].
@@ -40,16 +40,17 @@ pub(super) fn start(shared: Arc<Shared>, target: Target) -> Watch {
     })
 }
 
-/// Where the watch stands in etcd's history.
+/// The watch's position in etcd's history.
 #[derive(Debug, Default)]
 pub(super) struct WatchPosition {
     last: Option<Position>,
-    /// Everything up to this revision is known from reading; events up to it say nothing new.
+    /// The revision of the last full read. Events up to it are redundant.
     read: u64,
 }
 
 impl WatchPosition {
-    /// Everything was read. Returns whether etcd's history went back: it was restored from a backup, or is another one.
+    /// Records a full read. Returns whether etcd's history went backwards, which means that it was restored or
+    /// replaced.
     pub(super) fn read(&mut self, at: Position) -> bool {
         let back = self.last.is_some_and(|last| last.cluster != at.cluster || last.revision > at.revision);
         self.last = Some(at);
@@ -57,7 +58,7 @@ impl WatchPosition {
         back
     }
 
-    /// Whether an event of this revision is news.
+    /// Records an event's revision. Returns whether the event is newer than the last full read.
     pub(super) fn follows(&mut self, revision: u64) -> bool {
         if revision <= self.read {
             return false;
@@ -69,13 +70,13 @@ impl WatchPosition {
     }
 }
 
-/// Why a watch has to begin anew.
+/// The reason why a watch must restart.
 enum Lost {
-    /// What it waited for is no longer in the history.
+    /// The revision to resume from was compacted.
     History,
-    /// The connection, or the server's patience.
+    /// The stream broke, stalled or was cancelled by the server.
     Stream(String),
-    /// The store.
+    /// A request to the store failed.
     Store(StoreError),
 }
 
@@ -96,14 +97,14 @@ impl Follower {
             match self.follow().await {
                 Ok(never) => match never {},
                 Err(Lost::History) => {
-                    tracing::info!(target = &*name, "etcd compacted what a watch waited for; reading again");
+                    tracing::info!(target = &*name, "etcd compacted the watch's start revision; reading again");
                 }
                 Err(Lost::Stream(reason)) => {
-                    tracing::info!(target = &*name, reason, "a watch lost its stream from etcd; reading again");
+                    tracing::info!(target = &*name, reason, "watch lost its stream from etcd; reading again");
                 }
                 Err(Lost::Store(error)) => {
                     if !std::mem::replace(&mut self.out_of_reach, true) {
-                        tracing::warn!(target = &*name, %error, "a watch lost etcd; trying again");
+                        tracing::warn!(target = &*name, %error, "watch cannot reach etcd; retrying");
                         self.view.out_of_reach().into_iter().for_each(|change| self.reader.send(change));
                     }
                 }
@@ -112,7 +113,7 @@ impl Follower {
         }
     }
 
-    /// Reads and follows until something is lost.
+    /// Reads the current state, then streams changes until the watch must restart.
     async fn follow(&mut self) -> Result<std::convert::Infallible, Lost> {
         let shared = self.shared.clone();
         let start = self.read().await?.saturating_add(1);
@@ -126,7 +127,7 @@ impl Follower {
                     match report.map_err(|error| Lost::Stream(error.to_string()))? {
                         Report::Compacted => return Err(Lost::History),
                         Report::Cancelled(reason) => {
-                            // Accounts or their rights may have changed.
+                            // Accounts or permissions may have changed.
                             shared.client.forget_token().await;
                             return Err(Lost::Stream(reason));
                         }
@@ -147,37 +148,40 @@ impl Follower {
         }
     }
 
-    /// Nothing was heard for a while: does the server still answer? A stream from one that hangs stays open for much
-    /// longer than instances may go without a heartbeat.
+    /// Probes the server after an idle period. A stream from a hung server stays open far longer than the heartbeat
+    /// timeout.
     async fn look(&mut self, patience: Duration) -> Result<(), Lost> {
         let name = self.target.name().clone();
-        // Any key below the prefix will do.
+        // The key need not exist, but it must not be empty.
         let key = if name.is_empty() { "0" } else { &*name };
         let late = StoreError::Timeout { store: StoreKind::Etcd, after: patience };
         let answer = tokio::time::timeout(patience, self.shared.client.revision_of(key)).await;
         let revision = answer.unwrap_or(Err(late)).map_err(Lost::Store)?.unwrap_or(0);
         self.reader.heard(self.shared.env.now());
         match &self.target {
-            // It was another server that answered, perhaps.
+            // The stream missed a write. The probe may have reached a different server.
             Target::Key(key) if self.view.index_of(key) != revision => {
-                Err(Lost::Stream("it does not tell what happens".to_owned()))
+                Err(Lost::Stream("the stream missed a change".to_owned()))
             }
             _ => Ok(()),
         }
     }
 
-    /// Shows everything that is stored. Returns the revision at which it was.
+    /// Reads the whole target and delivers any changes. Returns the revision of the read.
     async fn read(&mut self) -> Result<u64, Lost> {
         let reply = self.shared.client.read(&self.target).await.map_err(Lost::Store)?;
         let now = self.shared.env.now();
         self.reader.heard(now);
         if self.place.read(reply.position) {
-            tracing::warn!(target = &**self.target.name(), "etcd's history went back; joining with what was known");
+            tracing::warn!(
+                target = &**self.target.name(),
+                "etcd was restored or replaced; merging with the last known values"
+            );
             self.view.index_went_back(now);
         }
         let was_out_of_reach = std::mem::take(&mut self.out_of_reach);
         if was_out_of_reach {
-            tracing::info!(target = &**self.target.name(), "a watch reached etcd again");
+            tracing::info!(target = &**self.target.name(), "watch reconnected to etcd");
         }
         let news = self.view.found(reply.pairs, was_out_of_reach, now);
         news.into_iter().for_each(|change| self.reader.send(change));

@@ -1,4 +1,4 @@
-//! A watch on the data in this process.
+//! Watches on the in-process store.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use tokio::sync::watch;
 use super::{Cell, Client, under};
 use crate::stores::target::Target;
 
-/// A watch: after each change of the store it compares what it has reported with what is there. So changes that come
-/// faster than they are read are coalesced, and none is missed.
+/// A watch that compares the store with its last report after each change. Rapid changes are coalesced, and the latest
+/// value is never missed.
 pub(super) struct Watcher {
     client: Client,
     target: Target,
     changes: watch::Receiver<u64>,
-    /// What was reported last. A key that was reported as missing is in here without an entry.
+    /// The last reported state of each key. `None` means that the key was reported as missing.
     reported: BTreeMap<Arc<str>, Option<Entry>>,
-    /// Whether the last report said that the store is in reach; `None` before the first look.
+    /// Whether the store was available at the last check. `None` before the first check.
     in_reach: Option<bool>,
     queue: VecDeque<KeyChange>,
 }
@@ -33,7 +33,7 @@ impl Watcher {
                 if let Some(change) = watcher.queue.pop_front() {
                     return Some((change, watcher));
                 }
-                // The sender lives in the data that the watcher itself holds, so this ends only with the watcher.
+                // Never fails: the watcher keeps the sender alive through the shared data.
                 if watcher.in_reach.is_some() && watcher.changes.changed().await.is_err() {
                     return None;
                 }
@@ -43,7 +43,7 @@ impl Watcher {
         }))
     }
 
-    /// Compares the store with what was reported, and queues the difference.
+    /// Compares the store with the last report and queues the differences.
     fn look(&mut self) {
         let shared = self.client.shared.clone();
         let data = shared.lock();
@@ -87,8 +87,8 @@ impl Watcher {
                 self.queue.push_back(KeyChange { key, entry, fresh: true });
             }
             Err(error) => {
-                // Consumers go on from the last value that did decode.
-                tracing::warn!(%error, "a watched value is passed over");
+                // Consumers keep the last value that decoded.
+                tracing::warn!(%error, "skipping a watched value that cannot be decoded");
                 if matches!(self.target, Target::Key(_)) {
                     let entry = known.cloned().flatten();
                     self.queue.push_back(KeyChange { key, entry, fresh: false });
@@ -97,7 +97,7 @@ impl Watcher {
         }
     }
 
-    /// Reports everything known once more; at least one item, so that whoever watches learns it.
+    /// Reports all known keys again. Always queues at least one item, so that the reader sees the change in freshness.
     fn report_all(&mut self, fresh: bool) {
         let known = self.reported.iter();
         self.queue.extend(known.map(|(key, entry)| KeyChange { key: key.clone(), entry: entry.clone(), fresh }));

@@ -1,7 +1,7 @@
-//! The way from a watch task to its reader: one slot for each key, which a newer change overwrites.
+//! The channel from a watch task to its reader. It has one slot per key, which newer changes overwrite.
 //!
-//! A reader that is slower than the store therefore skips intermediate values, never the last one, and the memory in
-//! use is bounded by the number of keys.
+//! A slow reader therefore skips intermediate values but never the latest one, and memory use is bounded by the number
+//! of keys.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -23,30 +23,30 @@ use crate::task;
 struct Mailbox {
     slots: Mutex<Slots>,
     reader: AtomicWaker,
-    /// When the store answered last; before its first answer, when the watch began.
+    /// When the store last responded, or when the watch started if it has not responded yet.
     heard: Mutex<Instant>,
 }
 
 #[derive(Default)]
 struct Slots {
-    /// Keys with an unread change, the one that has waited longest first.
+    /// Keys with an unread change, oldest first.
     order: VecDeque<Arc<str>>,
     latest: HashMap<Arc<str>, KeyChange>,
     closed: bool,
 }
 
-/// Writes changes. The stream ends when this is dropped.
+/// The sending half. Dropping it ends the stream.
 pub(in crate::stores) struct Sender(Arc<Mailbox>);
 
-/// Reads changes.
+/// The receiving half.
 pub(in crate::stores) struct Receiver(Arc<Mailbox>);
 
-/// The watches of one store that have a reader.
+/// The open watches of one store.
 #[derive(Debug, Default)]
 pub(in crate::stores) struct Watches(Mutex<Vec<Weak<Mailbox>>>);
 
 impl Watches {
-    /// The two ends of a new watch.
+    /// Registers a new watch and returns both halves of its channel.
     pub(in crate::stores) fn open(&self, now: Now) -> (Sender, Receiver) {
         let mailbox =
             Arc::new(Mailbox { slots: Mutex::default(), reader: AtomicWaker::new(), heard: Mutex::new(now.mono) });
@@ -56,7 +56,7 @@ impl Watches {
         (Sender(mailbox.clone()), Receiver(mailbox))
     }
 
-    /// How long ago the store answered the watch that has waited longest; `None` without a watch.
+    /// Returns the longest time since any watch had a response from the store, or `None` if there are no watches.
     pub(in crate::stores) fn age(&self, now: Now) -> Option<Duration> {
         let open = self.0.lock();
         let heard = open.iter().filter_map(Weak::upgrade).map(|mailbox| mailbox.heard()).min()?;
@@ -64,7 +64,7 @@ impl Watches {
     }
 }
 
-/// A stream that starts its task when it is first polled, and ends it when it is dropped.
+/// Returns a stream that spawns its task when first polled and aborts it when dropped.
 pub(in crate::stores) fn watch_task<F>(
     env: Env,
     watches: Arc<Watches>,
@@ -101,7 +101,7 @@ impl std::fmt::Debug for Mailbox {
 }
 
 impl Sender {
-    /// The store has answered, with news or without.
+    /// Records a response from the store, whether or not it contained changes.
     pub(in crate::stores) fn heard(&self, now: Now) {
         *self.0.heard.lock() = now.mono;
     }

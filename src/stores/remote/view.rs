@@ -1,8 +1,8 @@
-//! What a watch has shown its reader, and what it has to show next.
+//! Tracks the values that a watch has delivered and computes the next changes.
 //!
-//! Answers may come from servers that are behind, and a restored snapshot takes the whole store back in time. A reader
-//! must never see that: after the index went back, what was shown last is joined into whatever is found, until the
-//! store has caught up or the entries are so old that they would be forgotten anyway.
+//! Responses may come from lagging servers, and restoring a snapshot reverts the whole store. Readers must not see
+//! either. After the index decreases, the last delivered value is merged into each response until the store catches up
+//! or the entries are old enough to have expired anyway.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,29 +14,29 @@ use annulus_core::kv::{Codecs, Entry, KeyChange, StoreKind, Value};
 use super::Pair;
 use crate::stores::target::Target;
 
-/// All keys of one watch.
+/// The state of all keys of one watch.
 pub(in crate::stores) struct WatchView {
     store: StoreKind,
     target: Target,
     keys: BTreeMap<Arc<str>, Shown>,
     codecs: Arc<Codecs>,
-    /// How long shown values outlive an index that went back.
+    /// How long delivered values are retained after the index decreases.
     keep: Duration,
 }
 
-/// One key as its reader knows it.
+/// The state of one watched key.
 #[derive(Default)]
 struct Shown {
-    /// Version of what was found last, 0 for nothing.
+    /// The store's version of the key in the last response, or 0 if the key was absent.
     index: u64,
     found: Option<Value>,
-    /// What must not be forgotten after the index went back, and until when.
+    /// The value to retain after the index decreased, and its expiry.
     floor: Option<(Value, Instant)>,
     entry: Option<Entry>,
-    /// The version shown last; it never goes back, not even where there is no entry.
+    /// The last delivered version. It never decreases, even across a deletion.
     version: u64,
     announced: bool,
-    /// What is stored now does not decode; `entry` is what did before.
+    /// Whether the stored value fails to decode. If so, `entry` is the last value that did decode.
     unreadable: bool,
 }
 
@@ -44,24 +44,24 @@ impl WatchView {
     pub(in crate::stores) fn new(store: StoreKind, target: Target, codecs: Arc<Codecs>, keep: Duration) -> Self {
         let mut keys = BTreeMap::new();
         if let Target::Key(key) = &target {
-            // One key is always part of the view, also as long as it does not exist.
+            // A single watched key is tracked even while it does not exist.
             keys.insert(key.clone(), Shown::default());
         }
         Self { store, target, keys, codecs, keep }
     }
 
-    /// The version of a key as it was found last, 0 for nothing.
+    /// Returns the store's version of `key` in the last response, or 0 if the key was absent.
     #[cfg(feature = "etcd")]
     pub(in crate::stores) fn index_of(&self, key: &str) -> u64 {
         self.keys.get(key).map_or(0, |shown| shown.index)
     }
 
-    /// The store cannot be reached: every key as it was known last, marked so.
+    /// Returns the last known value of every key, marked as not fresh.
     pub(in crate::stores) fn out_of_reach(&self) -> Vec<KeyChange> {
         self.all(false)
     }
 
-    /// The index went back: what is found from now on may be older than what was shown.
+    /// Records that the index decreased, so later responses may be older than the delivered values.
     pub(in crate::stores) fn index_went_back(&mut self, now: Now) {
         for shown in self.keys.values_mut() {
             shown.index = 0;
@@ -70,7 +70,7 @@ impl WatchView {
         }
     }
 
-    /// Takes an answer over. Returns what its reader has to know; everything, if the store was out of reach before.
+    /// Applies a full response. Returns the changes to deliver, or all keys if the store was unreachable before.
     pub(in crate::stores) fn found(&mut self, pairs: Vec<Pair>, was_out_of_reach: bool, now: Now) -> Vec<KeyChange> {
         let mut pairs: BTreeMap<String, Pair> = pairs.into_iter().map(|pair| (pair.key.clone(), pair)).collect();
         for key in pairs.keys() {
@@ -91,7 +91,7 @@ impl WatchView {
         news
     }
 
-    /// Takes over that one key was written or, with no pair, deleted. Returns what its reader has to know.
+    /// Applies a write to one key, or a deletion if `pair` is `None`. Returns the change to deliver.
     #[cfg(feature = "etcd")]
     pub(in crate::stores) fn changed(&mut self, key: &str, pair: Option<Pair>, now: Now) -> Option<KeyChange> {
         let key: Arc<str> = match self.keys.get_key_value(key) {
@@ -100,7 +100,7 @@ impl WatchView {
         };
         self.keys.entry(key.clone()).or_default();
         let news = self.take(&key, pair, false, now);
-        // This key alone: many may change one after the other.
+        // Prune only this key: a full scan per event would be slow when many keys change.
         if matches!(self.target, Target::Prefix(_)) && self.keys.get(&key).is_some_and(Shown::is_gone) {
             self.keys.remove(&key);
         }
@@ -113,7 +113,7 @@ impl WatchView {
         let changed = shown.update(self.store, key, pair, &self.codecs, now);
         let report = |fresh| KeyChange { key: key.clone(), entry: shown.entry.clone(), fresh };
         if matches!(self.target, Target::Key(_)) && shown.unreadable {
-            // Whoever follows this key must know that no news does not mean that nothing happens.
+            // Mark the key as not fresh, so that the reader does not mistake silence for an unchanged value.
             return (!was_unreadable || was_out_of_reach).then(|| report(false));
         }
         ((changed || was_out_of_reach) && shown.announced).then(|| report(true))
@@ -125,7 +125,7 @@ impl WatchView {
         }
     }
 
-    /// A report on every key; on the prefix itself when no key is known.
+    /// Returns a change for every key, or one for the prefix itself if no key is known.
     fn all(&self, fresh: bool) -> Vec<KeyChange> {
         if self.keys.is_empty() {
             return vec![KeyChange { key: self.target.name().clone(), entry: None, fresh }];
@@ -135,18 +135,18 @@ impl WatchView {
 }
 
 impl Shown {
-    /// Whether there is nothing left to remember of it.
+    /// Returns whether the key's state can be dropped.
     fn is_gone(&self) -> bool {
         self.entry.is_none() && self.index == 0
     }
 
-    /// Takes over what was found under the key. Returns whether there is something new to show.
+    /// Applies the store's current state of the key. Returns whether there is a change to deliver.
     fn update(&mut self, store: StoreKind, key: &str, pair: Option<Pair>, codecs: &Codecs, now: Now) -> bool {
         let mut changed = !self.announced;
         match pair {
             None => {
                 if self.found.take().is_some() {
-                    // It was here after the index went back, too: somebody deleted it.
+                    // The key existed after the index decreased, so this is a real deletion.
                     self.floor = None;
                     changed = true;
                 }
@@ -155,14 +155,14 @@ impl Shown {
                 self.unreadable = false;
             }
             Some(pair) if pair.version == self.index => {
-                // Nothing new. What did not decode last time is still not worth announcing.
+                // Unchanged. A value that failed to decode is still not announced.
                 changed &= self.found.is_some();
             }
             Some(pair) => {
                 self.index = pair.version;
                 let decoded = match (codecs.for_key(key), &self.entry) {
                     (None, _) => Err("no codec is registered for it".to_owned()),
-                    // Nearly all of it is as it was.
+                    // Share memory with the previous value, which is usually almost identical.
                     (Some(codec), Some(last)) => {
                         codec.decode_sharing(&pair.value, &last.value).map_err(|error| error.to_string())
                     }
@@ -175,7 +175,7 @@ impl Shown {
                         changed = true;
                     }
                     Err(reason) => {
-                        tracing::warn!(%store, key, reason, "a watched value does not decode; it is left as it is");
+                        tracing::warn!(%store, key, reason, "cannot decode a watched value; keeping the previous one");
                         self.unreadable = true;
                         changed = false;
                     }
@@ -199,13 +199,13 @@ impl Shown {
         true
     }
 
-    /// What was found, joined with what must not be forgotten.
+    /// Returns the stored value merged with the retained one.
     fn above_floor(&mut self, now: Now) -> Option<Value> {
         let Some((floor, _)) = &self.floor else { return self.found.clone() };
         let Some(found) = &self.found else { return Some(floor.clone()) };
         match found.join(floor, now) {
             Ok(joined) if joined.change.is_some() => Some(joined.value),
-            // The store has caught up, or holds something entirely different now.
+            // The store has caught up, or now holds an incompatible value.
             _ => {
                 self.floor = None;
                 self.found.clone()

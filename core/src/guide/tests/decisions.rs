@@ -66,7 +66,7 @@ fn a_fleet_goes_to_its_goal_and_back_and_not_back_from_where_the_old_store_is_gi
     fleet.chain.push(on);
     assert_eq!(fleet.go().last(), Some(&Stage::Clean));
     let refused = aim(fleet.chain.latest().unwrap(), Stage::Flipped).unwrap_err();
-    assert!(refused.contains("no way back"), "{refused}");
+    assert!(refused.contains("cannot roll back"), "{refused}");
     assert_eq!(fleet.chain.breaks(), []);
 }
 

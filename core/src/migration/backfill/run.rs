@@ -1,4 +1,4 @@
-//! One run of a backfill: which keys it is about, and how far each is.
+//! One backfill run: its keys and the progress of each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,51 +14,53 @@ use crate::kv::Value;
 /// See the [module documentation](self).
 #[derive(Debug)]
 pub(super) struct Run {
-    /// Whether the run covers every prefix, or only keys whose state in the other store became doubtful.
+    /// Whether the run covers all prefixes, rather than only keys that need a recheck.
     pub(super) full: bool,
     /// Whether a key is read back after it was sent.
     verify: bool,
-    /// Begun soon after a flip: how long a key that only the new primary has must have been there before it is created
-    /// in the old one. The old one was written first until now, so what it misses was deleted there, or is on its way
-    /// to it from the node that wrote it; its deletion may still be on its way to the new one.
+    /// For a run shortly after a flip: how long a key must exist only in the new primary before it is created in the
+    /// old one.
+    ///
+    /// The old store was written first until the flip. A key that it lacks was therefore deleted there, or is still
+    /// being mirrored by its writer. The deletion may not have reached the new primary yet.
     pub(super) settle: Option<Duration>,
     primary: Side,
     keys: BTreeMap<Arc<str>, Step>,
     pub(super) found: usize,
     pub(super) done: usize,
-    /// Keys of which the other store missed something.
+    /// The number of keys that had data missing in the secondary.
     pub(super) joined: usize,
-    /// Keys that the other store does not take.
+    /// Keys that are too large for the secondary.
     pub(super) too_large: BTreeMap<Arc<str>, LargeValue>,
-    /// How often the primary refused to say which keys it has.
+    /// The number of listings that the primary rejected.
     pub(super) refusals: u32,
 }
 
-/// How far a key is.
+/// The progress of one key.
 #[derive(Debug)]
 pub(super) struct Step {
     pub(super) at: At,
     counted: bool,
-    /// Whether the other store took what it missed after it was read last.
+    /// Whether the secondary acknowledged the missing data since the primary was last read.
     pub(super) sent: bool,
-    /// How often the key could not be read, or the other store did not have what it had been sent.
+    /// The number of failed reads and failed verifications.
     pub(super) failures: u32,
-    /// What keeps it from being copied, while the stores answer.
+    /// Why the key cannot be copied although the stores are reachable.
     pub(super) trouble: Option<String>,
-    /// The last question to a store before something was heard of the key. Answers to earlier ones may be older than
-    /// that.
+    /// The ID of the last task issued before the key was last seen to exist. Results of tasks up to this ID may be
+    /// stale.
     heard: u64,
-    /// Whether it was seen that only the new primary has the key, long enough ago.
+    /// Whether the `settle` delay has been applied to this key.
     pub(super) settled: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum At {
-    /// The primary is asked.
+    /// Reading the primary.
     Reading,
-    /// The other store is asked, for what the primary had.
+    /// Reading the secondary, to compare it with this value from the primary.
     Checking(Value),
-    /// What the other store missed is in the outbox.
+    /// The missing data is in the outbox.
     Sending(Value),
 }
 
@@ -85,7 +87,7 @@ impl Run {
         }
     }
 
-    /// Whether every key that was found is through.
+    /// Returns whether every key found so far is finished.
     pub(super) fn is_through(&self) -> bool {
         self.keys.is_empty()
     }
@@ -98,17 +100,17 @@ impl Run {
         self.keys.get_mut(key)
     }
 
-    /// Asks the primary which keys it has.
+    /// Lists the primary's keys under `prefix`.
     pub(super) fn list(&self, requests: &mut Requests, prefix: String) {
         requests.ask(Job::Backfill(BackfillJob::List(prefix.clone())), self.primary, Task::List { prefix });
     }
 
-    /// Asks it again, at that time.
+    /// Schedules a listing for the time `at`.
     pub(super) fn list_at(&self, requests: &mut Requests, prefix: String, at: Instant) {
         requests.ask_at(at, Job::Backfill(BackfillJob::List(prefix.clone())), self.primary, Task::List { prefix });
     }
 
-    /// The key has to be read (again). One that waits goes on waiting: it is read after that in any case.
+    /// Requests a read of the key from the primary. An already scheduled read keeps its time.
     pub(super) fn read(&mut self, requests: &mut Requests, key: &Arc<str>) {
         match self.keys.get_mut(key) {
             Some(step) => {
@@ -123,7 +125,7 @@ impl Run {
         requests.ask(Job::Backfill(BackfillJob::Read(key.clone())), self.primary, Task::Get { key: key.clone() });
     }
 
-    /// The key is to be read again from the primary, and not before that time.
+    /// Schedules a new read of the key from the primary for the time `at`.
     pub(super) fn read_at(&mut self, requests: &mut Requests, key: &Arc<str>, at: Instant) {
         if let Some(step) = self.keys.get_mut(key) {
             (step.at, step.sent) = (At::Reading, false);
@@ -132,7 +134,7 @@ impl Run {
         }
     }
 
-    /// Asks the other store what it has of a key of which the primary has `value`.
+    /// Reads the key from the secondary, to compare it with the primary's `value`.
     pub(super) fn check(&mut self, requests: &mut Requests, key: &Arc<str>, value: Value) {
         if let Some(step) = self.keys.get_mut(key) {
             step.at = At::Checking(value);
@@ -141,7 +143,7 @@ impl Run {
         }
     }
 
-    /// What the other store misses is on its way.
+    /// Records that the missing data has been queued.
     pub(super) fn sending(&mut self, key: &str, value: Value) {
         if let Some(step) = self.keys.get_mut(key) {
             step.at = At::Sending(value);
@@ -149,7 +151,7 @@ impl Run {
         }
     }
 
-    /// What had waited in the outbox for the key has arrived.
+    /// Handles delivery of the key's queued write.
     pub(super) fn sent(&mut self, requests: &mut Requests, key: &Arc<str>) {
         let Some(step) = self.keys.get_mut(key) else { return };
         let At::Sending(value) = &step.at else { return };
@@ -162,7 +164,7 @@ impl Run {
         }
     }
 
-    /// The key was deleted on the primary: what was read of it before, and how long it was there, does not count.
+    /// Resets the key's progress, including its settle delay, after it was deleted in the primary.
     pub(super) fn deleted(&mut self, requests: &mut Requests, key: &Arc<str>) {
         if let Some(step) = self.keys.get_mut(key) {
             *step = Step::new();
@@ -171,31 +173,31 @@ impl Run {
         }
     }
 
-    /// Something was heard of the key after the question with the number `last`.
+    /// Records that the key was seen to exist after task `last` was issued.
     pub(super) fn heard(&mut self, key: &str, last: u64) {
         if let Some(step) = self.keys.get_mut(key) {
             step.heard = last;
         }
     }
 
-    /// Whether something was heard of the key after this question.
+    /// Returns whether the key was seen to exist after task `question` was issued.
     pub(super) fn heard_since(&self, key: &str, question: u64) -> bool {
         self.keys.get(key).is_some_and(|step| step.heard >= question)
     }
 
-    /// The other store has all of the key.
+    /// Marks the key as complete in the secondary.
     pub(super) fn done(&mut self, requests: &mut Requests, key: &Arc<str>) {
         self.done += usize::from(self.leave_out(requests, key));
     }
 
-    /// The other store does not take this key: the run goes on without it, and does not count as verified.
+    /// Skips an oversized key. The run continues but does not count as verified.
     pub(super) fn give_up(&mut self, requests: &mut Requests, key: &Arc<str>, value: LargeValue) {
         if self.leave_out(requests, key) {
             self.too_large.insert(key.clone(), value);
         }
     }
 
-    /// The run goes on without this key. Whether it was part of it.
+    /// Removes the key from the run. Returns whether it was part of the run.
     pub(super) fn leave_out(&mut self, requests: &mut Requests, key: &Arc<str>) -> bool {
         for ask in [BackfillJob::Read(key.clone()), BackfillJob::Check(key.clone())] {
             requests.withdraw(&Job::Backfill(ask));
@@ -203,7 +205,7 @@ impl Run {
         self.keys.remove(key).is_some()
     }
 
-    /// The keys that keep the run from its end although the stores answer, in words.
+    /// Describes the keys that block the run although the stores are reachable.
     pub(super) fn troubles(&self) -> Option<String> {
         let mut troubles =
             self.keys.iter().filter_map(|(key, step)| Some(format!("{key:?} ({})", step.trouble.as_ref()?)));

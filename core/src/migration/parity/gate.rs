@@ -1,4 +1,4 @@
-//! The gate `parity`: whether a flip would lose or move anything.
+//! The `parity` gate: checks whether a flip would lose data or move ownership.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use super::super::shared::Shared;
 use super::super::status::{Gate, NAMED, millis};
 use crate::clock::Now;
 
-/// A comparison older than this many periods says nothing any more.
+/// A comparison older than this many periods is stale.
 const STALE_PERIODS: u32 = 4;
 
 impl Parity {
-    /// The gate, as far as the last comparison says.
+    /// Evaluates the gate from the latest comparison.
     pub(in super::super) fn gate(&self, shared: &Shared, now: Now) -> Gate {
         Gate { warning: self.may_move(shared, now), ..Gate::new("parity", self.state(shared, now)) }
     }
@@ -42,10 +42,11 @@ impl Parity {
         })
     }
 
-    /// The other store has all that the primary has. What it has besides is no reason to wait for a moment: an instance
-    /// that has just joined by way of the other store is on its way here. But when it stays so, a flip makes owners of
-    /// those instances and brings those keys, and nobody here has ever seen them: they are another cluster's, or what a
-    /// crash took from the primary.
+    /// Checks for extra data in a secondary that has all of the primary's data.
+    ///
+    /// A brief difference is normal: an instance that just joined through the secondary will soon reach the primary.
+    /// Lasting extras belong to another cluster or were lost from the primary in a crash. A flip would expose those
+    /// keys and make those instances owners.
     fn would_move(&self, shared: &Shared, report: &ParityReport, now: Now) -> Result<String, Objection> {
         let (store, primary) = (report.secondary, report.primary);
         let moved_ppm = ppm(report.ownership_delta);
@@ -64,22 +65,23 @@ impl Parity {
             Some(since) if since >= shared.grace() => {
                 Err(Objection::OwnersDiffer { store, primary, since_ms: millis(since), moved_ppm })
             }
-            _ => Ok(format!("{store} has everything, {}", would_move(moved_ppm))),
+            _ => Ok(format!("{store} has all the data, {}", would_move(moved_ppm))),
         }
     }
 
-    /// For how long a flip would have moved something.
+    /// Returns how long the stores have disagreed on ownership.
     fn moving(&self, now: Now) -> Option<Duration> {
         self.moves.map(|since| now.mono.saturating_duration_since(since))
     }
 
-    /// What may be on its way, and would move something if it were not.
+    /// Returns a warning about an ownership difference that in-flight writes may still explain.
     fn may_move(&self, shared: &Shared, now: Now) -> Option<String> {
         let (_, report) = self.last.as_ref()?;
         let since = self.moving(now).filter(|since| *since < shared.grace())?;
         let moved = 100.0 * report.ownership_delta;
         Some(format!(
-            "the stores have differed for {} s: if that stays, {moved:.2} % of the ring would move, and the gate closes",
+            "the stores have differed for {} s: if this persists, {moved:.2} % of the ring would move, and the gate \
+             closes",
             since.as_secs()
         ))
     }

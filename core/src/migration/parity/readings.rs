@@ -1,4 +1,4 @@
-//! What was read of one key, and how the stores differ in it.
+//! The reads of one key during a comparison, and the difference that they show.
 
 use std::collections::BTreeSet;
 
@@ -8,18 +8,18 @@ use crate::clock::Now;
 use crate::kv::Value;
 use crate::ring::Desc;
 
-/// What was read of a key.
+/// The reads of one key, in order: the primary (`first`), the secondary, and the primary again (`last`).
 #[derive(Debug, Default)]
 pub(super) struct Readings {
     pub(super) first: Option<Value>,
     pub(super) secondary: Option<Value>,
     pub(super) last: Option<Value>,
-    /// The same two as the latest look shows them.
+    /// The latest rereads of `secondary` and `last`.
     pub(super) secondary_now: Option<Value>,
     pub(super) last_now: Option<Value>,
 }
 
-/// How a key differs. What a ring's instances differ in is another question.
+/// How a key differs between the stores. Ring instances are compared separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Difference {
     None,
@@ -29,18 +29,18 @@ pub(super) enum Difference {
 }
 
 impl Readings {
-    /// Whether it is a ring, whose instances say themselves what is on its way.
+    /// Returns whether the value is a ring, whose timestamps identify in-flight writes.
     pub(super) fn ring(&self) -> bool {
         self.last.as_ref().or(self.secondary.as_ref()).is_some_and(|value| value.is::<Desc>())
     }
 
-    /// How the stores differ in it. What both looks at a store showed counts.
+    /// Returns the difference that all reads of each store confirm.
     pub(super) fn compare(&self, now: Now) -> Difference {
         let primary_never = self.first.is_none() && self.last.is_none() && self.last_now.is_none();
         let primary_always = self.first.is_some() && self.last.is_some() && self.last_now.is_some();
         let secondary_never = self.secondary.is_none() && self.secondary_now.is_none();
         let secondary_always = self.secondary.is_some() && self.secondary_now.is_some();
-        // A value in which nothing is alive is as good as none: one kind of store keeps its key, another does not.
+        // A value without live entries counts as absent, because only some stores keep its key.
         if primary_always && secondary_never {
             return if lives(self.last_now.as_ref()) { Difference::OnlyPrimary } else { Difference::None };
         } else if primary_never && secondary_always {
@@ -48,7 +48,7 @@ impl Readings {
         } else if self.ring() {
             return Difference::None;
         }
-        // What joining would bring, by entry. What the first looks at one store showed, the latest at the other lacks.
+        // An entry is missing if the early reads of one store have it and the latest read of the other does not.
         let lacks = |of: &Value, than: &Value| -> BTreeSet<String> {
             missing(Some(of), than, now).map(|missing| missing.seen).unwrap_or_default()
         };

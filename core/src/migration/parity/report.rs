@@ -1,4 +1,4 @@
-//! What a comparison says: of each key, and of everything.
+//! Builds a comparison's report from the per-key reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::kv::Value;
 use crate::ring::parity::{Ids, Sides};
 use crate::ring::{Desc, Differences, RingOptions, RingParity};
 
-/// What a run has found. `dated`: since when instances differ, by the key of their ring.
+/// Builds the report of a run. `dated` tracks since when each instance has differed, by ring key.
 pub(super) fn report(
     config: &MultiConfig,
     run: &Run,
@@ -61,7 +61,7 @@ pub(super) fn report(
     report
 }
 
-/// What follows for the whole from what was found of each key.
+/// Computes the report's summary fields from the per-key results.
 fn add_up(report: &mut ParityReport) {
     let rings = report.rings.values();
     report.equal = report.only_primary.count == 0

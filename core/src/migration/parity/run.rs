@@ -1,4 +1,4 @@
-//! One comparison from its first question to its last answer.
+//! One comparison, from its first request to its last response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,44 +13,44 @@ use super::readings::{Difference, Readings};
 use crate::clock::Now;
 use crate::kv::Value;
 
-/// The pause before values that differ are looked at again. Each further one is twice as long.
+/// The delay before differing values are read again. It doubles for each further read.
 pub(super) const FIRST_LOOK: Duration = Duration::from_millis(250);
 
-/// Most keys that only the other store has, and this node was never shown, that are looked into at once.
+/// Maximum number of previously unseen secondary-only keys read per continuous comparison.
 const MOST_ONLY_THERE: usize = 64;
 
 /// See the [module documentation](self).
 #[derive(Debug)]
 pub(super) struct Run {
-    /// For whom, when it is thorough.
+    /// The request IDs, if this is a thorough comparison.
     pub(super) thorough: Option<Vec<u64>>,
     pub(super) primary: Side,
     pub(super) keys: BTreeMap<Arc<str>, Readings>,
     pub(super) unreadable: BTreeSet<Arc<str>>,
     looks: Looks,
-    /// What both stores said which keys they have, in a continuous comparison that asked.
+    /// The listings of both stores, if this continuous comparison includes them.
     survey: Option<Survey>,
 }
 
-/// Which keys the two stores have.
+/// The key listings of both stores.
 #[derive(Debug, Default)]
 struct Survey {
-    /// Listings without an answer yet.
+    /// The number of outstanding listings.
     open: usize,
-    /// A store did not answer: nothing is concluded.
+    /// Whether a listing failed, which makes the survey inconclusive.
     failed: bool,
     primary: BTreeSet<String>,
     secondary: BTreeSet<String>,
 }
 
-/// Further looks at values that differed.
+/// The schedule for rereading values that differ.
 #[derive(Debug, Default)]
 struct Looks {
-    /// When the first reading was over.
+    /// When the first round of reads finished.
     since: Option<Instant>,
-    /// When the next look is due.
+    /// When the next reread is due.
     due: Option<Instant>,
-    /// The pause before it.
+    /// The delay before that reread.
     pause: Duration,
 }
 
@@ -66,15 +66,14 @@ impl Run {
         }
     }
 
-    /// Begins to list and read both stores.
+    /// Starts a thorough comparison, which lists and reads both stores.
     pub(super) fn thorough(asked: Vec<u64>, shared: &mut Shared) -> Self {
         let run = Self::new(shared.durable.primary, Some(asked));
         run.list(shared);
         run
     }
 
-    /// Begins to compare the other store with what this node was shown. With `survey`, both stores are asked which keys
-    /// they have.
+    /// Starts comparing the secondary with the known values. With `survey`, also lists both stores.
     pub(super) fn continuous(survey: bool, shared: &mut Shared) -> Self {
         let mut run = Self::new(shared.durable.primary, None);
         for (key, value) in shared.durable.known.clone().iter() {
@@ -106,7 +105,7 @@ impl Run {
         requests.ask(Job::Parity(ParityJob::Read(reading, key.clone())), side, Task::Get { key: key.clone() });
     }
 
-    /// A store answered which keys it has, or failed to.
+    /// Handles a store's listing. `keys` is `None` if the listing failed.
     pub(super) fn listed(&mut self, requests: &mut Requests, side: Side, keys: Option<Vec<String>>) {
         let Some(survey) = self.survey.as_mut() else { return self.found(requests, keys.unwrap_or_default()) };
         survey.open = survey.open.saturating_sub(1);
@@ -121,7 +120,7 @@ impl Run {
         let mut never_shown = 0;
         for key in only {
             if let Some(readings) = self.keys.get_mut(&key) {
-                // The primary had it when this node was shown it, and has lost it since.
+                // The primary has lost this key since this node saw it.
                 (readings.first, readings.last, readings.last_now) = (None, None, None);
             } else if never_shown < MOST_ONLY_THERE {
                 never_shown += 1;
@@ -131,7 +130,7 @@ impl Run {
         }
     }
 
-    /// Whether it shows all keys that only the other store has.
+    /// Returns whether the run checked for secondary-only keys.
     pub(super) fn knows_only_there(&self) -> bool {
         self.thorough.is_some() || self.survey.as_ref().is_some_and(|survey| survey.open == 0 && !survey.failed)
     }
@@ -146,7 +145,7 @@ impl Run {
         }
     }
 
-    /// One value that nobody can read is no reason to know nothing of the others.
+    /// Excludes an unreadable key, so that the others can still be compared.
     pub(super) fn unreadable(&mut self, key: Arc<str>) {
         self.keys.remove(&key);
         self.unreadable.insert(key);
@@ -174,13 +173,14 @@ impl Run {
             }
             Reading::LastAgain => return readings.last_now = value,
         };
-        // What the primary has is known to a continuous comparison.
+        // A continuous comparison uses the known value instead of reading the primary.
         if self.thorough.is_some() {
             self.ask(requests, key, next);
         }
     }
 
-    /// Everything was read. Looks again at what differs when a write may be on its way. Returns whether it does.
+    /// Called when all reads are complete. Rereads differences that an in-flight write may explain, and returns whether
+    /// the run continues.
     pub(super) fn look_again(&mut self, requests: &mut Requests, now: Now, grace: Duration) -> bool {
         if self.looks.due.is_none() {
             let since = *self.looks.since.get_or_insert(now.mono);
@@ -201,19 +201,19 @@ impl Run {
         true
     }
 
-    /// When the next look is due.
+    /// Returns when the next reread is due.
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
         self.looks.due
     }
 
-    /// Values that differ and may do so because a write is on its way. What the primary lacks is not read again when
-    /// the comparison is with what this node was shown.
+    /// Returns the keys whose difference an in-flight write may explain. A continuous comparison does not reread data
+    /// that only the primary lacks.
     fn unsettled(&self, now: Now) -> impl Iterator<Item = &Arc<str>> {
         let thorough = self.thorough.is_some();
         let unsettled = move |readings: &Readings| match readings.compare(now) {
             Difference::None => false,
             Difference::Entries(entries) if !thorough => entries.missing_in_secondary > 0,
-            // Dated from one comparison to the next.
+            // Tracked across comparisons instead.
             Difference::OnlySecondary if !thorough => false,
             _ => !readings.ring(),
         };

@@ -190,8 +190,8 @@ fn a_key_that_cannot_be_read_is_named_and_keeps_no_other_waiting() {
     let reason = bench.core.gates(bench.now).into_iter().find(|gate| gate.name == "backfill").unwrap().reason;
     assert_eq!(
         reason,
-        "the backfill of memberlist runs: 2 of 3 keys; it waits for \"a.bak\" (the stored value of key \"a.bak\" does not \
-         decode: no ring)"
+        "the backfill of memberlist is running: 2 of 3 keys copied; blocked by \"a.bak\" (the stored value of \
+         key \"a.bak\" does not decode: no ring)"
     );
 }
 

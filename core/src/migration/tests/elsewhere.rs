@@ -69,7 +69,7 @@ fn a_node_that_does_not_mirror_and_finds_others_fresh_in_its_other_store_says_so
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "own"], 3), |now| ring(now, &["a", "b"], 2));
     assert!((60..90).contains(&told.unwrap()), "after a heartbeat timeout: {told:?}");
     let trouble = node.0.core.troubles(node.0.now).pop().unwrap();
-    assert!(trouble.text.contains("2 instances (a, b)") && trouble.text.contains("does not see it"), "{trouble:?}");
+    assert!(trouble.text.contains("2 instances (a, b)") && trouble.text.contains("cannot see it"), "{trouble:?}");
     mirrors(&mut node);
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "own"], 3), |now| ring(now, &["a", "b", "own"], 2));
     assert_eq!(told, None);
@@ -82,7 +82,7 @@ fn a_node_of_a_fleet_that_mirrors_to_a_store_of_which_it_reads_old_heartbeats_sa
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "c"], 500), |now| ring(now, &["a", "b", "own"], 2));
     assert!(told.is_some());
     let trouble = node.0.core.troubles(node.0.now).pop().unwrap();
-    assert!(trouble.text.contains("takes living instances for dead"), "{trouble:?}");
+    assert!(trouble.text.contains("treats live instances as dead"), "{trouble:?}");
 }
 
 #[test]

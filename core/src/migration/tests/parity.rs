@@ -58,7 +58,10 @@ fn an_instance_dated_ahead_is_named_closes_the_gate_and_is_not_copied() {
     assert!(!report.equal && !report.secondary_has_all);
     let gates = bench.core.gates(bench.now);
     let parity = gates.iter().find(|gate| gate.name == "parity").unwrap();
-    assert!(!parity.open && parity.reason.contains("dated ahead") && parity.reason.contains("fast"), "{parity:?}");
+    assert!(
+        !parity.open && parity.reason.contains("future timestamps") && parity.reason.contains("fast"),
+        "{parity:?}"
+    );
     let there = stores.0[Side::B.index()]["ring"].downcast_ref::<Desc>().unwrap();
     assert!(!there.instances.contains_key("fast"));
 }
@@ -298,7 +301,7 @@ fn instances_that_only_the_other_store_has_close_the_gate_unless_they_have_just_
     assert_eq!(closed(&bench), ["parity"]);
     let reason = gate(&bench).reason;
     assert!(
-        reason.starts_with("memberlist has 1 instances that consul has not (\"c\"): a flip would give them "),
+        reason.starts_with("memberlist has 1 instances that consul lacks (\"c\"): a flip would give them "),
         "{reason}"
     );
     assert!(!reason.contains(" 0.00 %"), "{reason}");
@@ -345,7 +348,7 @@ fn keys_that_only_the_other_store_has_close_the_gate_and_are_taken_over_when_som
     }
     let troubles = |bench: &Bench| bench.core.troubles(bench.now);
     let reason = |bench: &Bench| bench.core.gates(bench.now).iter().find(|gate| !gate.open).unwrap().reason.clone();
-    assert!(reason(&bench).starts_with("memberlist has 1 keys that consul has not (\"lost\")"), "{}", reason(&bench));
+    assert!(reason(&bench).starts_with("memberlist has 1 keys that consul lacks (\"lost\")"), "{}", reason(&bench));
     assert_eq!(troubles(&bench).iter().map(|one| one.code).collect::<Vec<_>>(), ["only_in_other_store"]);
     assert!(!stores.0[Side::A.index()].contains_key("lost"), "nothing is taken over by itself");
     bench.input(Input::RestoreAsked);

@@ -76,8 +76,8 @@ fn a_value_that_does_not_fit_closes_the_gate_before_the_mirror_is_on() {
     assert!(!gate(&bench, "size").open && gate(&bench, "size").reason.contains("not known yet"));
     serve(&mut bench, &[("ring", 12), ("near", 9), ("small", 1)], &[]);
     let size = gate(&bench, "size");
-    assert!(!size.open && size.reason.contains("\"ring\" has 1200 bytes of at most 1000"), "{size:?}");
-    assert!(size.warning.as_ref().unwrap().contains("\"near\" has 900 bytes of at most 1000"), "{size:?}");
+    assert!(!size.open && size.reason.contains("\"ring\" has 1200 bytes (limit 1000)"), "{size:?}");
+    assert!(size.warning.as_ref().unwrap().contains("\"near\" has 900 bytes (limit 1000)"), "{size:?}");
     assert_eq!(too_large(&bench), 1);
     let large = bench.core.status(bench.now).large_values;
     assert_eq!(large.iter().map(|value| value.key.as_str()).collect::<Vec<_>>(), ["ring", "near"], "the worst first");
@@ -167,7 +167,7 @@ fn what_the_store_refuses_for_its_size_waits_and_is_told_once() {
     };
     refuse(&mut bench);
     assert_eq!(too_large(&bench), 1);
-    assert!(gate(&bench, "size").reason.contains("has 700 bytes of at most 600"), "{:?}", gate(&bench, "size"));
+    assert!(gate(&bench, "size").reason.contains("has 700 bytes (limit 600)"), "{:?}", gate(&bench, "size"));
     let mut joins = 0;
     for _ in 0..29 {
         bench.wait(secs(10));

@@ -129,7 +129,7 @@ fn a_mirror_that_takes_nothing_is_told_with_the_answer_until_it_takes_all() {
     let trouble = bench.core.troubles(bench.now).remove(0);
     assert_eq!((trouble.code, trouble.subject.as_str()), ("mirror_behind", "consul"));
     for words in
-        ["1 keys wait for consul, the oldest for 20 s", "Permission denied", "way back to consul has been stale"]
+        ["1 keys are queued for consul, the oldest for 20 s", "Permission denied", "rollback to consul has been unsafe"]
     {
         assert!(trouble.text.contains(words), "{words}: {trouble:?}");
     }
@@ -142,7 +142,7 @@ fn a_mirror_that_takes_nothing_is_told_with_the_answer_until_it_takes_all() {
     bench.input(Input::Op { id: OpId(10), key: "later".into(), kind: OpKind::Cas });
     bench.input(Input::OpDone { id: OpId(10), side: Side::B, result: Ok(OpEffect::Written(once())) });
     let trouble = bench.core.troubles(bench.now + secs(20)).remove(0);
-    assert!(trouble.text.contains("the oldest for 20 s: it does not answer"), "{trouble:?}");
+    assert!(trouble.text.contains("the oldest for 20 s: no response"), "{trouble:?}");
     // Nobody expects anything of a mirror that is off.
     bench.runtime(mirror(false));
     assert_eq!(told(&bench), [""; 0]);
