@@ -1,16 +1,16 @@
-//! TLS by files: certificates, keys and authorities in PEM, which are read again, so that what was replaced is used
-//! without a restart. What cannot be used then is told, and the last good ones stay.
+//! TLS configured from PEM files. Certificates, keys and certificate authorities (CAs) are reloaded without a restart.
+//! If the new files are unusable, the error is reported and the last valid configuration stays in use.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `files.rs` | what is made of files, and made again when they change |
-//! | `pem.rs` | what is in them |
-//! | `connector.rs` | the side that connects |
-//! | `acceptor.rs` | the side that is connected to |
-//! | `members.rs` | both sides at once, for the members of a cluster |
-//! | `fault.rs` | why there is no TLS with somebody |
+//! | `files.rs` | a value that is built from files and rebuilt when they change |
+//! | `pem.rs` | PEM parsing |
+//! | `connector.rs` | TLS client |
+//! | `acceptor.rs` | TLS server |
+//! | `members.rs` | mutual TLS between cluster members |
+//! | `fault.rs` | classification of handshake failures |
 
-#![cfg_attr(not(feature = "consul-tls"), allow(dead_code, unused_imports, reason = "Consul is who wants most of it"))]
+#![cfg_attr(not(feature = "consul-tls"), allow(dead_code, unused_imports, reason = "mostly used by the Consul client"))]
 
 #[cfg(feature = "https")]
 mod acceptor;

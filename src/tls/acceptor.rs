@@ -1,4 +1,4 @@
-//! The side that is connected to.
+//! The server side of TLS.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,11 +13,11 @@ use tokio_rustls::server::TlsStream;
 use super::files::FromFiles;
 use super::pem::{certificates, private_key};
 
-/// Makes accepted connections secure.
+/// Performs TLS handshakes on accepted connections.
 pub(crate) struct Acceptor(FromFiles<ServerConfig>);
 
 impl Acceptor {
-    /// `whose` names in the log what is listening; `protocol` is what is spoken there, as ALPN calls it.
+    /// Loads the certificate and key. `whose` names the listener in logs, and `protocol` is its ALPN identifier.
     pub(crate) fn new(
         whose: &'static str,
         protocol: &'static [u8],
@@ -26,7 +26,7 @@ impl Acceptor {
     ) -> Result<Self, String> {
         let paths = vec![cert.clone(), key.clone()];
         let make = move |contents: &[Vec<u8>]| {
-            let [chain, private] = contents else { return Err("two files are wanted".to_owned()) };
+            let [chain, private] = contents else { return Err("expected a certificate and a key file".to_owned()) };
             let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
                 .with_safe_default_protocol_versions()
                 .map_err(|error| error.to_string())?;
@@ -41,7 +41,7 @@ impl Acceptor {
         FromFiles::new(whose, paths, make).map(Self)
     }
 
-    /// The handshake with a client.
+    /// Reloads the files if they changed, then performs the handshake with a client.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         TlsAcceptor::from(self.0.current().await).accept(stream).await
     }

@@ -1,4 +1,4 @@
-//! The side that connects: whom it trusts, and how it shows itself.
+//! The client side of TLS: trusted CAs and the optional client certificate.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,32 +15,32 @@ use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertS
 use super::files::FromFiles;
 use super::pem::{certificates, private_key};
 
-/// Whose certificates are accepted.
+/// The certificate authorities to trust.
 #[derive(Clone, Debug)]
 pub(crate) enum Authorities {
-    /// Those that this system trusts.
+    /// The operating system's trust store.
     System {
-        /// The setting that names others, for when there are none.
+        /// The setting for a CA file, suggested in the error if the trust store is empty.
         setting: &'static str,
     },
-    /// Those in a file.
+    /// The CAs in a PEM file.
     File(PathBuf),
-    /// Any certificate at all.
+    /// No verification: every certificate is accepted.
     Anybody,
 }
 
-/// The certificate by which this side shows who it is, and its key.
+/// Paths of the local certificate and its private key.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnCertificate {
     pub(crate) cert: PathBuf,
     pub(crate) key: PathBuf,
 }
 
-/// Makes connections secure.
+/// Performs TLS handshakes on outgoing connections.
 pub(crate) struct Connector(FromFiles<ClientConfig>);
 
 impl Connector {
-    /// `whose` names in the log who is connected to.
+    /// Loads the files. `whose` names the server in logs.
     pub(crate) fn new(
         whose: &'static str,
         authorities: Authorities,
@@ -57,7 +57,7 @@ impl Connector {
         FromFiles::new(whose, paths, make).map(Self)
     }
 
-    /// The handshake with the server of this name.
+    /// Reloads the files if they changed, then performs the handshake with the server `name`.
     pub(crate) async fn connect(
         &self,
         name: ServerName<'static>,
@@ -67,8 +67,7 @@ impl Connector {
     }
 }
 
-/// `contents` are those of the authorities' file, if there is one, then of the own certificate and its key, if there is
-/// one.
+/// Builds the client configuration. `contents` holds the CA file, if any, then the client certificate and key, if any.
 fn client_config(
     authorities: &Authorities,
     own: Option<&OwnCertificate>,
@@ -94,7 +93,7 @@ fn client_config(
     built.map_err(|error| format!("{} and {} cannot be used: {error}", own.cert.display(), own.key.display()))
 }
 
-/// Who signs the certificates that are accepted; `None`: anybody. `ca` is what their file holds, if they have one.
+/// Returns the trusted roots, or `None` if verification is disabled. `ca` is the content of the CA file, if any.
 pub(super) fn trusted(authorities: &Authorities, ca: &[u8]) -> Result<Option<RootCertStore>, String> {
     Ok(Some(match authorities {
         Authorities::Anybody => return Ok(None),
@@ -109,17 +108,17 @@ pub(super) fn trusted(authorities: &Authorities, ca: &[u8]) -> Result<Option<Roo
     }))
 }
 
-/// The authorities that this system trusts.
+/// Loads the operating system's trust store.
 fn system(setting: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     match roots.is_empty() {
-        true => Err(format!("this system has no authorities; name one by {setting}")),
+        true => Err(format!("no CA certificates found in the system trust store; set {setting} to a CA file")),
         false => Ok(roots),
     }
 }
 
-/// Accepts every certificate, for those who asked for it.
+/// A verifier that accepts every certificate. Used only when verification is explicitly disabled.
 #[derive(Debug)]
 pub(super) struct NothingChecked(pub(super) Arc<CryptoProvider>);
 

@@ -1,4 +1,4 @@
-//! What is wrong when there is no TLS with somebody, sorted as an operator would do something about it.
+//! TLS handshake failures, classified by the fix that the operator must apply.
 
 use std::io;
 
@@ -7,37 +7,37 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 /// Why a handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// A certificate cannot be accepted.
+    /// The peer's certificate was rejected.
     Certificate(BadCertificate),
-    /// None was shown where one is wanted.
+    /// The peer presented no certificate, although one is required.
     NoCertificate,
-    /// The other side refuses us, most likely for our certificate.
+    /// The peer rejected the handshake, most likely because of the local certificate.
     Refused(AlertDescription),
-    /// What the other side speaks is no TLS.
+    /// The peer does not use TLS.
     NoTls,
-    /// There is no version or cipher suite that both sides have.
+    /// The two sides share no TLS version or cipher suite.
     NothingInCommon(String),
-    /// Anything else that is wrong in the words of TLS.
+    /// Any other TLS error, with the message from rustls.
     Other(String),
 }
 
-/// What is wrong with a certificate.
+/// Why a certificate was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BadCertificate {
-    /// Nobody who is known has signed it.
+    /// It is not signed by a trusted CA.
     Untrusted,
-    /// It is signed by somebody who has the name of an authority and another key: one that was made anew.
+    /// Its issuer has the name of a trusted CA but a different key, as happens when a CA is regenerated.
     AnotherOfThatName,
-    /// It is for other names, as far as it says for which.
+    /// It is not valid for the expected name. Holds the names in the certificate, if known.
     Misnamed(Vec<String>),
-    /// It has ended, or not begun.
+    /// It has expired or is not yet valid.
     NotNow(String),
-    /// Anything else.
+    /// Any other reason.
     Other(String),
 }
 
 impl Fault {
-    /// What is wrong, if the error is one of TLS and not of the connection.
+    /// Classifies a TLS error. Returns `None` for other I/O errors.
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref::<Error>().map(Self::from)
     }
@@ -85,15 +85,17 @@ impl From<&Error> for BadCertificate {
 }
 
 impl BadCertificate {
-    /// What is wrong, behind the name of the certificate: "is not …". `authorities` are those that were asked, and
-    /// `name` is the one that was expected.
+    /// Returns the predicate of a sentence about the certificate, such as "is not signed by …". `authorities` describes
+    /// the trusted CAs, and `name` is the expected name.
     pub(crate) fn explain(&self, authorities: &str, name: &str) -> String {
         match self {
             Self::Untrusted => format!("is not signed by {authorities}"),
-            Self::AnotherOfThatName => format!("is not signed by {authorities}, but by another of the same name"),
-            Self::Misnamed(names) if names.is_empty() => format!("is not for {name}"),
-            Self::Misnamed(names) => format!("is not for {name}, but for {}", names.join(", ")),
-            Self::NotNow(error) => format!("is not valid now: renew it, or set this machine's clock ({error})"),
+            Self::AnotherOfThatName => {
+                format!("is not signed by {authorities}, but by a different CA with the same name")
+            }
+            Self::Misnamed(names) if names.is_empty() => format!("is not valid for {name}"),
+            Self::Misnamed(names) => format!("is not valid for {name}, only for {}", names.join(", ")),
+            Self::NotNow(error) => format!("is not valid now: renew it, or correct this machine's clock ({error})"),
             Self::Other(error) => format!("cannot be accepted: {error}"),
         }
     }

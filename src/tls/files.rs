@@ -1,4 +1,4 @@
-//! What is made of files, and made again when they change.
+//! A value that is built from files and rebuilt when they change.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,25 +7,25 @@ use parking_lot::Mutex;
 
 use crate::env::Reread;
 
-/// The bytes of all files, in their order.
+/// The contents of the files, in the order of their paths.
 pub(super) type Contents = Vec<Vec<u8>>;
 
-/// Makes a `T` of the bytes of files.
+/// Builds a `T` from the contents of the files.
 type Make<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync>;
 
-/// A `T` that follows its files.
+/// A `T` that is rebuilt when its files change.
 pub(super) struct FromFiles<T> {
-    /// For whom they are, in the log.
+    /// Names the user of the files in logs.
     whose: &'static str,
     paths: Vec<PathBuf>,
     make: Make<T>,
     reading: Reread,
-    /// Unchanged files need not be parsed again.
+    /// The last valid contents and the value built from them, so that unchanged files are not parsed again.
     last: Mutex<(Contents, Arc<T>)>,
 }
 
 impl<T> FromFiles<T> {
-    /// Reads the files now, so that a mistake is an error at once.
+    /// Reads the files immediately, so that a configuration error is reported at startup.
     pub(super) fn new(
         whose: &'static str,
         paths: Vec<PathBuf>,
@@ -36,35 +36,36 @@ impl<T> FromFiles<T> {
         Ok(Self { whose, paths, make: Box::new(make), reading: Reread::default(), last: Mutex::new((contents, made)) })
     }
 
-    /// By what the files held when they were last read and could be used.
+    /// Returns the last valid value without reading the files.
     pub(super) fn last(&self) -> Arc<T> {
         self.last.lock().1.clone()
     }
 
-    /// By what the files hold now; by what they held before where they cannot be used.
+    /// Reloads the files and returns the current value. If they are unusable, logs a warning and returns the last valid
+    /// value.
     pub(super) async fn current(&self) -> Arc<T> {
         let paths = self.paths.clone();
         let contents = self.reading.run(move || read(&paths)).await.unwrap_or_else(Err);
         if let Err(reason) = self.take(contents) {
             tracing::warn!(
                 reason,
-                "the certificates for {} cannot be used as they are now; the last good ones stay",
+                "cannot reload the certificates for {}; still using the last valid ones",
                 self.whose
             );
         }
         self.last()
     }
 
-    /// Reads the files, which may block. Whether they had changed.
+    /// Reloads the files and returns whether they changed. May block.
     ///
     /// # Errors
-    /// Why they cannot be used. What they held before stays.
+    /// Returns the reason if the files are unusable. The last valid value stays in use.
     #[cfg(feature = "tls")]
     pub(super) fn renew(&self) -> Result<bool, String> {
         self.take(read(&self.paths))
     }
 
-    /// Puts something else that is made of the same files in the place of the last.
+    /// Replaces the current value with one derived from it, without reading the files.
     #[cfg(feature = "tls")]
     pub(super) fn replace(&self, with: impl FnOnce(&T) -> T) {
         let last = &mut *self.last.lock();
@@ -76,14 +77,14 @@ impl<T> FromFiles<T> {
         if self.last.lock().0 == contents {
             return Ok(false);
         }
-        // Not under the lock: others go on by the last ones meanwhile.
+        // Build outside the lock, so that other tasks can keep using the previous value.
         let made = Arc::new((self.make)(&contents)?);
         let mut last = self.last.lock();
         if last.0 == contents {
             return Ok(false);
         }
         *last = (contents, made);
-        tracing::info!("the certificates for {} were replaced", self.whose);
+        tracing::info!("reloaded the certificates for {}", self.whose);
         Ok(true)
     }
 }

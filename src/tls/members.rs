@@ -1,12 +1,13 @@
-//! TLS between the members of a cluster, who all dial each other.
+//! Mutual TLS between cluster members.
 //!
-//! A member shows one certificate, whether it dials or is dialled, and by one rule others judge it: it is signed by an
-//! authority that is known, for use by a server, and has the name that all have, if there is one. dskit's members never
-//! ask for a certificate when they are dialled, but show theirs when they are asked, and theirs are often for servers
-//! alone. So they pass.
+//! A member presents the same certificate as a client and as a server, and peers verify it the same way in both
+//! directions: it must be signed by a trusted CA, be valid for server authentication, and contain the shared server
+//! name if one is configured. dskit members never request a client certificate, but present theirs on request. Their
+//! certificates are often valid only for server authentication, so this rule accepts them.
 //!
-//! Each packet has a connection of its own, so handshakes are many. Sessions are resumed: the second handshake with
-//! somebody costs no signatures. Whoever resumes is not judged again, so all sessions are forgotten from time to time.
+//! Every packet uses its own connection, so handshakes are frequent. Session resumption avoids the signature operations
+//! in later handshakes with the same peer. A resumed session skips certificate verification, so all sessions are
+//! discarded periodically.
 
 use std::collections::HashMap;
 use std::io;
@@ -34,66 +35,66 @@ use super::fault::BadCertificate;
 use super::files::FromFiles;
 use super::pem::{certificates, private_key};
 
-/// Sessions that are remembered for members who dial us, about a kilobyte each, and members whom we dial.
+/// Maximum number of cached server sessions (about 1 KB each), and of peers with cached client sessions.
 const SESSIONS: usize = 4096;
 
-/// Tickets that are remembered for one member.
+/// Maximum number of cached session tickets per peer.
 const TICKETS: usize = 8;
 
-/// How members make their connections secure.
+/// TLS settings for connections between members.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberTlsOptions {
     pub(crate) own: OwnCertificate,
     pub(crate) authorities: Authorities,
-    /// The name in all certificates. `None`: each has the address of its member.
+    /// The name that all certificates must contain. If `None`, each must contain its member's IP address.
     pub(crate) server_name: Option<String>,
-    /// Where others dial this member.
+    /// The IP address that peers use to reach this member.
     pub(crate) own_address: IpAddr,
     /// Whether TLS 1.2 is refused.
     pub(crate) only_tls13: bool,
-    /// By Go's names; all when empty.
+    /// Allowed cipher suites, by their Go names. Empty allows all.
     pub(crate) cipher_suites: Vec<String>,
 }
 
-/// Makes the connections of a member secure.
+/// Performs the TLS handshakes of a member.
 pub(crate) struct MemberTls {
     files: FromFiles<Sides>,
     name: Option<ServerName<'static>>,
 }
 
-/// Both sides of a member, made of the same files at the same time.
+/// The client and server configurations, built together from the same file contents.
 struct Sides {
     client: ClientConfig,
-    /// What makes the next handshake with a member cheaper. By address: a ticket is for one of them, and they may all
-    /// have one name.
+    /// Client session caches. Keyed by address because a ticket is valid for one peer only, while all peers may share a
+    /// server name.
     sessions: Mutex<HashMap<SocketAddr, Resumption>>,
     server: Arc<ServerConfig>,
     validity: Validity,
 }
 
-/// When certificates begin and end, as time since the Unix epoch.
+/// A certificate's validity period, as time since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) from: Duration,
     pub(crate) until: Duration,
 }
 
-/// For how long a member is let in.
+/// The validity periods that limit how long peers accept this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Validity {
-    /// Its certificate, or one of those between it and the authority, whichever ends first.
+    /// The member's certificate or one of its intermediates, whichever expires first.
     pub(crate) own: Option<Span>,
-    /// The authority in our file that has signed it; of several, the one that lasts longest. Members in Go refuse
-    /// everybody when it has ended.
+    /// The signing CA in the local CA file. If there are several, the one that expires last. Go members reject all
+    /// peers once it has expired.
     pub(crate) authority: Option<Span>,
 }
 
 impl MemberTls {
-    /// Reads the files, and refuses what other members would refuse.
+    /// Reads the files. Fails if other members would reject the certificate.
     pub(crate) fn new(options: MemberTlsOptions) -> Result<Self, String> {
         let name = options.server_name.clone().map(ServerName::try_from).transpose();
         let name = name.map_err(|_| {
-            format!("{:?} is no name that a certificate could have", options.server_name.as_deref().unwrap_or_default())
+            format!("{:?} is not a valid TLS server name", options.server_name.as_deref().unwrap_or_default())
         })?;
         let mut paths = vec![options.own.cert.clone(), options.own.key.clone()];
         if let Authorities::File(path) = &options.authorities {
@@ -104,7 +105,7 @@ impl MemberTls {
         Ok(Self { files: FromFiles::new("members", paths, make)?, name })
     }
 
-    /// The handshake with a member that we dialled.
+    /// Performs the client handshake on an outgoing connection.
     pub(crate) async fn connect<S>(&self, to: SocketAddr, stream: S) -> io::Result<client::TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -116,7 +117,7 @@ impl MemberTls {
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 
-    /// The handshake with a member that dialled us.
+    /// Performs the server handshake on an accepted connection.
     pub(crate) async fn accept<S>(&self, stream: S) -> io::Result<server::TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -124,15 +125,15 @@ impl MemberTls {
         TlsAcceptor::from(self.files.last().server.clone()).accept(stream).await
     }
 
-    /// Reads the files, which may block. Whether they had changed.
+    /// Reloads the files and returns whether they changed. May block.
     ///
     /// # Errors
-    /// Why they cannot be used. What they held before stays.
+    /// Returns the reason if the files are unusable. The last valid configuration stays in use.
     pub(crate) fn renew(&self) -> Result<bool, String> {
         self.files.renew()
     }
 
-    /// Lets everybody be judged anew at the next handshake.
+    /// Discards all cached sessions, so that every peer's certificate is verified at its next handshake.
     pub(crate) fn forget_sessions(&self) {
         self.files.replace(|sides| Sides {
             client: sides.client.clone(),
@@ -142,7 +143,7 @@ impl MemberTls {
         });
     }
 
-    /// For how long we are let in.
+    /// Returns the validity periods of the local certificate and its CA.
     pub(crate) fn validity(&self) -> Validity {
         self.files.last().validity
     }
@@ -152,21 +153,21 @@ impl Sides {
     fn sessions_with(&self, member: SocketAddr) -> Resumption {
         let mut sessions = self.sessions.lock();
         if sessions.len() >= SESSIONS && !sessions.contains_key(&member) {
-            // Addresses come from gossip. Who is dialled often is here again soon.
+            // Addresses come from gossip, so the map needs a bound. Frequently dialed peers soon get a new entry.
             sessions.clear();
         }
         sessions.entry(member).or_insert_with(|| Resumption::in_memory_sessions(TICKETS)).clone()
     }
 }
 
-/// `contents` are those of certificate, key and, if there is such a file, authorities.
+/// Builds both configurations. `contents` holds the certificate, the key and, if configured, the CA file.
 fn sides(
     options: &MemberTlsOptions,
     name: Option<&ServerName<'static>>,
     contents: &[Vec<u8>],
 ) -> Result<Sides, String> {
     let MemberTlsOptions { own: OwnCertificate { cert, key }, authorities, .. } = options;
-    let [chain, private, ca @ ..] = contents else { return Err("three files are wanted".to_owned()) };
+    let [chain, private, ca @ ..] = contents else { return Err("expected a certificate and a key file".to_owned()) };
     let (chain, private) = (certificates(chain, cert)?, private_key(private, key)?);
     let ca = ca.first().map_or(&[][..], Vec::as_slice);
     let roots = trusted(authorities, ca)?.map(Arc::new);
@@ -207,38 +208,38 @@ fn sides(
     Ok(Sides { client, sessions: Mutex::default(), server, validity })
 }
 
-/// The same with an empty memory of sessions.
+/// Gives `server` an empty session cache.
 fn with_sessions(mut server: ServerConfig) -> ServerConfig {
     server.session_storage = ServerSessionMemoryCache::new(SESSIONS);
-    // Each connection uses up one, and has one to give for the next.
+    // Each connection consumes one ticket, so issue one for the next connection.
     server.send_tls13_tickets = 1;
     server
 }
 
-/// Why our own certificate is of no use, and what to do.
+/// Explains why peers would reject the local certificate, and how to fix it.
 fn refused(options: &MemberTlsOptions, name: &ServerName<'_>, why: &BadCertificate) -> String {
     let authorities = match &options.authorities {
         Authorities::File(path) => format!("the authorities in {}", path.display()),
-        Authorities::System { setting } => format!("the authorities of the system (name another by {setting})"),
+        Authorities::System { setting } => format!("a CA in the system trust store (set {setting} to use another CA)"),
         Authorities::Anybody => String::new(),
     };
     let advice = match (why, &options.server_name) {
         (BadCertificate::Misnamed(_), None) => {
-            ". Others dial this node by that address: put it into the certificate, or set memberlist.tls_server_name on \
-             every node to a name that stands in all certificates"
+            ". Peers connect to this node at that address: add it to the certificate, or set \
+             memberlist.tls_server_name on every node to a name that all certificates contain"
         }
-        (BadCertificate::Misnamed(_), Some(_)) => ", which is memberlist.tls_server_name",
+        (BadCertificate::Misnamed(_), Some(_)) => " (the expected name is set by memberlist.tls_server_name)",
         _ => "",
     };
     let why = why.explain(&authorities, &name.to_str());
     format!("{} {why}{advice}; the other nodes would refuse this one", options.own.cert.display())
 }
 
-/// All of rustls's cipher suites, or those that are named. As in Go, those of TLS 1.3 need not be; if some are, only
-/// they are taken.
+/// Returns a provider restricted to the `wanted` cipher suites, or with all of rustls's if the list is empty. As in Go,
+/// TLS 1.3 suites need not be listed. If any is listed, the unlisted ones are disabled.
 fn provider(wanted: &[String]) -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
-    // `TLS13_AES_128_GCM_SHA256` here, `TLS_AES_128_GCM_SHA256` there.
+    // rustls's `TLS13_AES_128_GCM_SHA256` is Go's `TLS_AES_128_GCM_SHA256`.
     let name = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
     let is_wanted = |suite: &SupportedCipherSuite| wanted.contains(&name(suite));
     let all_new = !provider.cipher_suites.iter().any(|suite| suite.tls13().is_some() && is_wanted(suite));
@@ -248,7 +249,7 @@ fn provider(wanted: &[String]) -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// Whether a member is let in with this certificate, which comes first, and those behind it.
+/// Verifies a member's certificate chain, leaf first.
 fn judge(
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
@@ -263,8 +264,8 @@ fn judge(
     name.map_or(Ok(()), |name| verify_server_name(&own, name))
 }
 
-/// When a certificate begins and ends. rustls says it of one that has not begun or has ended, and looks at that before
-/// anything else; so it is asked about the first and the last second that there are.
+/// Returns a certificate's validity period. rustls checks the period first and includes the violated bound in its
+/// error, so this verifies the certificate at the earliest and the latest possible time.
 fn span(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Option<Span> {
     let at = |seconds| {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
@@ -285,7 +286,7 @@ fn span(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Option<S
     }
 }
 
-/// Of the authorities that have signed us, the one that lasts longest.
+/// Returns the validity period of the CA that signed `chain`. If several did, picks the one that expires last.
 fn authority(
     chain: &[CertificateDer<'_>],
     authorities: &[CertificateDer<'static>],
@@ -299,18 +300,19 @@ fn authority(
     signers.filter_map(|authority| span(authority, provider)).max_by_key(|span| span.until)
 }
 
-/// Judges those who dial us as we would when we dialled them.
+/// Verifies client certificates by the same rules as server certificates.
 #[derive(Debug)]
 struct AsWhenDialled {
     roots: Arc<RootCertStore>,
-    /// `None`: the certificate has the address of the member, and who dials may come from another one.
+    /// `None` skips the name check: the certificate contains the member's address, but the connection may come from a
+    /// different one.
     name: Option<ServerName<'static>>,
     provider: Arc<CryptoProvider>,
 }
 
 impl ClientCertVerifier for AsWhenDialled {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // They have one certificate, and need not choose.
+        // A member has only one certificate, so it needs no hints to choose one.
         &[]
     }
 
@@ -357,7 +359,7 @@ mod tests {
 
     use super::*;
 
-    /// An authority from 2020-01-01 to 2050-01-01.
+    /// A CA certificate valid from 2020-01-01 to 2050-01-01.
     const AUTHORITY: &str = include_str!("authority.pem");
 
     fn names(wanted: &[&str]) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! An accepted stream that holds its place in the stream budget until it is dropped.
+//! An accepted stream that counts against the stream budget until it is dropped.
 
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
@@ -18,7 +18,7 @@ impl<S> Accepted<S> {
         Self { stream, _permit: permit }
     }
 
-    /// The stream itself.
+    /// Returns the underlying stream.
     pub(super) fn get_ref(&self) -> &S {
         &self.stream
     }

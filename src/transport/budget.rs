@@ -1,4 +1,4 @@
-//! Shared budgets: how many streams others may keep open, and how many bytes all of them may make us hold.
+//! Shared limits on the number of inbound streams and on the bytes buffered for them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::Limits;
 use super::sources::Sources;
 
-/// Bounds accepted streams: how many are open, in total and from each IP address, and how often they are opened.
+/// Limits accepted streams: the number open in total and per IP address, and the rate at which they are opened.
 #[derive(Debug)]
 pub(super) struct StreamBudget {
     max_total: usize,
@@ -28,18 +28,18 @@ struct Open {
     per_ip: HashMap<IpAddr, usize>,
 }
 
-/// Which limit a stream is over.
+/// The limit that a refused stream exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamRefused {
     /// Open streams in total.
     Total,
     /// Open streams from its address.
     Source,
-    /// Streams opened by its source in a short time.
+    /// The rate at which its source opens streams.
     Rate,
 }
 
-/// One stream's place in the budget; dropping it frees the place.
+/// One stream's slot in the budget, released on drop.
 #[derive(Debug)]
 pub(super) struct StreamPermit {
     budget: Arc<StreamBudget>,
@@ -57,7 +57,7 @@ impl StreamBudget {
         })
     }
 
-    /// A place for a stream from `ip`, or the limit that is reached.
+    /// Reserves a slot for a stream from `ip`, or returns the limit that was reached.
     pub(super) fn try_take(self: &Arc<Self>, ip: IpAddr) -> Result<StreamPermit, StreamRefused> {
         let ip = ip.to_canonical();
         let mut open = self.open.lock();
@@ -90,16 +90,16 @@ impl Drop for StreamPermit {
     }
 }
 
-/// A ceiling on the bytes that all stream reads of a node hold at the same time.
+/// A limit on the total bytes buffered by all concurrent stream reads of a node.
 ///
-/// Without it, the limit of a single stream times the number of streams is what strangers can make a node allocate.
-/// Clones share the same budget.
+/// Without it, unknown peers could make a node allocate the per-stream limit times the number of streams. Clones share
+/// the same budget.
 #[derive(Clone, Debug)]
 pub struct ByteBudget {
     free: Arc<AtomicUsize>,
 }
 
-/// Bytes taken from a [`ByteBudget`]; dropping it gives them back.
+/// Bytes reserved from a [`ByteBudget`], released on drop.
 #[derive(Debug)]
 pub struct BytePermit {
     free: Arc<AtomicUsize>,
@@ -107,22 +107,22 @@ pub struct BytePermit {
 }
 
 impl ByteBudget {
-    /// The default ceiling: 256 MiB.
+    /// The default limit: 256 MiB.
     pub const DEFAULT: usize = 256 * 1024 * 1024;
 
-    /// A budget of this many bytes.
+    /// Creates a budget of `bytes` bytes.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         Self { free: Arc::new(AtomicUsize::new(bytes)) }
     }
 
-    /// Bytes that nobody has taken.
+    /// Returns the number of unreserved bytes.
     #[must_use]
     pub fn free(&self) -> usize {
         self.free.load(Ordering::Relaxed)
     }
 
-    /// A permit for no bytes yet, to grow as they arrive.
+    /// Returns an empty permit, to be grown as bytes arrive.
     #[must_use]
     pub fn permit(&self) -> BytePermit {
         BytePermit { free: Arc::clone(&self.free), bytes: 0 }
@@ -136,7 +136,7 @@ impl Default for ByteBudget {
 }
 
 impl BytePermit {
-    /// Takes `more` bytes, and says whether they were there. If not, the permit is unchanged.
+    /// Reserves `more` additional bytes. Returns `false` and leaves the permit unchanged if the budget has too few.
     #[must_use]
     pub fn try_grow(&mut self, more: usize) -> bool {
         let taken = self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(more)).is_ok();
@@ -146,7 +146,7 @@ impl BytePermit {
         taken
     }
 
-    /// Bytes that this permit holds.
+    /// Returns the number of bytes reserved by this permit.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes

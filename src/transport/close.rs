@@ -1,8 +1,8 @@
-//! The signal that ends every waiting call of a transport.
+//! The signal that ends all pending calls when a transport closes.
 
 use tokio::sync::watch;
 
-/// Set once; whoever waits for it, now or later, is woken.
+/// A one-way flag that wakes current and future waiters once it is set.
 #[derive(Debug)]
 pub(super) struct CloseSignal {
     closed: watch::Sender<bool>,

@@ -1,4 +1,4 @@
-//! What went through a transport, for metrics and the status page.
+//! Traffic counters of a transport, for metrics and the status page.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -22,40 +22,40 @@ pub struct Counters {
     pub(super) stream_errors: AtomicU64,
 }
 
-/// The totals at one moment, since the transport was made.
+/// A snapshot of the totals since the transport was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CounterValues {
-    /// Packets handed to the receiver.
+    /// Packets received.
     pub packets_in: u64,
-    /// Packets that left.
+    /// Packets sent.
     pub packets_out: u64,
-    /// Bytes in the packets handed to the receiver.
+    /// Bytes received in packets.
     pub packet_bytes_in: u64,
-    /// Bytes in the packets that left.
+    /// Bytes sent in packets.
     pub packet_bytes_out: u64,
-    /// Packets dropped on purpose because a buffer was full: not sent, or (in memory) pushed out by newer ones.
+    /// Packets dropped because a buffer was full: either not sent, or evicted from a queue by newer packets.
     pub packets_dropped: u64,
     /// Packets that could not be sent or received for any other reason.
     pub packet_errors: u64,
     /// Streams accepted, within the limits.
     pub streams_in: u64,
-    /// Streams opened to others.
+    /// Streams opened to peers.
     pub streams_out: u64,
-    /// Packets dropped because their source, or all strangers together, sent too many.
+    /// Packets dropped because their source, or all non-members together, exceeded the rate limit.
     pub packets_over_rate: u64,
-    /// Streams closed at once because too many were open.
+    /// Streams refused because too many were open in total.
     pub streams_over_total: u64,
-    /// Streams closed at once because too many were open from their address.
+    /// Streams refused because too many were open from their address.
     pub streams_over_source: u64,
-    /// Streams closed at once because their source, or all strangers together, opened too many in a short time.
+    /// Streams refused because their source, or all non-members together, exceeded the rate limit.
     pub streams_over_rate: u64,
     /// Connects and accepts that failed.
     pub stream_errors: u64,
 }
 
 impl CounterValues {
-    /// Streams closed at once because a limit was reached.
+    /// Returns the number of streams refused because of any limit.
     #[must_use]
     pub fn streams_refused(&self) -> u64 {
         self.streams_over_total + self.streams_over_source + self.streams_over_rate
@@ -63,7 +63,7 @@ impl CounterValues {
 }
 
 impl Counters {
-    /// Reads all totals. Each is exact; together they may be a few packets apart.
+    /// Returns all totals. The counters are read one by one, so they may be a few packets out of step.
     #[must_use]
     pub fn snapshot(&self) -> CounterValues {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -98,7 +98,7 @@ impl Counters {
         add(&self.packet_bytes_in, bytes);
     }
 
-    /// Counts one attempt to send `bytes`, by its result, and hands the result back.
+    /// Counts the outcome of sending `bytes` bytes and returns `result` unchanged.
     pub(super) fn sent(&self, bytes: usize, result: std::io::Result<()>) -> std::io::Result<()> {
         match &result {
             Ok(()) => {
@@ -111,7 +111,7 @@ impl Counters {
         result
     }
 
-    /// Counts one attempt to connect, by its result, and hands the result back.
+    /// Counts the outcome of a connection attempt and returns `result` unchanged.
     pub(super) fn connected<T>(&self, result: std::io::Result<T>) -> std::io::Result<T> {
         add(if result.is_ok() { &self.streams_out } else { &self.stream_errors }, 1);
         result

@@ -1,23 +1,23 @@
-//! Why a transport could not be bound, in words that an operator can act on.
+//! Errors from binding a transport, with advice for the operator.
 
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-/// Binding an address failed. Nothing stays bound.
+/// The error returned when a transport cannot bind an address. No socket remains bound.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {}: {hint}", SocketAddr::new(*addr, *port))]
 #[non_exhaustive]
 pub struct BindError {
     /// The address that failed.
     pub addr: IpAddr,
-    /// The port that failed; 0 when any port would have done.
+    /// The port that failed, or 0 if any free port was requested.
     pub port: u16,
-    /// What went wrong, for programs.
+    /// The category of the failure.
     pub kind: BindErrorKind,
-    /// What went wrong and what to do about it, for people.
+    /// A human-readable description of the failure and its fix.
     pub hint: String,
-    /// The error of the system.
+    /// The underlying I/O error.
     pub source: io::Error,
 }
 
@@ -25,19 +25,19 @@ pub struct BindError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BindErrorKind {
-    /// Another socket has the port. Stop its owner or choose another port.
+    /// Another socket is bound to the port. Stop its process or choose another port.
     PortInUse,
     /// The process may not bind this port.
     PermissionDenied,
     /// The address belongs to no interface of this host.
     AddressNotAvailable,
-    /// The list of addresses is empty, or no tokio runtime is there to drive the sockets. An error in the program.
+    /// The address list is empty, or the call was made outside a tokio runtime. This is a programming error.
     InvalidUse,
-    /// Anything else; the hint carries the words of the system.
+    /// Any other failure. The hint contains the operating system's message.
     Other,
 }
 
-/// Which of the two sockets of an address.
+/// The protocol of the socket being bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// The packet socket.
@@ -56,21 +56,22 @@ impl fmt::Display for Protocol {
 }
 
 impl BindError {
-    /// Explains what the system said about binding `protocol` at this address and port.
+    /// Creates an error from the I/O error of binding `protocol` at this address and port.
     #[must_use]
     pub fn from_io(addr: IpAddr, port: u16, protocol: Protocol, source: io::Error) -> Self {
         let (kind, hint) = match source.kind() {
             io::ErrorKind::AddrInUse => (
                 BindErrorKind::PortInUse,
                 format!(
-                    "{protocol} port {port} is in use; stop the process that has it, or choose another port (memberlist.bind_port)"
+                    "{protocol} port {port} is in use; stop the process that has it, or choose another port \
+                     (memberlist.bind_port)"
                 ),
             ),
             io::ErrorKind::PermissionDenied => (
                 BindErrorKind::PermissionDenied,
                 format!(
-                    "no permission to bind {protocol} port {port}; ports below 1024 need a privilege \
-                     (CAP_NET_BIND_SERVICE on Linux), higher ones do not"
+                    "no permission to bind {protocol} port {port}; use a port from 1024 up, or grant the privilege \
+                     for lower ports (CAP_NET_BIND_SERVICE on Linux)"
                 ),
             ),
             io::ErrorKind::AddrNotAvailable => (
@@ -85,7 +86,7 @@ impl BindError {
         Self { addr, port, kind, hint, source }
     }
 
-    /// An error in how the program called, found before any system call.
+    /// Creates an error for API misuse that is detected before any system call.
     pub(super) fn invalid_use(addr: IpAddr, port: u16, hint: &str) -> Self {
         let source = io::Error::new(io::ErrorKind::InvalidInput, hint);
         Self { addr, port, kind: BindErrorKind::InvalidUse, hint: hint.to_owned(), source }

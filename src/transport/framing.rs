@@ -1,62 +1,62 @@
-//! What a connection carries, for a transport that has nothing but connections.
+//! Framing of packets and streams for a TCP-only transport.
 //!
-//! This room knows no protocol, so [`TcpTransport`](super::TcpTransport) learns from whoever binds it how a connection
-//! says that it is a packet or a stream, and how a packet lies in it. There is one such framing in use, dskit's; the
-//! tests of this room have one of their own.
+//! The transport module is protocol-agnostic, so the caller gives [`TcpTransport`](super::TcpTransport) a [`Framing`]
+//! that marks each connection as a packet or a stream and encodes packets. Annulus uses dskit's framing. This module's
+//! tests define their own.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-/// What the first byte of a connection says.
+/// The type of a connection, as given by its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carries {
-    /// One packet; it ends where the connection ends.
+    /// One packet, which ends when the connection closes.
     Packet,
-    /// A stream: everything behind the first byte.
+    /// A stream, made of everything after the first byte.
     Stream,
-    /// Nothing that we know.
+    /// The first byte is not recognized.
     Unknown,
 }
 
-/// A packet as it lay in its connection.
+/// A packet extracted from its connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unframed {
-    /// Where the sender says that it can be reached. Nobody proves it, no more than the source address of a datagram.
+    /// The address that the sender advertises. Like the source address of a datagram, it is not authenticated.
     pub from: SocketAddr,
-    /// What was sent.
+    /// The packet without its framing.
     pub packet: Bytes,
 }
 
-/// Why a connection that should carry a packet carries none.
+/// Why a packet could not be extracted from its connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FramingError {
-    /// The packet is not what its sender's digest was made of. It is dropped: half a packet must not be read.
+    /// The packet does not match the sender's digest. It is dropped so that a partial packet is never processed.
     #[error("the packet does not match its digest")]
     Damaged,
-    /// Anything else that is wrong, in words.
+    /// Any other framing error, with a description.
     #[error("{0}")]
     Malformed(String),
 }
 
-/// How connections say what they carry.
+/// Defines how packets and streams are encoded on TCP connections.
 pub trait Framing: Send + Sync + 'static {
-    /// What a connection with this first byte carries.
+    /// Returns the type of a connection that starts with the byte `first`.
     fn carries(&self, first: u8) -> Carries;
 
-    /// The first byte of a connection that carries a stream.
+    /// Returns the first byte of a stream connection.
     fn stream_byte(&self) -> u8;
 
-    /// Most bytes that a connection with a packet of `packet` bytes has.
+    /// Returns the maximum framed length of a packet of `packet` bytes.
     fn frame_len(&self, packet: usize) -> usize;
 
-    /// All bytes of a connection that carries this packet; `from` is where we can be reached.
+    /// Returns the complete contents of a connection that carries `packet`. `from` is the local advertised address.
     fn frame(&self, from: SocketAddr, packet: &[u8]) -> Vec<u8>;
 
-    /// The packet in all bytes of a connection.
+    /// Extracts the packet from the complete contents of a connection.
     ///
     /// # Errors
-    /// [`FramingError`]: the packet is dropped and counted.
+    /// Returns a [`FramingError`] if the frame is invalid. The transport drops and counts the packet.
     fn unframe(&self, connection: Bytes) -> Result<Unframed, FramingError>;
 }

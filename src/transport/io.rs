@@ -1,8 +1,8 @@
-//! Reading from and writing to streams within bounds, whatever the other side does.
+//! Stream reads and writes with limits on time and memory.
 //!
-//! A stranger can open a stream and then say nothing, say it one byte at a time, or never stop. [`read_until`] ends
-//! all three: it reads until its caller, who knows the format, has seen enough. [`feed_until`] does the same for a
-//! caller with a decoder that takes bytes piece by piece.
+//! An untrusted peer can open a stream and then send nothing, send one byte at a time, or never stop sending.
+//! [`read_until`] guards against all three while it reads until the caller has a complete message. [`feed_until`] does
+//! the same for callers with an incremental decoder.
 
 use std::io;
 use std::ops::Deref;
@@ -14,38 +14,37 @@ use tokio::time::{Instant, timeout_at};
 
 use super::budget::{ByteBudget, BytePermit};
 
-/// The buffer grows by at least this many bytes, and otherwise by as many as have arrived.
+/// Minimum growth of the read buffer, in bytes. Larger buffers double.
 const CHUNK: usize = 4096;
-/// Bytes that [`feed_until`] hands on at a time: this many at first, and more, up to the most, while pieces come full.
-/// Most exchanges are short, and a node may have a hundred at a time.
+/// Initial chunk size of [`feed_until`]. It doubles, up to `LARGEST_PIECE`, while reads fill the chunk. It starts small
+/// because most exchanges are short and a node may run a hundred at once.
 const FIRST_PIECE: usize = 2 * 1024;
 const LARGEST_PIECE: usize = 16 * 1024;
 
-/// What one side of an exchange may cost the reader.
+/// Time and size limits for reading one side of an exchange.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadLimits {
-    /// When the exchange must be over, whatever arrived.
+    /// The deadline for the whole exchange.
     pub deadline: Instant,
-    /// Most bytes to read.
+    /// Maximum number of bytes to read.
     pub max_bytes: usize,
     /// How long to wait for the first byte. Default 2 s.
     pub first_byte: Duration,
-    /// Bytes a second that the other side must keep up on average after `first_byte`; 0 allows any rate.
-    /// Default 64 KiB/s.
+    /// Minimum average rate after `first_byte` has elapsed, in bytes per second. 0 allows any rate. Default 64 KiB/s.
     pub min_rate: u32,
 }
 
 impl ReadLimits {
-    /// Limits with the default patience: 2 s for the first byte, then 64 KiB/s.
+    /// Creates limits with the default timeouts: 2 s for the first byte, then at least 64 KiB/s.
     #[must_use]
     pub fn new(deadline: Instant, max_bytes: usize) -> Self {
         Self { deadline, max_bytes, first_byte: Duration::from_secs(2), min_rate: 64 * 1024 }
     }
 
-    /// When the next byte must be there, if `received` bytes have arrived since `start`.
+    /// Returns the deadline for the next byte, given that `received` bytes have arrived since `start`.
     ///
-    /// One rule covers the first byte and the rate: the time for the first byte, and on top of it the time that the
-    /// bytes received so far would take at the lowest rate.
+    /// The allowance is the first-byte timeout plus the time that `received` bytes would take at the minimum rate, so
+    /// one rule enforces both limits.
     fn next_byte_by(&self, start: Instant, received: usize) -> Instant {
         let patience = if received > 0 && self.min_rate == 0 {
             None
@@ -58,44 +57,44 @@ impl ReadLimits {
     }
 }
 
-/// Why a read ended early. Nothing that was read is kept; the stream is of no further use.
+/// Why a read failed. The bytes read so far are discarded, and the stream cannot be used further.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError<E> {
-    /// No byte came in time.
-    #[error("the other side sent nothing in time")]
+    /// The first byte did not arrive in time.
+    #[error("timed out waiting for the peer's first byte")]
     Silent,
-    /// Bytes came, but more slowly than the lowest rate allowed.
-    #[error("the other side is too slow: {received} bytes received")]
+    /// The peer sent more slowly than the minimum rate.
+    #[error("the peer is sending too slowly: {received} bytes received")]
     TooSlow {
-        /// Bytes received until then.
+        /// Bytes received before the error.
         received: usize,
     },
     /// The deadline of the whole exchange passed.
     #[error("the deadline passed after {received} bytes")]
     Deadline {
-        /// Bytes received until then.
+        /// Bytes received before the error.
         received: usize,
     },
-    /// The limit of bytes was reached and the caller still wanted more.
-    #[error("the other side sent more than {max} bytes")]
+    /// The size limit was reached before the message was complete.
+    #[error("the peer sent more than the limit of {max} bytes")]
     TooLarge {
-        /// The limit.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// All streams together hold as many bytes as the node allows. Not the fault of this stream.
+    /// The [`ByteBudget`] shared by all streams is exhausted. This stream is not necessarily the cause.
     #[error("too many bytes are being received at the same time")]
     Overloaded,
-    /// The other side closed before the caller had enough. With `received` 0 it closed without a word.
+    /// The peer closed the stream before the message was complete.
     #[error("the stream ended after {received} bytes")]
     Closed {
-        /// Bytes received until then.
+        /// Bytes received before the stream closed. May be 0.
         received: usize,
     },
-    /// The stream failed.
+    /// An I/O error occurred.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The caller refused what arrived.
+    /// The caller's `step` function rejected the data.
     #[error("{0}")]
     Refused(E),
 }
@@ -108,7 +107,7 @@ pub struct Received {
 }
 
 impl Received {
-    /// The bytes as a handle of their own, which may outlive the accounting.
+    /// Returns a handle to the bytes. The handle may outlive `self`, and then no longer counts against the budget.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
         self.bytes.clone()
@@ -123,14 +122,16 @@ impl Deref for Received {
     }
 }
 
-/// Reads until `step` says that it has enough.
+/// Reads from `stream` until `step` reports a complete message.
 ///
-/// After every read, `step` sees all bytes so far, and answers `Ok(true)` when they are enough, `Ok(false)` when more
-/// are needed, and an error when it can already tell that they are wrong. Bytes that arrived behind what `step` needed
-/// are in the result too.
+/// After every read, `step` is called with all bytes received so far. It returns `Ok(true)` if they are sufficient,
+/// `Ok(false)` if it needs more, or an error if they are invalid. The result includes any bytes that arrived after the
+/// end of the message.
 ///
-/// Memory grows with what has arrived (at most twice that and a small start), never with what a header announces, and
-/// is taken from `budget` before it is allocated. Not cancel safe: what was read is lost with the future.
+/// The buffer grows with the bytes actually received (at most twice as many, plus a small initial size), never with a
+/// length declared in a header. Memory is reserved from `budget` before it is allocated.
+///
+/// Not cancel safe: dropping the future loses the bytes already read.
 ///
 /// # Errors
 /// See [`ReadError`].
@@ -163,16 +164,16 @@ where
         if step(&buffer).map_err(ReadError::Refused)? {
             return Ok(Received { bytes: buffer.freeze(), _permit: permit });
         }
-        // A stream that always has bytes ready must not keep everybody else waiting.
+        // Yield occasionally, so that a stream that is always ready cannot starve other tasks.
         tokio::task::coop::consume_budget().await;
     }
 }
 
-/// Like [`read_until`], but hands `step` only the bytes that are new, for a decoder that keeps what it needs itself.
-/// Returns how many bytes were read.
+/// Like [`read_until`], but passes only the new bytes to `step`, for a decoder that does its own buffering. Returns the
+/// number of bytes read.
 ///
-/// Every byte is taken from the budget of `permit` before `step` sees it, and stays taken as long as the caller keeps
-/// the permit: as long as its decoder and the message live.
+/// Every byte is added to `permit` before `step` sees it. Keep the permit for as long as the decoder and the message
+/// are alive.
 ///
 /// # Errors
 /// See [`ReadError`].
@@ -208,7 +209,7 @@ where
     }
 }
 
-/// Reads at least one byte into the room that the buffer has, within the limits.
+/// Reads at least one byte into the buffer's spare capacity, within the limits.
 async fn read_some<S, E>(
     stream: &mut S,
     buffer: &mut BytesMut,
@@ -219,7 +220,7 @@ async fn read_some<S, E>(
 where
     S: AsyncRead + Unpin + ?Sized,
 {
-    // The allocator may have rounded the buffer up; the limit of bytes holds nevertheless.
+    // Enforce the size limit even if the allocator rounded up the buffer's capacity.
     let room = limits.max_bytes.saturating_sub(received);
     let mut limited = (&mut *stream).take(room as u64);
     match timeout_at(limits.next_byte_by(start, received), limited.read_buf(buffer)).await {
@@ -232,10 +233,10 @@ where
     }
 }
 
-/// Writes all bytes and flushes, or fails with `TimedOut` at the deadline. Then part of them may have been written.
+/// Writes all bytes and flushes the stream before `deadline`.
 ///
 /// # Errors
-/// `TimedOut`, or what the stream says.
+/// Returns `TimedOut` at the deadline, or the stream's own error. Some bytes may have been written.
 pub async fn write_all_deadline<S>(stream: &mut S, bytes: &[u8], deadline: Instant) -> io::Result<()>
 where
     S: AsyncWrite + Unpin + ?Sized,
@@ -244,12 +245,12 @@ where
         stream.write_all(bytes).await?;
         stream.flush().await
     };
-    timeout_at(deadline, write).await.map_err(|_| timed_out("the other side did not take the bytes in time"))?
+    timeout_at(deadline, write).await.map_err(|_| timed_out("timed out writing to the peer"))?
 }
 
-/// Connects by the deadline; a deadline that has passed already is never met.
+/// Runs a connection attempt until `deadline`. Fails immediately if the deadline has already passed.
 pub(super) async fn connect_by<T>(deadline: Instant, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = || timed_out("the other side did not answer in time");
+    let late = || timed_out("timed out connecting to the peer");
     if Instant::now() >= deadline {
         return Err(late());
     }

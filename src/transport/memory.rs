@@ -1,8 +1,8 @@
-//! A network in memory, with faults that a test can switch on.
+//! An in-memory network with fault injection, for tests.
 //!
-//! It behaves like [`NetTransport`](super::NetTransport), as one test suite for both shows, but needs no ports and
-//! never loses a packet unless it is configured to. A fault acts like the real thing: packets vanish without an error,
-//! connects hang until their deadline, and open streams stall until the network heals.
+//! It passes the same test suite as [`NetTransport`](super::NetTransport), but needs no ports and loses packets only
+//! when configured to. Faults behave as on a real network: packets disappear without an error, connection attempts hang
+//! until their deadline, and open streams stall until the network heals.
 //!
 //! ```
 //! use annulus::transport::{MemoryNetwork, Transport};
@@ -38,14 +38,14 @@ use super::queue::PacketQueue;
 use super::sources::{MemberAddresses, Sources};
 use super::{BoxFuture, InboundPacket, Limits, Stream, Transport, canonical, check_packet_size, closed_error};
 
-/// Bytes that a stream holds in each direction before its writer has to wait.
+/// Bytes that a stream buffers in each direction before writes wait.
 const STREAM_BUFFER: usize = 64 * 1024;
-/// Streams that wait to be accepted, as in a listener's backlog.
+/// Maximum number of streams waiting to be accepted, like a listener's backlog.
 const BACKLOG: usize = 1024;
-/// Where ports are taken from when none is asked for: the range for that by IANA.
+/// The start of IANA's dynamic port range, used for automatically assigned ports.
 const FIRST_FREE_PORT: u16 = 49_152;
 
-/// A network in memory; clones are the same network.
+/// An in-memory network with fault injection, for tests. Clones share the same network.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryNetwork {
     hub: Arc<Mutex<Hub>>,
@@ -59,7 +59,7 @@ struct Hub {
     cut: HashSet<(SocketAddr, SocketAddr)>,
     loss: Option<Loss>,
     ports_given: u16,
-    /// Tasks with a stream that stalls; woken when the faults change.
+    /// Tasks blocked on a stalled stream, woken when the faults change.
     stalled: Vec<Waker>,
 }
 
@@ -76,22 +76,22 @@ struct Endpoint {
 }
 
 impl MemoryNetwork {
-    /// A network without endpoints and without faults.
+    /// Creates a network with no endpoints and no faults.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An endpoint at this address, with default [`Limits`]. Port 0 picks a free one.
+    /// Creates an endpoint at `addr` with default [`Limits`]. Port 0 picks a free port.
     ///
-    /// An endpoint that is there already is closed first, as if its node had crashed and come back.
+    /// An existing endpoint at that address is closed, as if its node had crashed and restarted.
     #[must_use]
     pub fn endpoint(&self, addr: SocketAddr) -> MemoryTransport {
         self.endpoint_with(addr, Limits::default())
     }
 
-    /// Like [`endpoint`](Self::endpoint), with other limits. The receive buffer of the limits means nothing here:
-    /// [`PacketQueue::DEFAULT_CAPACITY`] packets wait at most.
+    /// Like [`endpoint`](Self::endpoint), with custom limits. `limits.receive_buffer` is ignored: the endpoint queues
+    /// at most [`PacketQueue::DEFAULT_CAPACITY`] packets.
     #[must_use]
     pub fn endpoint_with(&self, addr: SocketAddr, limits: Limits) -> MemoryTransport {
         let mut hub = self.hub.lock();
@@ -116,7 +116,7 @@ impl MemoryNetwork {
         MemoryTransport { network: self.clone(), endpoint }
     }
 
-    /// Takes an address off the network, or puts it back. While down it neither sends nor receives.
+    /// Disconnects or reconnects an address. While it is down, it neither sends nor receives.
     pub fn set_down(&self, addr: SocketAddr, down: bool) {
         self.change_faults(|hub| {
             if down {
@@ -127,8 +127,8 @@ impl MemoryNetwork {
         });
     }
 
-    /// Cuts every address of one side off from every address of the other, in both directions, in addition to the
-    /// cuts that are there.
+    /// Blocks traffic in both directions between the addresses in `one` and those in `other`. Existing partitions
+    /// remain.
     pub fn partition(&self, one: &[SocketAddr], other: &[SocketAddr]) {
         self.change_faults(|hub| {
             for a in one.iter().copied().map(canonical) {
@@ -140,12 +140,13 @@ impl MemoryNetwork {
         });
     }
 
-    /// Ends all partitions. Addresses that are down stay down, and loss stays.
+    /// Removes all partitions. Addresses that are down and packet loss are not affected.
     pub fn heal(&self) {
         self.change_faults(|hub| hub.cut.clear());
     }
 
-    /// Loses this part of all packets (0 none, 1 all), chosen by a generator with this seed. Streams are not touched.
+    /// Drops the fraction `part` of all packets (0 is none, 1 is all), chosen pseudo-randomly from `seed`. Streams are
+    /// not affected.
     pub fn set_loss(&self, part: f64, seed: u64) {
         self.change_faults(|hub| hub.loss = (part > 0.0).then_some(Loss { part, state: seed }));
     }
@@ -161,10 +162,10 @@ impl MemoryNetwork {
 }
 
 impl Endpoint {
-    /// Ends the calls that wait, and hangs up on those who were waiting to be accepted.
+    /// Ends pending calls and closes the streams that are waiting to be accepted.
     fn shut(&self) {
         self.closed.close();
-        // Locked only by an accept that waits, and then nobody else is waiting.
+        // Only a pending accept holds the lock, and in that case the backlog is empty.
         if let Ok(mut to_accept) = self.to_accept.try_lock() {
             to_accept.close();
             while to_accept.try_recv().is_ok() {}
@@ -177,7 +178,7 @@ impl Hub {
         !self.down.contains(&from) && !self.down.contains(&to) && !self.cut.contains(&(from, to))
     }
 
-    /// Ready when packets and bytes get from one to the other; otherwise the task is woken when the faults change.
+    /// Returns `Ready` if `from` can reach `to`. Otherwise the task is woken when the faults change.
     fn poll_link(&mut self, from: SocketAddr, to: SocketAddr, cx: &Context<'_>) -> Poll<()> {
         if self.reaches(from, to) {
             return Poll::Ready(());
@@ -188,7 +189,7 @@ impl Hub {
         Poll::Pending
     }
 
-    /// A port that no endpoint at this IP address has.
+    /// Returns a port that no endpoint at this IP address uses.
     fn free_port(&mut self, addr: SocketAddr) -> u16 {
         let mut port = self.next_port();
         for _ in FIRST_FREE_PORT..u16::MAX {
@@ -200,7 +201,7 @@ impl Hub {
         port
     }
 
-    /// Ports in turn, for the near end of streams.
+    /// Returns the next dynamic port in rotation, for the local end of a stream.
     fn next_port(&mut self) -> u16 {
         let port = FIRST_FREE_PORT + self.ports_given;
         self.ports_given = (self.ports_given + 1) % (u16::MAX - FIRST_FREE_PORT);
@@ -208,7 +209,7 @@ impl Hub {
     }
 }
 
-/// One address on a [`MemoryNetwork`]. Closed when dropped.
+/// An endpoint of a [`MemoryNetwork`]. It closes when dropped.
 #[derive(Debug)]
 pub struct MemoryTransport {
     network: MemoryNetwork,
@@ -228,7 +229,7 @@ impl MemoryTransport {
             let lost = hub.loss.as_mut().is_some_and(Loss::next);
             if lost || !hub.reaches(*from, to) { None } else { hub.endpoints.get(&to).cloned() }
         };
-        // Like UDP: the sender does not learn that nobody is there.
+        // As with UDP, the sender gets no error if there is no receiver.
         if let Some(receiver) = receiver {
             if !receiver.sources.allows(Instant::now().into_std(), from.ip()) {
                 add(&receiver.counters.packets_over_rate, 1);
@@ -245,7 +246,7 @@ impl MemoryTransport {
     async fn open_stream(&self, to: SocketAddr) -> io::Result<MemoryStream> {
         let from = self.endpoint.addr;
         let to = canonical(to);
-        // Asked anew whenever the faults change, as TCP repeats its SYN.
+        // Retried whenever the faults change, just as TCP retransmits its SYN.
         let (listener, port) = poll_fn(|cx| {
             let mut hub = self.network.hub.lock();
             ready!(hub.poll_link(from, to, cx));
@@ -332,7 +333,7 @@ impl Drop for MemoryTransport {
     }
 }
 
-/// One end of a stream. While the two addresses cannot reach each other, nothing moves: no bytes, and no end of file.
+/// One end of a stream. While the two addresses cannot reach each other, neither data nor EOF is delivered.
 #[derive(Debug)]
 struct MemoryStream {
     pipe: DuplexStream,
@@ -369,7 +370,7 @@ impl AsyncWrite for MemoryStream {
     }
 }
 
-/// Decides which packets are lost: SplitMix64, so that a seed means the same on every machine and in every release.
+/// Selects the packets to drop. Uses SplitMix64, so a seed gives the same result on every machine and in every release.
 #[derive(Debug)]
 struct Loss {
     part: f64,
@@ -377,14 +378,14 @@ struct Loss {
 }
 
 impl Loss {
-    /// Whether the next packet is lost.
+    /// Returns whether the next packet is dropped.
     fn next(&mut self) -> bool {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.state;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         bits ^= bits >> 31;
-        // The upper 53 bits as a number from 0 up to, but not including, 1.
+        // Map the upper 53 bits to [0, 1).
         ((bits >> 11) as f64) / ((1_u64 << 53) as f64) < self.part
     }
 }

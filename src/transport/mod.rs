@@ -1,15 +1,14 @@
-//! Sockets only: packets and streams between addresses.
+//! Network transports for gossip: packets and streams between socket addresses.
 //!
-//! This room knows bytes and addresses and no protocol. A [`Transport`] sends and receives datagrams and opens and
-//! accepts byte streams under one address; what the bytes mean is for `wire` and the actors. There are three
-//! implementations, held to one test suite:
+//! A [`Transport`] sends and receives datagrams, and opens and accepts byte streams, under one address. It does not
+//! interpret the bytes. There are three implementations, which pass the same test suite:
 //!
 //! * [`NetTransport`]: UDP and TCP on the same port number.
-//! * [`TcpTransport`]: TCP alone, a connection for each packet, as the Grafana databases gossip.
-//! * [`MemoryTransport`]: an endpoint of a [`MemoryNetwork`], for tests, with faults that can be switched on.
+//! * [`TcpTransport`]: TCP only, with one connection per packet, as used by Grafana's databases.
+//! * [`MemoryTransport`]: an endpoint of a [`MemoryNetwork`], for tests with fault injection.
 //!
-//! Everything that a stranger on the network can make grow is bounded here: streams and packets by [`Limits`], queued
-//! packets by [`PacketQueue`], and bytes read from streams by [`io::ReadLimits`] and [`ByteBudget`].
+//! Every resource that an untrusted peer can consume is bounded: streams and packets by [`Limits`], queued packets by
+//! [`PacketQueue`], and bytes read from streams by [`io::ReadLimits`] and [`ByteBudget`].
 //!
 //! ```
 //! use annulus::transport::{Limits, NetTransport, Transport};
@@ -65,114 +64,117 @@ pub use queue::PacketQueue;
 pub use sources::{MemberAddresses, Rates};
 pub use tcp_only::{TcpCounterValues, TcpSettings, TcpTransport};
 
-/// Largest packet that every transport sends, in bytes: what fits one IPv4 UDP datagram (65 535 less 8 of UDP header
-/// and 20 of IP header). Protocols stay far below.
+/// The largest packet that every transport can send, in bytes. It is the maximum payload of an IPv4 UDP datagram:
+/// 65,535 minus the UDP header (8) and the IP header (20).
 pub const MAX_PACKET: usize = 65_507;
 
-/// The waits of a socket that keeps failing, so that it costs no processor: those of memberlist's accept loop.
+/// Backoff for a socket that keeps failing, to avoid a busy loop. The values are those of memberlist's accept loop.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
 
-/// Something that carries packets and streams between addresses.
+/// Carries packets and streams between socket addresses.
 ///
-/// Every method takes `&self`, so one transport can be shared behind an `Arc` by the tasks that receive, accept and
-/// send. All waiting methods are cancel safe: dropping their future loses no packet and no stream.
+/// Every method takes `&self`, so the receiving, accepting and sending tasks can share one transport in an `Arc`. All
+/// async methods are cancel safe: dropping their future loses no packet and no stream.
 pub trait Transport: Send + Sync + 'static {
-    /// The (first) address that is bound, with the port that was chosen when port 0 was asked for.
+    /// Returns the first bound address. If port 0 was requested, it contains the assigned port.
     fn local_addr(&self) -> SocketAddr;
 
-    /// Sends one packet without ever waiting. An IPv4-mapped IPv6 address is sent to as IPv4.
+    /// Sends one packet without blocking. An IPv4-mapped IPv6 destination is treated as IPv4.
     ///
-    /// `Ok` means that the packet left this node, or will soon, not that it arrived.
+    /// `Ok` means that the packet was sent or queued for sending. Delivery is not guaranteed.
     ///
     /// # Errors
-    /// `WouldBlock` when the packet was dropped because the socket's buffer is full (counted as dropped);
-    /// `InvalidInput` when it is longer than [`MAX_PACKET`] (for a
-    /// [`TcpTransport`]: than its settings say); `NotConnected` after [`close`](Self::close);
-    /// `AddrNotAvailable` when no socket of the address's family is bound; otherwise what the system says.
+    /// - `WouldBlock` if the send buffer is full. The packet is dropped and counted.
+    /// - `InvalidInput` if the packet is longer than [`MAX_PACKET`], or than the configured maximum of a
+    ///   [`TcpTransport`].
+    /// - `NotConnected` after [`close`](Self::close).
+    /// - `AddrNotAvailable` if no socket of the destination's address family is bound.
+    /// - Any other error from the operating system.
     fn try_send_packet(&self, to: SocketAddr, bytes: &[u8]) -> std::io::Result<()>;
 
-    /// Waits for at least one packet, then appends to `into` those that are ready, at most `max` (at least 1).
+    /// Waits for at least one packet, then appends up to `max` available packets to `into`. A `max` of 0 counts as 1.
     ///
-    /// Meant for one receiving task. Errors of single sockets are counted and retried inside, with back-off.
+    /// Intended for a single receiving task. Socket errors are counted and retried internally, with backoff.
     ///
     /// # Errors
-    /// `NotConnected` after [`close`](Self::close), and then only. Any other error is one of the transport itself: a
-    /// node asks again, and gives up when that goes on.
+    /// Returns `NotConnected` only after [`close`](Self::close). Any other error means that the transport itself
+    /// failed: the node retries, and gives up if the errors persist.
     fn recv_packets<'a>(&'a self, into: &'a mut Vec<InboundPacket>, max: usize) -> BoxFuture<'a, std::io::Result<()>>;
 
     /// Opens a stream to an address.
     ///
     /// # Errors
-    /// `TimedOut` at the deadline; `ConnectionRefused` when nobody listens; `NotConnected` after
-    /// [`close`](Self::close); otherwise what the system says.
+    /// Returns `TimedOut` at the deadline, `ConnectionRefused` if nothing listens at the address, `NotConnected` after
+    /// [`close`](Self::close), or any other error from the operating system.
     fn connect(&self, to: SocketAddr, deadline: Instant) -> BoxFuture<'_, std::io::Result<Box<dyn Stream>>>;
 
-    /// Waits for the next stream that another node opens, and says where it came from.
+    /// Waits for the next inbound stream and returns it with the peer's address.
     ///
-    /// The stream counts against [`Limits`] until it is dropped. A stream over a limit is closed at once and counted
-    /// as refused. Errors of the listening sockets are counted and retried inside, after 5 ms doubling to 1 s.
+    /// The stream counts against [`Limits`] until it is dropped. A stream that exceeds a limit is closed immediately
+    /// and counted as refused. Listener errors are counted and retried internally, with a backoff that doubles from 5
+    /// ms to 1 s.
     ///
     /// # Errors
-    /// As [`recv_packets`](Self::recv_packets).
+    /// The same as for [`recv_packets`](Self::recv_packets).
     fn accept(&self) -> BoxFuture<'_, std::io::Result<(Box<dyn Stream>, SocketAddr)>>;
 
-    /// Waits until every packet that was taken has left, or has failed to. At once where packets leave immediately.
+    /// Waits until every packet queued so far has been sent or has failed. Returns immediately if the transport has no
+    /// send queue.
     fn flush(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// Ends the transport: calls that wait, and all later ones, return an error of kind `NotConnected`.
+    /// Closes the transport. Pending and future calls return an error of kind `NotConnected`.
     ///
-    /// The port is free again as soon as the calls that were waiting have returned. Streams that are open stay open.
+    /// The port is released as soon as the pending calls have returned. Open streams stay open.
     fn close(&self);
 
-    /// Says at which addresses the members are, and how many at each: they may send more than strangers (see
-    /// [`Limits`]). A transport without such limits need not care.
+    /// Sets the IP addresses of the cluster members, which get higher rate limits than other sources (see [`Limits`]).
+    /// A transport without rate limits can ignore this call.
     fn set_members(&self, members: &Arc<MemberAddresses>) {
         let _ = members;
     }
 
-    /// What went through this transport so far.
+    /// Returns the traffic counters.
     fn counters(&self) -> &Counters;
 
-    /// What only a transport over TCP alone counts.
+    /// Returns the additional counters of a TCP-only transport, or `None` for other transports.
     fn tcp_counters(&self) -> Option<TcpCounterValues> {
         None
     }
 }
 
-/// A connection in both directions, with end of file when the other side closes.
+/// A bidirectional byte stream. Reads return EOF once the peer closes it.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + ?Sized> Stream for T {}
 
-/// A packet as it arrived.
+/// A received packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InboundPacket {
-    /// Who sent it, as the network says; anybody can forge this.
+    /// The sender's address. It is not authenticated and can be forged.
     pub from: SocketAddr,
-    /// The datagram, exactly. May be empty.
+    /// The unmodified payload. May be empty.
     pub bytes: Bytes,
 }
 
-/// What a transport lets others use up.
+/// Limits on the resources that peers can consume through a transport.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Limits {
-    /// Accepted streams that may be open at the same time. Default 128, as memberlist allows push/pulls.
+    /// Maximum number of open inbound streams. Default 128, the same as memberlist's limit on push/pulls.
     pub max_streams: usize,
-    /// Accepted streams that may be open at the same time from one IP address. Default 16: several nodes may share a
-    /// host, or an address behind which they are translated, and an exchange takes a moment only.
+    /// Maximum number of open inbound streams from one IP address. Default 16: exchanges are short, but several nodes
+    /// may share a host or a NAT address.
     pub max_streams_per_ip: usize,
-    /// How often packets may come from one source. What is over it is dropped and counted. Default
-    /// [`Rates::PACKETS`].
+    /// Rate limits for inbound packets. Excess packets are dropped and counted. Default [`Rates::PACKETS`].
     pub packets: Rates,
-    /// How often streams may be opened by one source. What is over it is closed and counted. Default
-    /// [`Rates::STREAMS`].
+    /// Rate limits for new inbound streams. Excess streams are closed and counted. Default [`Rates::STREAMS`].
     pub streams: Rates,
-    /// Whether the limits for one address or source hold for addresses of the loopback interface, from which nobody but
-    /// this host can send, and where many nodes may live. The limits in total always hold. Default false.
+    /// Whether the rate limits and `max_streams_per_ip` apply to loopback addresses. Default false, because only this
+    /// host can send from them and many nodes may share one. `max_streams` always applies.
     pub limit_loopback: bool,
-    /// Receive buffer to ask the system for, in bytes a UDP socket. Halved until the system accepts. Default 2 MiB.
+    /// Requested receive buffer size of each UDP socket, in bytes. It is halved until the operating system accepts it.
+    /// Default 2 MiB.
     pub receive_buffer: usize,
 }
 
@@ -189,21 +191,21 @@ impl Default for Limits {
     }
 }
 
-/// The error of every call on a transport that was closed.
+/// Returns the error for a call on a closed transport.
 fn closed_error() -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::NotConnected, "the transport is closed")
 }
 
-/// Refuses a packet that no datagram can hold, before any system call.
+/// Rejects a packet that is too large for a datagram, before any system call.
 fn check_packet_size(bytes: &[u8]) -> std::io::Result<()> {
     if bytes.len() > MAX_PACKET {
-        let text = format!("a packet of {} bytes is larger than a datagram ({MAX_PACKET})", bytes.len());
+        let text = format!("a packet of {} bytes exceeds the datagram limit of {MAX_PACKET} bytes", bytes.len());
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, text));
     }
     Ok(())
 }
 
-/// The address to use with a socket: IPv4-mapped IPv6 becomes IPv4, which is how it reaches an IPv4 socket.
+/// Converts an IPv4-mapped IPv6 address to IPv4, so that it can be used with an IPv4 socket.
 fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
         ip if ip == addr.ip() => addr,

@@ -1,4 +1,4 @@
-//! UDP and TCP on the same port number: what every memberlist node listens on.
+//! The standard memberlist transport: UDP and TCP on the same port number.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,7 +15,7 @@ use super::tcp::{self, TcpListeners};
 use super::udp::{self, UdpSockets};
 use super::{BoxFuture, InboundPacket, Limits, MemberAddresses, Stream, Transport, check_packet_size, closed_error};
 
-/// How many ports to try when any port will do: one is often free for TCP but not for UDP.
+/// Number of ports to try when binding port 0. A port that is free for TCP is often in use for UDP.
 const PORT_TRIES: usize = 10;
 
 /// A [`Transport`] over the network: UDP for packets and TCP for streams, on one port number.
@@ -24,7 +24,7 @@ const PORT_TRIES: usize = 10;
 #[derive(Debug)]
 pub struct NetTransport {
     addrs: Vec<SocketAddr>,
-    /// `None` once closed, so that the sockets go although somebody still holds the transport.
+    /// Set to `None` on close, which releases the sockets even if the transport itself is still referenced.
     sockets: RwLock<Option<Arc<Sockets>>>,
     closed: CloseSignal,
     counters: Counters,
@@ -39,11 +39,11 @@ struct Sockets {
 impl NetTransport {
     /// Binds UDP and TCP on every address, with the same port. Port 0 picks one that is free for all of them.
     ///
-    /// An address that appears twice is bound once. Packets are sent from the first address of the receiver's family.
+    /// Duplicate addresses are bound once. Packets are sent from the first address in the destination's address family.
     ///
     /// # Errors
-    /// [`BindError`]; nothing stays bound. A list without an address, and a call outside a tokio runtime, are errors
-    /// too.
+    /// Returns a [`BindError`] if an address cannot be bound, if `ips` is empty, or if called outside a tokio runtime.
+    /// No socket remains bound.
     pub fn bind(ips: &[IpAddr], port: u16, limits: Limits) -> Result<Self, BindError> {
         let first = ips.first().copied().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         if ips.is_empty() {
@@ -75,14 +75,15 @@ impl NetTransport {
         })
     }
 
-    /// Every address that is bound, in the order they were given.
+    /// Returns all bound addresses, in the order in which they were given.
     #[must_use]
     pub fn local_addrs(&self) -> &[SocketAddr] {
         &self.addrs
     }
 
-    /// Bytes of the smallest UDP receive buffer, as the system reports it; 0 once closed. Linux grants no more than
-    /// `net.core.rmem_max` without a word, so a value below [`Limits::receive_buffer`] deserves a log line.
+    /// Returns the size in bytes of the smallest UDP receive buffer, as reported by the operating system, or 0 once
+    /// closed. Linux silently caps the size at `net.core.rmem_max`, so a value below [`Limits::receive_buffer`] is
+    /// worth logging.
     #[must_use]
     pub fn receive_buffer(&self) -> usize {
         self.sockets().map_or(0, |sockets| sockets.udp.receive_buffer())
@@ -134,7 +135,7 @@ impl Transport for NetTransport {
     }
 
     fn set_members(&self, members: &Arc<MemberAddresses>) {
-        // A closed transport limits nothing any more.
+        // A closed transport has no limits to update.
         let Ok(sockets) = self.sockets() else { return };
         sockets.udp.sources.set_members(members);
         sockets.tcp.budget.sources.set_members(members);
@@ -171,7 +172,7 @@ fn bind_all(ips: &[IpAddr], port: u16, limits: &Limits) -> Result<Bound, BindErr
     Ok(bound)
 }
 
-/// Repeats an attempt to bind any port, as long as the port that came up is taken elsewhere.
+/// Retries `attempt`, up to `tries` times in total, while it fails because the assigned port is in use.
 fn retry_busy_ports<T>(tries: usize, mut attempt: impl FnMut() -> Result<T, BindError>) -> Result<T, BindError> {
     let mut left = tries;
     loop {

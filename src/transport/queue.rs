@@ -1,7 +1,7 @@
 //! A bounded queue of packets between the task that receives them and the actor that handles them.
 //!
-//! It exists because an actor's mailbox is neither bounded nor fair. When the actor falls behind, the *oldest* packet
-//! goes: gossip repeats itself, so new packets are worth more than old ones.
+//! An actor's mailbox is neither bounded nor fair, so packets use this queue instead. When the actor falls behind, the
+//! *oldest* packet is dropped: gossip is retransmitted, so new packets are more valuable than old ones.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::InboundPacket;
 
-/// A bounded queue of packets that drops, and counts, the oldest when it is full.
+/// A bounded packet queue. When it is full, it drops and counts the oldest packet.
 #[derive(Debug)]
 pub struct PacketQueue {
     capacity: usize,
@@ -28,23 +28,24 @@ struct Inner {
 }
 
 impl PacketQueue {
-    /// The default capacity, as deep as memberlist's hand-off queue: 1024 packets.
+    /// The default capacity: 1024 packets, the same as memberlist's handoff queue.
     pub const DEFAULT_CAPACITY: usize = 1024;
 
-    /// The bytes that all packets of a queue may have: 64 MiB, as many as that many of the largest datagrams have.
-    /// Packets over TCP can be larger than those.
+    /// The maximum total size of the queued packets: 64 MiB, enough for 1024 datagrams of maximum size. This limit
+    /// matters for packets over TCP, which can be larger.
     pub const MAX_BYTES: usize = 64 << 20;
 
-    /// A queue for at most `capacity` packets (at least 1), and [`MAX_BYTES`](Self::MAX_BYTES). Memory is taken as
-    /// packets come.
+    /// Creates a queue that holds at most `capacity` packets (minimum 1) and [`MAX_BYTES`](Self::MAX_BYTES) bytes.
+    /// Memory is allocated as packets arrive.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         Self { capacity: capacity.max(1), max_bytes: Self::MAX_BYTES, inner: Mutex::default(), changed: Notify::new() }
     }
 
-    /// Appends a packet, and returns the one that had to go for it: the oldest when the queue is full, or this very one
-    /// when the queue is closed. A large packet may push several out; the last of them is returned. What went is
-    /// counted in [`dropped`](Self::dropped).
+    /// Appends a packet and returns the packet that was dropped, if any.
+    ///
+    /// A full queue drops its oldest packet, and a closed queue drops the new one. If a large packet evicts several,
+    /// the last of them is returned. All are counted in [`dropped`](Self::dropped).
     pub fn push(&self, packet: InboundPacket) -> Option<InboundPacket> {
         let gone = {
             let mut inner = self.inner.lock();
@@ -69,21 +70,21 @@ impl PacketQueue {
         gone
     }
 
-    /// Waits for at least one packet, and takes those that are there, oldest first, at most `max` (at least 1).
+    /// Waits for at least one packet, then removes and returns up to `max`, oldest first. A `max` of 0 counts as 1.
     ///
-    /// An empty answer means that the queue is closed and drained. Cancel safe.
+    /// An empty result means that the queue is closed and drained. Cancel safe.
     pub async fn pop_batch(&self, max: usize) -> Vec<InboundPacket> {
         let mut batch = Vec::new();
         self.pop_into(&mut batch, max).await;
         batch
     }
 
-    /// Like [`pop_batch`](Self::pop_batch), but appends to a vector that can be used again, and returns how many.
+    /// Like [`pop_batch`](Self::pop_batch), but appends to a reusable vector and returns the number of packets added.
     pub async fn pop_into(&self, into: &mut Vec<InboundPacket>, max: usize) -> usize {
-        // Under a flood there is always a packet ready: without this a consumer would never let others run.
+        // Under a flood a packet is always ready, so without this the consumer would never yield.
         tokio::task::coop::consume_budget().await;
         loop {
-            // Made before looking, so that a push or a close between looking and waiting is not missed.
+            // Created before the check, so that a push or close between the check and the wait is not missed.
             let changed = self.changed.notified();
             {
                 let mut inner = self.inner.lock();
@@ -105,25 +106,25 @@ impl PacketQueue {
         }
     }
 
-    /// Takes no more packets, and wakes whoever waits. What is queued can still be popped.
+    /// Stops accepting packets and wakes all waiting consumers. Queued packets can still be popped.
     pub fn close(&self) {
         self.inner.lock().closed = true;
         self.changed.notify_waiters();
     }
 
-    /// Packets that wait in the queue.
+    /// Returns the number of queued packets.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner.lock().packets.len()
     }
 
-    /// Whether no packet waits in the queue.
+    /// Returns `true` if no packets are queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Packets that were dropped so far.
+    /// Returns the number of packets dropped so far.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.inner.lock().dropped

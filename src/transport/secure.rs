@@ -1,9 +1,9 @@
-//! What is put around a connection before anything is sent over it.
+//! A hook that wraps each connection in a security layer such as TLS.
 //!
-//! This room knows neither certificates nor who is told of them, so [`TcpTransport`](super::TcpTransport) is given a
-//! [`Secure`] by whoever binds it.
+//! The transport module does not handle certificates or report their problems, so the caller passes a [`Secure`] to
+//! [`TcpTransport`](super::TcpTransport).
 
-#![cfg_attr(not(feature = "tls"), allow(dead_code, reason = "nobody makes connections secure"))]
+#![cfg_attr(not(feature = "tls"), allow(dead_code, reason = "`Secure` is only implemented with TLS"))]
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,27 +12,26 @@ use tokio::time::Instant;
 
 use super::{BoxFuture, Stream};
 
-/// A connection that we opened.
+/// An outgoing connection.
 pub(crate) struct Dialed {
     pub(crate) stream: Box<dyn Stream>,
-    /// Whether the other side has said all that it has to say about us. If not, it may still refuse us while we write:
-    /// whoever has written should read, too.
+    /// Whether the peer has finished verifying this node. If not, it may still reject the connection during the write,
+    /// so the writer should read afterwards to see the result.
     pub(crate) settled: bool,
 }
 
-/// Makes connections secure.
+/// Performs the security handshake on new connections.
 pub(crate) trait Secure: Send + Sync + 'static {
-    /// The connection to an address, as everything is sent over it.
+    /// Secures an outgoing connection to `to`.
     ///
     /// # Errors
-    /// `TimedOut` at the deadline; a [`Refusal`] when one side does not want the other.
+    /// Returns `TimedOut` at the deadline, or a [`Refusal`] if either side rejects the other.
     fn dialed(&self, to: SocketAddr, stream: Box<dyn Stream>, deadline: Instant) -> BoxFuture<'_, io::Result<Dialed>>;
 
-    /// The connection from an address, as everything is read from it. `first` is its first byte, which is still to be
-    /// read.
+    /// Secures a connection accepted from `from`. `first` is its first byte, which was peeked and is still unread.
     ///
     /// # Errors
-    /// As [`dialed`](Self::dialed).
+    /// The same as for [`dialed`](Self::dialed).
     fn accepted(
         &self,
         from: SocketAddr,
@@ -42,24 +41,24 @@ pub(crate) trait Secure: Send + Sync + 'static {
     ) -> BoxFuture<'_, io::Result<Box<dyn Stream>>>;
 }
 
-/// One side does not want the other; in words, what is wrong and what to do. Found inside an [`io::Error`].
+/// One side rejected the other. The text describes the cause and the fix. Carried inside an [`io::Error`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Refusal(pub(crate) String);
 
 impl Refusal {
-    /// Whether that is what an error says.
+    /// Returns whether `error` wraps a `Refusal`.
     pub(crate) fn is(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|inner| inner.is::<Self>())
     }
 
-    /// The error of somebody who hung up without a word. That may mean a refusal, and may be one that had no room for
-    /// this connection or was just going: a next one tells.
+    /// Returns the error for a peer that closed the connection without giving a reason. The peer may have rejected this
+    /// node, reached a connection limit, or been shutting down. A second attempt can distinguish these.
     pub(crate) fn without_a_word(self) -> io::Error {
         io::Error::new(io::ErrorKind::ConnectionAborted, self)
     }
 
-    /// Whether that is what an error says.
+    /// Returns whether `error` was created by [`without_a_word`](Self::without_a_word).
     pub(crate) fn is_without_a_word(error: &io::Error) -> bool {
         Self::is(error) && error.kind() == io::ErrorKind::ConnectionAborted
     }

@@ -1,15 +1,16 @@
-//! How many packets and streams each source may send: token buckets for packets and for streams.
+//! Per-source rate limits for packets and streams, using token buckets.
 //!
-//! Members get buckets of their own, and large ones: what they say is why this node listens. Strangers get small ones,
-//! and all strangers together one more, so that a flood from forged addresses leaves the members' share alone. The
-//! table of strangers is bounded. A bucket that has filled up again is the same as a new one, so those are dropped for
-//! new sources; a source that finds no place shares one bucket with all others that find none. Nobody is thrown out of
-//! the table for somebody new, so a flood cannot wash out what is known about a source.
+//! Each member gets its own large bucket. Each non-member ("stranger") gets a small one, and all non-members also share
+//! one overall bucket, so a flood from forged addresses cannot use up the members' allowance.
 //!
-//! An IPv4 address is one source. So is an IPv6 network of 64 bits, which any of its hosts can fill with addresses;
-//! members in it keep their own. Ports do not count: a stranger has 65 536 of them. Addresses of the loopback interface
-//! are not limited unless [`Limits::limit_loopback`](super::Limits::limit_loopback) is set: nobody else can send from
-//! them, and many nodes of a test or a demonstration live there.
+//! The table of non-members is bounded. A bucket that has refilled is equivalent to a new one, so those are removed to
+//! make space. Sources that still do not fit share a single overflow bucket. A partly used bucket is never evicted, so
+//! a flood cannot reset a source's limit.
+//!
+//! A source is an IPv4 address or an IPv6 /64 network, because one host can use any address in its /64. Members in such
+//! a network keep their own buckets. Ports are ignored, because a sender can choose any of them. Loopback addresses are
+//! exempt unless [`Limits::limit_loopback`](super::Limits::limit_loopback) is set: only this host can send from them,
+//! and tests and demonstrations run many nodes there.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -19,41 +20,42 @@ use std::time::{Duration, Instant};
 use annulus_core::rate::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
-/// Strangers that have a bucket of their own. A flood from more addresses shares.
+/// Maximum number of non-members with their own bucket. Further sources share one.
 const MAX_STRANGERS: usize = 4096;
 
-/// Pause between two searches of the whole table for buckets that are full again.
+/// Minimum interval between scans of the table for refilled buckets.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
-/// The rates of one kind of event.
+/// Rate limits for one kind of inbound traffic.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Rates {
-    /// For a member; if several have the same IP address, for each of them.
+    /// The limit for each member. Members that share an IP address share the sum of their limits.
     pub member: Rate,
-    /// For one source that is no member.
+    /// The limit for each source that is not a cluster member.
     pub stranger: Rate,
-    /// For all sources together that are no members.
+    /// The combined limit for all sources that are not cluster members.
     pub strangers: Rate,
 }
 
 impl Rates {
-    /// Packets. A busy member sends some tens in a second to each other; one that writes to the store in a loop sends a
-    /// few for each write, some ten thousand.
+    /// The default limits for packets. A busy member sends each peer a few dozen packets per second. A member that
+    /// writes to the store in a loop sends a few per write, on the order of ten thousand per second.
     pub const PACKETS: Self = Self {
         member: Rate { per_second: 20_000.0, burst: 40_000 },
         stranger: Rate { per_second: 1_000.0, burst: 2_000 },
         strangers: Rate { per_second: 10_000.0, burst: 20_000 },
     };
 
-    /// Streams. A member opens one in some seconds, and a few more when packets are lost or broadcasts are large.
+    /// The default limits for streams. A member opens one every few seconds, and a few more when packets are lost or
+    /// broadcasts are large.
     pub const STREAMS: Self = Self {
         member: Rate { per_second: 50.0, burst: 250 },
         stranger: Rate { per_second: 20.0, burst: 100 },
         strangers: Rate { per_second: 1_000.0, burst: 2_000 },
     };
 
-    /// Connections that begin with a TLS handshake, also where each packet has one. A handshake takes a signature of
-    /// ours, which with an RSA key is a millisecond of processor time, so strangers get few.
+    /// The limits for TLS connections, including those that carry a single packet. Each handshake needs a local
+    /// signature, about 1 ms of CPU time with an RSA key, so the limits for non-members are low.
     pub(crate) const HANDSHAKES: Self = Self {
         member: Rate { per_second: 2_000.0, burst: 4_000 },
         stranger: Rate { per_second: 50.0, burst: 200 },
@@ -61,7 +63,7 @@ impl Rates {
     };
 }
 
-/// At which addresses the members are, and how many at each.
+/// The IP addresses of the cluster members, with the number of members at each.
 ///
 /// ```
 /// # use annulus::transport::MemberAddresses;
@@ -74,7 +76,7 @@ impl Rates {
 pub struct MemberAddresses(Box<[(IpAddr, u32)]>);
 
 impl MemberAddresses {
-    /// How many members have this address. The two forms of an IPv4 address are one.
+    /// Returns the number of members at `ip`. An IPv4 address and its IPv4-mapped IPv6 form are equivalent.
     #[must_use]
     pub fn count(&self, ip: IpAddr) -> u32 {
         let position = self.0.binary_search_by_key(&ip.to_canonical(), |(ip, _)| *ip);
@@ -83,7 +85,7 @@ impl MemberAddresses {
 }
 
 impl FromIterator<IpAddr> for MemberAddresses {
-    /// One item a member.
+    /// Collects one address per member.
     fn from_iter<I: IntoIterator<Item = IpAddr>>(members: I) -> Self {
         let mut counts: Vec<_> = members.into_iter().map(|ip| (ip.to_canonical(), 1)).collect();
         counts.sort_unstable();
@@ -96,7 +98,7 @@ impl FromIterator<IpAddr> for MemberAddresses {
     }
 }
 
-/// The buckets of one kind of event.
+/// The token buckets for one kind of inbound traffic.
 #[derive(Debug)]
 pub(super) struct Sources {
     rates: Rates,
@@ -107,10 +109,10 @@ pub(super) struct Sources {
 #[derive(Debug, Default)]
 struct Buckets {
     members: Arc<MemberAddresses>,
-    /// Of members that sent something lately. A full bucket is as good as none.
+    /// Buckets of recently active members. A missing bucket is equivalent to a full one.
     busy: HashMap<IpAddr, TokenBucket>,
     strangers: HashMap<IpAddr, TokenBucket>,
-    /// For strangers without a place in the table.
+    /// The overflow bucket for non-members that do not fit in the table.
     crowd: TokenBucket,
     all_strangers: TokenBucket,
     swept: Option<Instant>,
@@ -121,14 +123,14 @@ impl Sources {
         Self { rates, limit_loopback, buckets: Mutex::default() }
     }
 
-    /// Says who the members are.
+    /// Replaces the member addresses and drops the buckets of former members.
     pub(super) fn set_members(&self, members: &Arc<MemberAddresses>) {
         let mut buckets = self.buckets.lock();
         buckets.busy.retain(|ip, _| members.count(*ip) > 0);
         buckets.members = Arc::clone(members);
     }
 
-    /// Whether another event from this address is within the rates; if so, it is counted against them.
+    /// Returns whether one more packet or stream from `ip` is within the limits, and counts it if so.
     pub(super) fn allows(&self, now: Instant, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         if ip.is_loopback() && !self.limit_loopback {
@@ -153,7 +155,7 @@ impl Sources {
 }
 
 impl Buckets {
-    /// The bucket of a member. Before there would be more than there is room for, those that are full again go.
+    /// Returns a member's bucket. Removes refilled buckets before the map would have to grow.
     fn of_member(&mut self, now: Instant, ip: IpAddr, rate: Rate) -> &mut TokenBucket {
         if self.busy.len() == self.busy.capacity() && !self.busy.contains_key(&ip) {
             let members = &self.members;
@@ -162,7 +164,7 @@ impl Buckets {
         self.busy.entry(ip).or_default()
     }
 
-    /// Drops the buckets that are full again, if the table has no place left.
+    /// Removes refilled buckets if the table of non-members is full.
     fn make_room(&mut self, now: Instant, rate: Rate) {
         let recently = self.swept.is_some_and(|last| now.saturating_duration_since(last) < SWEEP_PAUSE);
         if self.strangers.len() >= MAX_STRANGERS && !recently {
@@ -172,7 +174,7 @@ impl Buckets {
     }
 }
 
-/// What counts as one source among strangers.
+/// Returns the rate-limit key of a non-member: its IPv4 address or its IPv6 /64 network.
 fn network_of(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => ip,
@@ -204,7 +206,7 @@ mod tests {
         Arc::new(ips.iter().map(|text| ip(text)).collect())
     }
 
-    /// How many of `tries` events at the same moment are allowed.
+    /// Returns how many of `tries` simultaneous events are allowed.
     fn allowed(sources: &Sources, now: Instant, from: IpAddr, tries: usize) -> usize {
         (0..tries).filter(|_| sources.allows(now, from)).count()
     }
@@ -254,7 +256,7 @@ mod tests {
             assert!(sources.allows(start + Duration::from_secs(1) * number, numbered(number % 1000)));
         }
         assert!(sources.buckets.lock().busy.len() < 10);
-        // All at once: each has its own.
+        // When all members send at once, each has its own bucket.
         let now = start + Duration::from_secs(100_000);
         for number in 0..1000 {
             assert_eq!(allowed(&sources, now, numbered(number), 1000), 100);

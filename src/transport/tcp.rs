@@ -17,7 +17,7 @@ use super::io::connect_by;
 use super::turns::{any, rotated};
 use super::{RETRY, Stream, canonical};
 
-/// Connections that the system completes ahead of our accepting them.
+/// Maximum number of established connections that the operating system queues for `accept`.
 const BACKLOG: i32 = 1024;
 
 /// One listener for each bound address.
@@ -25,11 +25,11 @@ const BACKLOG: i32 = 1024;
 pub(super) struct TcpListeners {
     listeners: Vec<TcpListener>,
     pub(super) budget: Arc<StreamBudget>,
-    /// Where the next accept starts looking, so that a flood on one listener does not starve the others.
+    /// The listener that the next accept polls first, so that a flood on one listener does not starve the others.
     turn: AtomicUsize,
 }
 
-/// Opens, binds and listens.
+/// Creates a listener bound to `addr`.
 pub(super) fn open(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(socket2::Protocol::TCP))?;
     if addr.is_ipv6() {
@@ -45,7 +45,7 @@ pub(super) fn open(addr: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Connects, until the deadline.
+/// Connects to `to`, failing at the deadline.
 pub(super) async fn connect(to: SocketAddr, deadline: Instant) -> io::Result<TcpStream> {
     let stream = connect_by(deadline, TcpStream::connect(canonical(to))).await?;
     // TCP can connect a socket to itself when the port of a dead local peer is handed out as the local port.
@@ -61,7 +61,7 @@ impl TcpListeners {
         Self { listeners, budget, turn: AtomicUsize::new(0) }
     }
 
-    /// The next stream that is within the limits.
+    /// Waits for the next stream that is within the limits.
     pub(super) async fn accept(&self, counters: &Counters) -> (Box<dyn Stream>, SocketAddr) {
         let mut backoff = RETRY;
         loop {
@@ -77,8 +77,8 @@ impl TcpListeners {
                 }
                 Err(error) => {
                     add(&counters.stream_errors, 1);
-                    // The peer gave up while it was queued: that is over with this one connection, while a lack of
-                    // file descriptors or memory is not.
+                    // A peer that gave up while queued affects only that connection. Other errors, such as a lack of
+                    // file descriptors or memory, persist and need a backoff.
                     if !is_of_the_peer(&error) {
                         tokio::time::sleep(backoff.next_pause()).await;
                     }
@@ -87,7 +87,7 @@ impl TcpListeners {
         }
     }
 
-    /// The next connection of any listener, for one task. It is not within the limits yet: see [`Self::admit`].
+    /// Polls all listeners for a connection. Only one task may call this. Apply the limits with [`Self::admit`].
     pub(super) fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
         let start = self.turn.fetch_add(1, Ordering::Relaxed);
         for listener in rotated(&self.listeners, start) {
@@ -98,7 +98,7 @@ impl TcpListeners {
         Poll::Pending
     }
 
-    /// Gives a connection a place within the limits, or closes it and counts that.
+    /// Reserves a slot for a connection. If a limit is reached, closes the connection and counts it as refused.
     pub(super) fn admit(
         &self,
         stream: TcpStream,
@@ -112,7 +112,7 @@ impl TcpListeners {
                 return None;
             }
         };
-        // Costs speed at worst, so a failure is no reason to refuse the stream.
+        // A failure only affects latency, so the stream is still accepted.
         let _ = stream.set_nodelay(true);
         Some(Accepted::new(stream, permit))
     }

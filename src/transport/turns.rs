@@ -1,15 +1,15 @@
-//! Several sockets used as one: each is first in its turn, and whichever is ready first is taken.
+//! Helpers for polling several sockets fairly.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
-/// All items, beginning at `start` (modulo their number) and going round.
+/// Iterates over all items once, starting at index `start` (modulo the length) and wrapping around.
 pub(super) fn rotated<T>(items: &[T], start: usize) -> impl Iterator<Item = &T> {
     items.iter().cycle().skip(start.checked_rem(items.len()).unwrap_or(0)).take(items.len())
 }
 
-/// Waits for the first of several futures; the others are dropped. Never ends when there are none.
+/// Waits for the first future to complete and drops the others. Never completes if `futures` is empty.
 pub(super) async fn any<F: Future>(futures: impl Iterator<Item = F>) -> F::Output {
     let mut futures: Vec<Pin<Box<F>>> = futures.map(Box::pin).collect();
     poll_fn(|cx| {

@@ -15,15 +15,15 @@ use super::sources::Sources;
 use super::turns::{any, rotated};
 use super::{InboundPacket, Limits, RETRY, canonical};
 
-/// No datagram is longer: the length field of UDP has 16 bits.
+/// The maximum datagram size: UDP's length field has 16 bits.
 const LARGEST_DATAGRAM: usize = 65_535;
 
-/// The smallest receive buffer worth asking for.
+/// The smallest receive buffer worth requesting.
 const LEAST_RECEIVE_BUFFER: usize = 64 * 1024;
 
 thread_local! {
-    /// Every datagram is received here and then copied, so that a small packet does not keep 64 KiB alive. Only
-    /// reserved, not filled: what no datagram reaches costs no memory.
+    /// Datagrams are received here and then copied, so that a small packet does not keep 64 KiB alive. The buffer is
+    /// not initialized, so pages that no datagram reaches use no memory.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(Vec::with_capacity(LARGEST_DATAGRAM));
 }
 
@@ -31,7 +31,7 @@ thread_local! {
 #[derive(Debug)]
 pub(super) struct UdpSockets {
     sockets: Vec<UdpSocket>,
-    /// Whether each of them is bound to an IPv4 address.
+    /// For each socket, whether it is bound to an IPv4 address.
     are_ipv4: Vec<bool>,
     /// Where the next batch starts, so that a flood on one socket does not starve the others.
     turn: AtomicUsize,
@@ -51,8 +51,8 @@ pub(super) fn open(addr: SocketAddr, limits: &Limits) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
-/// Asks for a receive buffer, and for half of it as long as the system refuses. Bursts (a join of many nodes) are
-/// lost with a small buffer, but a small buffer is no reason not to start.
+/// Requests a receive buffer of `wanted` bytes, halving the size until the operating system accepts it. A small buffer
+/// loses bursts, as when many nodes join, but should not prevent startup.
 fn ask_receive_buffer(wanted: usize, mut ask: impl FnMut(usize) -> io::Result<()>) {
     let mut size = wanted;
     while size >= LEAST_RECEIVE_BUFFER && ask(size).is_err() {
@@ -67,7 +67,7 @@ impl UdpSockets {
         Self { sockets, are_ipv4, turn: AtomicUsize::new(0), sources }
     }
 
-    /// Bytes of the smallest receive buffer, as the system reports it (Linux: twice what was asked for).
+    /// Returns the smallest receive buffer size reported by the operating system. Linux reports twice the request.
     pub(super) fn receive_buffer(&self) -> usize {
         let sizes = self.sockets.iter().map(|socket| SockRef::from(socket).recv_buffer_size().unwrap_or(0));
         sizes.min().unwrap_or(0)
@@ -79,7 +79,7 @@ impl UdpSockets {
         let place = self.are_ipv4.iter().position(|is_ipv4| *is_ipv4 == to.is_ipv4());
         let Some(socket) = place.and_then(|place| self.sockets.get(place)) else {
             let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
-            let text = format!("no {family} address is bound to send to {to} from");
+            let text = format!("cannot send to {to}: this node has not bound an {family} address");
             return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, text));
         };
         // Not `UdpSocket::try_send_to`: that refuses until the reactor has once seen the socket writable, so the
@@ -87,12 +87,12 @@ impl UdpSockets {
         SockRef::from(socket).send_to(bytes, &to.into()).map(drop)
     }
 
-    /// Waits for at least one packet, then takes those that are ready, at most `max`.
+    /// Waits for at least one packet, then appends up to `max` available packets to `into`.
     pub(super) async fn recv(&self, into: &mut Vec<InboundPacket>, max: usize, counters: &Counters) {
         let max = max.max(1);
         let mut backoff = RETRY;
         loop {
-            // Under a flood there is always a packet ready: without this the receiver would never let others run.
+            // Under a flood a packet is always ready, so without this the receiver would never yield.
             tokio::task::coop::consume_budget().await;
             match self.take_ready(into, max, counters) {
                 Ok(0) => {
@@ -109,7 +109,7 @@ impl UdpSockets {
         }
     }
 
-    /// Takes what is ready on all sockets. An error only when nothing else was there.
+    /// Reads the available packets from all sockets. Returns an error only if no packet was read.
     fn take_ready(&self, into: &mut Vec<InboundPacket>, max: usize, counters: &Counters) -> io::Result<usize> {
         BUFFER.with_borrow_mut(|buffer| self.take_ready_through(buffer, into, max, counters))
     }
@@ -125,7 +125,7 @@ impl UdpSockets {
         let now = Instant::now().into_std();
         let mut failed = Ok(0);
         for socket in rotated(&self.sockets, self.turn.fetch_add(1, Ordering::Relaxed)) {
-            // What is dropped costs time as well: then others get their turn, too.
+            // Dropping rate-limited packets also takes time, so bound their number to let other tasks run.
             while taken < max && over_rate < 4 * max {
                 buffer.clear();
                 match socket.try_recv_buf_from(buffer) {

@@ -1,63 +1,62 @@
-//! How contacting an address ended, and why.
+//! The outcome of contacting an address.
 //!
-//! A node that reaches none of its seeds, or the wrong cluster, looks like any other from outside: it is alive, and it
-//! is alone. What the other side did instead of answering is all that is known about the cause, so it is kept apart
-//! by kind on its way to the operator.
+//! A node that cannot reach its seeds, or reaches the wrong cluster, simply appears to be alive and alone. The way in
+//! which the contact failed is the only clue to the cause, so failures are classified and reported to the operator.
 
 use std::fmt;
 
 use crate::wire::WireError;
 
-/// How contacting an address, as a seed or as a member that was lost, ended.
+/// The outcome of contacting a seed or a failed member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contact {
-    /// It answered, and what it said was taken over.
+    /// The peer responded, and its state was merged.
     Answered,
-    /// That was this node itself.
+    /// The address belongs to this node.
     Ourselves,
-    /// It did not, or what it said was refused.
+    /// The peer did not respond, or its response was rejected.
     Failed(ContactError),
 }
 
-/// Why an address could not be contacted, or its answer not be used.
+/// Why an address could not be contacted, or why its response was unusable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContactError {
-    /// What kind of failure.
+    /// The category of the failure.
     pub kind: ContactErrorKind,
-    /// What happened, in words, without the address.
+    /// A human-readable description, without the address.
     pub text: String,
 }
 
-/// What kind of failure a [`ContactError`] is, as far as the other side shows it.
+/// The category of a [`ContactError`], as far as it can be inferred from the peer's behavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ContactErrorKind {
-    /// Nobody listens there.
+    /// The connection was refused: nothing listens at the address.
     Refused,
-    /// The network has no way there.
+    /// There is no network route to the address.
     Unreachable,
-    /// Nothing came in time.
+    /// No response arrived in time.
     Timeout,
-    /// It took the connection and closed it without an answer: what members do with a label that is not theirs.
+    /// The peer accepted the connection and closed it without a response, as members do on a label mismatch.
     Closed,
-    /// Its answer has a label that is not accepted here.
+    /// The response has a label that this node does not accept.
     Label,
-    /// One of both does not encrypt, or has other keys.
+    /// Only one side uses encryption, or the keys differ.
     Keys,
-    /// One of both wants TLS and the other has none, or does not accept its certificate.
+    /// Only one side uses TLS, or one side rejected the other's certificate.
     Tls,
-    /// Its versions exclude ours, or ours its.
+    /// The protocol versions are incompatible.
     Versions,
-    /// It answered that it refuses what it was sent.
+    /// The peer responded with an error.
     Rejected,
-    /// It answered something that is no message of the protocol, or not the one that was expected.
+    /// The response is not a valid protocol message, or not the expected one.
     Unreadable,
-    /// Anything else, such as a failure of this node's own.
+    /// Any other failure, such as a local one.
     Other,
 }
 
 impl ContactErrorKind {
-    /// A short, stable name for status and scripts.
+    /// Returns a short, stable name for status output and scripts.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -77,29 +76,30 @@ impl ContactErrorKind {
 }
 
 impl ContactError {
-    /// A failure of this kind.
+    /// Creates an error from a category and a description.
     #[must_use]
     pub fn new(kind: ContactErrorKind, text: impl Into<String>) -> Self {
         Self { kind, text: text.into() }
     }
 
-    /// The other side took the connection and closed it without an answer.
+    /// Returns the error for a peer that accepted the connection and closed it without a response.
     #[must_use]
     pub fn closed() -> Self {
-        Self::new(ContactErrorKind::Closed, "it closed the connection without an answer")
+        Self::new(ContactErrorKind::Closed, "the peer closed the connection without an answer")
     }
 
-    /// The peer says why it refused what it was sent. Members of every make name encryption where that is why.
+    /// Classifies a peer's error response by its text. Every implementation mentions encryption or keys when those are
+    /// the cause, so the texts of [`WireError`] must keep doing so.
     pub(super) fn rejected(words: &str) -> Self {
         let lower = words.to_lowercase();
         let keys = ["crypt", "key"].iter().any(|word| lower.contains(word));
         let kind = if keys { ContactErrorKind::Keys } else { ContactErrorKind::Rejected };
-        Self::new(kind, format!("the peer refused: {words}"))
+        Self::new(kind, format!("the peer refused the request: {words}"))
     }
 }
 
 impl From<&WireError> for ContactErrorKind {
-    /// The kind of failure when an answer could not be read.
+    /// Classifies a response that could not be decoded.
     fn from(error: &WireError) -> Self {
         match error {
             WireError::WrongLabel { .. } | WireError::EmptyLabel => Self::Label,
@@ -109,7 +109,7 @@ impl From<&WireError> for ContactErrorKind {
     }
 }
 
-/// A failure of unknown kind.
+/// Creates an error of kind [`ContactErrorKind::Other`].
 impl From<String> for ContactError {
     fn from(text: String) -> Self {
         Self::new(ContactErrorKind::Other, text)

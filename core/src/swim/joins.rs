@@ -1,7 +1,7 @@
-//! Coming: a join contacts seeds, three at a time, until three have answered, or as many as are wanted. Each answer
-//! holds the whole membership.
+//! Joining a cluster. A join contacts three seeds at a time until `join_answers` of them (default 3) have responded.
+//! Each response contains the full membership.
 //!
-//! Source: memberlist v0.6.0, memberlist.go, `Join`, which contacts all of them, one after the other.
+//! Source: memberlist v0.6.0, memberlist.go, `Join`, which contacts all seeds sequentially.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -16,10 +16,10 @@ use super::contact::{Contact, ContactError};
 use super::shared::Shared;
 use super::timers::Timer;
 
-/// The pause before a seed is asked again that has too many guests: up to this, and each time half as much more.
+/// Maximum delay before the first retry of a busy seed. It grows by 50% with each retry.
 const COME_AGAIN: Duration = Duration::from_millis(60);
 
-/// How often a join asks again, over all seeds: some five seconds long.
+/// Maximum retries of busy seeds per join, across all seeds. They take about five seconds in total.
 const MOST_AGAIN: u32 = 10;
 
 /// Joins in progress, by the id that the caller chose.
@@ -33,13 +33,13 @@ struct Join {
     waiting: VecDeque<SocketAddr>,
     in_flight: usize,
     joined: usize,
-    /// How often it was told to come again.
+    /// Number of retries of busy seeds so far.
     again: u32,
     errors: Vec<String>,
 }
 
 impl Joins {
-    /// Begins a join. [`next`](Self::next) says whom to contact.
+    /// Starts a join. [`next`](Self::next) returns the seeds to contact.
     pub(super) fn begin(&mut self, id: u64, mut seeds: Vec<SocketAddr>, shared: &mut Shared) {
         let mut join = Join::default();
         if shared.is_leaving {
@@ -54,7 +54,7 @@ impl Joins {
         self.by_id.insert(id, join);
     }
 
-    /// Whom a join contacts now. When nobody is left, it is done, and reports so.
+    /// Returns the seeds to contact now. Emits [`Output::JoinDone`] when none are left or in flight.
     pub(super) fn next(&mut self, id: u64, shared: &mut Shared) -> Vec<SocketAddr> {
         let Some(join) = self.by_id.get_mut(&id) else { return Vec::new() };
         if join.joined >= shared.config.join_answers.max(1) || shared.is_leaving {
@@ -71,12 +71,12 @@ impl Joins {
         next
     }
 
-    /// A seed has too many guests, and is to be asked again in a moment: [`Timer::JoinAgain`]. Returns how the contact
-    /// ended when it was so too often.
+    /// Schedules [`Timer::JoinAgain`] to retry a busy seed. Returns a failure instead if the retries are used up or
+    /// this node is leaving.
     pub(super) fn come_again(&mut self, now: Instant, id: u64, to: SocketAddr, shared: &mut Shared) -> Option<Contact> {
         let join = self.by_id.get_mut(&id)?;
         if join.again == MOST_AGAIN || shared.is_leaving {
-            return Some(Contact::Failed(ContactError::from("too many join it at once".to_owned())));
+            return Some(Contact::Failed(ContactError::from("the peer is busy with too many joins".to_owned())));
         }
         let longest = COME_AGAIN.mul_f64(1.5_f64.powi(join.again as i32));
         join.again += 1;
@@ -85,13 +85,13 @@ impl Joins {
         None
     }
 
-    /// Contacting a seed ended.
+    /// Records the outcome of contacting a seed.
     pub(super) fn contacted(&mut self, id: u64, to: SocketAddr, contact: Contact) {
         let Some(join) = self.by_id.get_mut(&id) else { return };
         join.in_flight -= 1;
         match contact {
             Contact::Answered => join.joined += 1,
-            // Neither a success nor a fault: seed lists are the same on all nodes.
+            // Neither a success nor an error: all nodes usually share one seed list.
             Contact::Ourselves => {}
             Contact::Failed(error) => join.errors.push(format!("{to}: {error}")),
         }

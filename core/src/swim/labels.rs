@@ -1,4 +1,4 @@
-//! Labels as they come in: which one each address sends, and which foreign ones arrive.
+//! Tracks the labels of inbound traffic: the label that each address sends, and counts of rejected labels.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,14 +10,14 @@ use super::shared::Shared;
 use super::table::MemberTable;
 use crate::wire::Label;
 
-/// Most foreign labels that are counted one by one; what comes under further ones is counted together.
+/// Maximum number of rejected labels that are counted individually. Further labels share one counter.
 pub const MAX_FOREIGN_LABELS: usize = 32;
 
-/// Sources that may send a label and are not members, before they are forgotten: joining nodes, and strangers.
+/// Maximum number of non-member addresses (joining nodes and unknown peers) whose labels are remembered.
 const MAX_STRANGERS: usize = 256;
 
-/// How often packets and streams came under labels that this node does not accept: traffic of another cluster, or of
-/// members that were forgotten in a rollout.
+/// Counts of packets and streams with labels that this node does not accept. They come from another cluster, or from
+/// members that a label rollout missed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForeignLabels {
     counts: BTreeMap<Label, u64>,
@@ -25,7 +25,7 @@ pub struct ForeignLabels {
 }
 
 impl ForeignLabels {
-    /// Counts one that came under this label. [`Label::NONE`] stands for no label at all.
+    /// Counts one packet or stream with this label. [`Label::NONE`] stands for unlabeled traffic.
     pub fn count(&mut self, label: &Label) {
         self.add(label, 1);
     }
@@ -40,7 +40,7 @@ impl ForeignLabels {
         }
     }
 
-    /// Adds what was counted elsewhere.
+    /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &Self) {
         for (label, count) in &other.counts {
             self.add(label, *count);
@@ -48,19 +48,19 @@ impl ForeignLabels {
         self.others += other.others;
     }
 
-    /// The labels, at most [`MAX_FOREIGN_LABELS`], and how often they came.
+    /// Iterates over the labels and their counts. At most 32 labels are counted individually.
     pub fn iter(&self) -> impl Iterator<Item = (&Label, u64)> {
         self.counts.iter().map(|(label, count)| (label, *count))
     }
 
-    /// How often something came under a label that is not among these.
+    /// Returns the combined count for the labels that are not counted individually.
     #[must_use]
     pub fn others(&self) -> u64 {
         self.others
     }
 }
 
-/// What is known of labels from outside.
+/// The labels seen on inbound traffic.
 #[derive(Debug, Default)]
 pub(super) struct Labels {
     foreign: ForeignLabels,
@@ -69,34 +69,34 @@ pub(super) struct Labels {
 }
 
 impl Labels {
-    /// Which label each address sent last.
+    /// Returns the label that each address sent last.
     pub(super) fn heard(&self) -> &Arc<HeardLabels> {
         &self.heard
     }
 
-    /// Packets and answers under labels that are not accepted.
+    /// Returns the counts of packets and responses with rejected labels.
     pub(super) fn foreign(&self) -> &ForeignLabels {
         &self.foreign
     }
 
-    /// A number that grows with every change of both.
+    /// Returns a counter that increases whenever `heard` or `foreign` changes.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Something came under a label that is not accepted.
+    /// Counts a message with a rejected label.
     pub(super) fn refused(&mut self, label: &Label) {
         self.foreign.count(label);
         self.changes += 1;
     }
 
-    /// A packet came from this address under this label, accepted or not.
+    /// Records the label of a packet from `from`, whether or not the label is accepted.
     pub(super) fn heard_from(&mut self, from: SocketAddr, label: &Label, members: &MemberTable) {
         if self.heard.of(from) == Some(label) {
             return;
         }
         let heard = Arc::make_mut(&mut self.heard);
-        // Strangers who make up labels must not use up the numbers that members need for theirs.
+        // Non-members that invent labels must not use up the label indexes that members need.
         if heard.len() >= members.len() + MAX_STRANGERS || heard.has_no_number_for(label) {
             heard.keep(members.iter().filter_map(|member| member.socket_addr()));
         }
@@ -104,16 +104,16 @@ impl Labels {
         self.changes += 1;
     }
 
-    /// Whether the answer to a push/pull, which names its label, comes from our cluster. A node that accepts any label
-    /// answers whoever asks.
+    /// Checks the label in a push/pull response. This is necessary because a node that accepts any label also responds
+    /// to other clusters.
     ///
     /// # Errors
     ///
-    /// That it does not.
+    /// Fails if this node does not accept the label.
     pub(super) fn check_answer(&mut self, label: Option<&Label>, shared: &mut Shared) -> Result<(), ContactError> {
         let Some(label) = label.filter(|label| !shared.config.packet.accepts(label)) else { return Ok(()) };
         self.refused(label);
         shared.effects.stats.refuse_message("label_mismatch");
-        Err(ContactError::new(ContactErrorKind::Label, format!("it has another label, {label}")))
+        Err(ContactError::new(ContactErrorKind::Label, format!("the peer has a different label, {label}")))
     }
 }

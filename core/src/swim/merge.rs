@@ -1,10 +1,10 @@
-//! Taking over what a peer said in a push/pull.
+//! Merging the member list that a peer sent in a push/pull.
 //!
-//! Each entry is merged as if it had come by gossip, with one exception: what the peer holds against a member is not
-//! taken over as it stands. Death is only a reason to suspect, so that the member can refute.
+//! Each entry is merged as if it had arrived by gossip, with one exception: a member that the peer considers dead only
+//! becomes a suspect, so that it can refute.
 //!
 //! Sources: memberlist v0.6.0, net.go, `mergeRemoteState`; state.go, `mergeState` and `verifyProtocol`. The latter
-//! refuses the whole exchange for one bad entry; here that entry is skipped, unless it is the peer's own.
+//! rejects the whole exchange for one bad entry. Annulus skips that entry, unless it is the peer's own.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,25 +15,27 @@ use super::rules::MemberMessage;
 use super::shared::Shared;
 use crate::wire::message::{Alive, Dead, MemberState, NodeName, PushNode, PushPull, StreamMessage, Suspect};
 
-/// The state in the answer to a push/pull of ours.
+/// Extracts the peer's state from the response to a push/pull.
 ///
 /// # Errors
 ///
-/// Why there is none.
+/// Fails if the exchange failed or the response is not a push/pull.
 pub(super) fn state_in(answer: Result<Option<StreamMessage>, ContactError>) -> Result<PushPull, ContactError> {
     match answer? {
         Some(StreamMessage::PushPull(remote)) => Ok(remote),
         Some(StreamMessage::Error(error)) => Err(ContactError::rejected(&error)),
-        Some(_) => Err(ContactError::new(ContactErrorKind::Unreadable, "the peer answered something else")),
+        Some(_) => {
+            Err(ContactError::new(ContactErrorKind::Unreadable, "the peer responded with an unexpected message type"))
+        }
         None => Err(ContactError::closed()),
     }
 }
 
-/// Whether a peer can understand us, and we it. `peer` is its own entry, if we can tell which one that is.
+/// Checks that the peer's protocol versions are compatible. `peer` is the peer's own entry, if it can be identified.
 ///
 /// # Errors
 ///
-/// That it cannot. Then nothing that it says is used.
+/// Fails if the versions are incompatible. None of the peer's state may then be merged.
 pub(super) fn check_versions(peer: Option<&PushNode>, shared: &mut Shared) -> Result<(), ContactError> {
     let Some(PushNode { name, vsn, .. }) = peer else { return Ok(()) };
     let ours = shared.config.vsn();
@@ -41,18 +43,19 @@ pub(super) fn check_versions(peer: Option<&PushNode>, shared: &mut Shared) -> Re
         return Ok(());
     }
     shared.effects.stats.merges_refused += 1;
-    let text = format!("{name} speaks incompatible versions {vsn:?}; ours are {ours:?}");
+    let text = format!("{name} has incompatible versions {vsn:?}; this node has {ours:?}");
     Err(ContactError::new(ContactErrorKind::Versions, text))
 }
 
-/// Whether this node exchanged state with itself. Every node lists itself, so a list of nobody but us is our own.
+/// Returns whether this node exchanged state with itself. Every node lists itself, so a list that contains only this
+/// node must be its own.
 pub(super) fn is_our_own(remote: &PushPull, shared: &Shared) -> bool {
     let is_own = |node: &PushNode| shared.is_self(&node.name) && is_at(node, shared.local.addr);
     !remote.nodes.is_empty() && remote.nodes.iter().all(is_own)
 }
 
-/// What one entry says about a member, as a message; `None` when its state is unknown. Suspicions become those of this
-/// node, `own`.
+/// Converts a push/pull entry to a message, or returns `None` if its state is unknown. Suspicions are attributed to
+/// this node, `own`.
 pub(super) fn message_of(node: PushNode, via: Via, own: &NodeName) -> Option<MemberMessage> {
     let PushNode { name, addr, port, meta, incarnation, state, vsn } = node;
     Some(match state? {
@@ -64,12 +67,13 @@ pub(super) fn message_of(node: PushNode, via: Via, own: &NodeName) -> Option<Mem
     })
 }
 
-/// Whether a node says that it is reached at this address.
+/// Returns whether `node` advertises the address `addr`.
 pub(super) fn is_at(node: &PushNode, addr: SocketAddr) -> bool {
     node.port == addr.port() && node.addr.to_ip() == Some(addr.ip().to_canonical())
 }
 
-/// The only live node with this address: the dialer of a stream, whose port says nothing, if it is alone on its host.
+/// Returns the alive node at `ip` if there is exactly one. This identifies the dialer of a stream, whose source port is
+/// arbitrary.
 pub(super) fn sole_node_at(nodes: &[PushNode], ip: IpAddr) -> Option<&PushNode> {
     let ip = ip.to_canonical();
     let mut found = nodes.iter().filter(|node| node.state == Some(MemberState::Alive) && node.addr.to_ip() == Some(ip));

@@ -1,7 +1,7 @@
-//! What goes to which machine, and in which order.
+//! Dispatches inputs and timers to the state machines.
 //!
-//! The machines do not know each other. What one of them finds out it returns, and here it is passed to those whom it
-//! concerns. [`Swim::handle`] says in which order things happen; the functions below it say who does them.
+//! The machines do not reference each other. Each returns its results, and this module passes them to the others.
+//! [`Swim::handle`] defines the order of the steps, and the functions below it select the machines.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -22,13 +22,13 @@ use crate::wire::message::{Ack, Message, PushPull, StreamMessage};
 use crate::wire::{Label, WireError, decode_packet};
 
 impl Swim {
-    /// Takes what happened, then does whatever is due at `now`. In this order:
+    /// Processes `input`, then all work that is due at `now`, in this order:
     ///
-    /// 1. The input. It comes first: an ack that waited while this process was held up still counts.
-    /// 2. The timers that are due, the oldest first.
-    /// 3. Whoever noticed that our zone has lost its last bridge asks other zones what is new.
-    /// 4. Gossip wakes up if a broadcast waits, whoever queued it.
-    /// 5. A leave is over if its goodbye was sent often enough, by whatever was done before.
+    /// 1. The input. It comes first so that an ack that was queued while the process was suspended still counts.
+    /// 2. The due timers, oldest first.
+    /// 3. State exchanges with other zones, if the local zone has lost its last bridge.
+    /// 4. Scheduling of the next gossip round, if any broadcast is queued.
+    /// 5. Completion of a pending leave, if the leave message has been sent often enough.
     pub fn handle(&mut self, now: Now, input: Input) {
         let now = now.mono;
         self.on_input(now, input);
@@ -59,7 +59,7 @@ impl Swim {
             Input::SetSeeds(seeds) => self.rejoin.set_seeds(now, seeds, shared),
             Input::Leave => self.on_leave(now),
             Input::Broadcast(broadcast) => {
-                // Heartbeats come all the time, and who misses one hears the next.
+                // Heartbeats need no early round: they are frequent, and a member that misses one gets the next.
                 let is_news = broadcast.beats.is_empty() && !broadcast.local;
                 shared.broadcast_user(broadcast);
                 if is_news {
@@ -106,7 +106,8 @@ impl Swim {
             }
             Timer::Exchange(exchange) => {
                 if let Some(dialed) = self.push_pulls.timeout_due(exchange, shared) {
-                    let error = ContactError::new(ContactErrorKind::Timeout, "no answer in time");
+                    let error =
+                        ContactError::new(ContactErrorKind::Timeout, "timed out waiting for the peer's response");
                     self.on_push_pull_end(now, dialed, Contact::Failed(error));
                 }
             }
@@ -138,8 +139,7 @@ impl Swim {
             self.labels.refused(got);
             self.labels.heard_from(from, got, &self.shared.members);
         }
-        // Whoever sent this seems to belong to another cluster, or to be a member whose configuration differs from
-        // ours.
+        // The sender probably belongs to another cluster, or is a member with a different configuration.
         if matches!((&error).into(), ContactErrorKind::Label | ContactErrorKind::Keys) {
             self.shared.effects.push(Output::Stranger { from, error });
         }
@@ -158,7 +158,7 @@ impl Swim {
         }
     }
 
-    /// Three machines send pings. No two use the same number, so one of them at most knows this one.
+    /// Routes an ack. Three machines send pings, but they share one sequence, so at most one recognizes the number.
     fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack) {
         let shared = &mut self.shared;
         if !self.probing.ack(now, from, ack, shared) && !self.responder.ack(ack.seq_no, shared) {
@@ -174,7 +174,7 @@ impl Swim {
 
     // Members
 
-    /// Nobody answered a probe, perhaps. The suspicion comes before the next ping, which then carries it.
+    /// Ends a probe. Any suspicion is applied before the next ping, so that the ping can carry it.
     fn on_probe_end(&mut self, now: Instant, seq_no: u32) {
         if let Some(suspect) = self.probing.end_due(now, seq_no, &mut self.shared) {
             self.apply(now, MemberMessage::Suspect(suspect));
@@ -187,8 +187,8 @@ impl Swim {
         self.on_change(now, change);
     }
 
-    /// Reports who came and who went to the machines that remember members by name. A node that has lost its last
-    /// companion looks for others soon.
+    /// Passes a membership change to the machines that track members by name. If the last live peer is gone, schedules
+    /// an early rejoin.
     fn on_change(&mut self, now: Instant, change: Option<MemberChange>) {
         let shared = &mut self.shared;
         let gone = match change {
@@ -231,7 +231,7 @@ impl Swim {
                 if accepted && in_short {
                     self.on_user_state(now, exchange, IN_SHORT);
                 }
-                // The answer waits for the application's state.
+                // The response is sent once the application's state is available.
                 return;
             }
             StreamMessage::Ping(ping) => self.responder.stream_ping(&ping, &label, &mut self.shared),
@@ -259,8 +259,8 @@ impl Swim {
         let Some(dialed) = self.push_pulls.ended(exchange) else { return };
         let before = self.shared.own_incarnation();
         let contact = match merge::state_in(result) {
-            // The seed has too many guests. It is not taken for a member yet, or this node would be no newcomer when it
-            // comes again.
+            // The seed is busy with other joins. Do not add it as a member yet, or it would not treat this node as a
+            // newcomer on the retry.
             Ok(remote)
                 if dialed.purpose.is_join()
                     && remote.user_state == IN_SHORT
@@ -273,7 +273,9 @@ impl Swim {
                         Some(contact) => contact,
                         None => return,
                     },
-                    (Ok(()), _) => Contact::Failed(ContactError::from("too many join it at once".to_owned())),
+                    (Ok(()), _) => {
+                        Contact::Failed(ContactError::from("the peer is busy with too many joins".to_owned()))
+                    }
                 }
             }
             Ok(remote) => self.merge_answer(now, dialed, remote),
@@ -281,7 +283,8 @@ impl Swim {
         };
         let has_refuted = self.shared.own_incarnation() != before;
         if dialed.purpose.is_join() && contact == Contact::Answered && has_refuted {
-            // The peer holds something against us. We refuted, but those who think us dead may never gossip with us.
+            // The merge made this node refute. Send the refutation directly, because members that consider this node
+            // dead may never gossip with it.
             self.contact(now, [dialed.to], Purpose::Periodic);
         }
         self.on_push_pull_end(now, dialed, contact);
@@ -291,7 +294,7 @@ impl Swim {
         let accepted = self.push_pulls.user_state(exchange, user_state, &mut self.shared);
         let Some(AcceptedPushPull { from, remote, .. }) = accepted else { return };
         let peer = merge::sole_node_at(&remote.nodes, from.ip());
-        // The peer has its answer, and does not learn that its state is refused. That is counted.
+        // The response is already sent, so the peer does not learn if its state is rejected. That is only counted.
         if merge::check_versions(peer, &mut self.shared).is_ok() {
             self.merge(now, remote, Via::Request);
         }
@@ -303,12 +306,12 @@ impl Swim {
         if let Err(error) = label.and_then(|()| merge::check_versions(peer, &mut self.shared)) {
             return Contact::Failed(error);
         }
-        // A zone hears of others through its bridge only.
+        // A zone learns about other zones only through its bridge.
         let is_news = self.shared.is_bridge() || self.catch_up.is_news_to_others(dialed.purpose);
         self.merge(now, remote, Via::Answer { is_news })
     }
 
-    /// Takes over what a peer says: first about the members, then about the application's state.
+    /// Merges a peer's state: first the members, then the application's state.
     fn merge(&mut self, now: Instant, remote: PushPull, via: Via) -> Contact {
         if merge::is_our_own(&remote, &self.shared) {
             return Contact::Ourselves;
@@ -326,9 +329,9 @@ impl Swim {
         Contact::Answered
     }
 
-    // Coming and going
+    // Joining and leaving
 
-    /// Begins a push/pull with each of these.
+    /// Starts a push/pull with each target.
     fn contact(&mut self, now: Instant, targets: impl IntoIterator<Item = SocketAddr>, purpose: Purpose) {
         for to in targets {
             self.push_pulls.begin(now, to, purpose, &mut self.shared);
@@ -340,7 +343,7 @@ impl Swim {
         self.contact(now, targets, Purpose::Join(id));
     }
 
-    /// A push/pull of ours ended: whoever began it goes on.
+    /// Reports the end of an outgoing push/pull to the machine that started it.
     fn on_push_pull_end(&mut self, now: Instant, dialed: DialedPushPull, contact: Contact) {
         let DialedPushPull { to, purpose } = dialed;
         let has_failed = matches!(contact, Contact::Failed(_));
@@ -362,7 +365,7 @@ impl Swim {
         }
     }
 
-    /// This node leaves: it contacts nobody new, declares itself dead, and sends that to the first members at once.
+    /// Starts leaving: cancels unsent exchanges, marks this node as left, and gossips the leave message immediately.
     fn on_leave(&mut self, now: Instant) {
         if !self.leave.begin(&mut self.shared) {
             return;
@@ -378,7 +381,7 @@ impl Swim {
         gossip(now, &mut self.shared);
     }
 
-    /// The core before this one had begun to leave: the goodbye is said again, as nobody knows who heard it.
+    /// Repeats the leave message after a restart of the core, because it is unknown which members received it.
     pub(super) fn leave_again(&mut self, now: Instant) {
         self.leave.begin(&mut self.shared);
         if let Some(goodbye) = self.shared.goodbye() {

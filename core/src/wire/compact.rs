@@ -1,132 +1,134 @@
-//! What nodes of ours say among themselves, in few bytes: heartbeats, and comparisons of what they hold.
+//! The compact encoding: Annulus-only messages for heartbeats and state comparison.
 //!
-//! It travels as a message of the application, so every transport, label and key takes it as it is. It is for members
-//! that announced that they understand it ([`Trailer`](crate::swim::Trailer)) and for nobody else: dskit would take it
-//! for a protobuf and count it as invalid, as none begins with [`FIRST`].
+//! They travel as user messages, so they work with every transport, label and key. They are sent only to members that
+//! advertise support in their [`Trailer`](crate::swim::Trailer). dskit would parse one as protobuf and count it as
+//! invalid, because no protobuf message starts with [`FIRST`].
 //!
-//! All numbers are little-endian. An entry of a value is named by its **print**: 64 bits of a hash of the key, the
-//! entry's name and all that is in it but its date. So a print says who and what at once, and whoever knows it knows
-//! the entry.
+//! All numbers are little-endian. An entry of a value is identified by its **fingerprint** (`print` in the code): a
+//! 64-bit hash of the key, the entry's name and all of its content except the timestamp. A node that knows the
+//! fingerprint therefore already has the entry's content.
 //!
-//! | message | after [`FIRST`], the kind, and the sender's name behind its length |
+//! Every message starts with [`FIRST`], the kind, and the length-prefixed name of the sender.
+//!
+//! | kind | body |
 //! |---|---|
-//! | 1 beats | a date, then for each entry its print, and its date as a difference to that one (varint, zigzag) |
-//! | 2 ask | prints, 8 bytes each |
-//! | 3 tell | 1 if it is an answer, else 0; then pairs as in the state of a push/pull |
-//! | 4 compare | the sum of all prints; then as beats |
-//! | 5 sketch | symbols: sum 8 bytes, check 4 bytes, count (varint, zigzag) |
-//! | 6 larger | how many symbols are wanted, 4 bytes |
-//! | 7 keep | a number, 8 bytes; then pairs as in the state of a push/pull |
-//! | 8 kept | that number; the sender's time in milliseconds since the Unix epoch, 8 bytes |
+//! | 1 beats | a base timestamp; then per entry its fingerprint and its offset from the base (zigzag varint) |
+//! | 2 ask | fingerprints, 8 bytes each |
+//! | 3 tell | 1 for a response, else 0; then key-value pairs as in the state of a push/pull |
+//! | 4 compare | the sum of all fingerprints; then the same as beats |
+//! | 5 sketch | symbols: sum (8 bytes), check (4 bytes), count (zigzag varint) |
+//! | 6 larger | the number of symbols requested (4 bytes) |
+//! | 7 keep | a request ID (8 bytes); then key-value pairs as in the state of a push/pull |
+//! | 8 kept | the request ID; the sender's time in milliseconds since the Unix epoch (8 bytes) |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use super::message::Beat;
 use super::message::NodeName;
 
-/// The first byte of all these messages: a field of protobuf's that cannot be (number 0, type 7).
+/// The first byte of every compact message. It is an invalid protobuf tag (field 0, wire type 7).
 pub const FIRST: u8 = 0x07;
 
-/// What a beat takes in a message at most, when its date is within a minute of the first: bytes.
+/// Maximum encoded size of a beat whose timestamp is within a minute of the first one, in bytes.
 pub const BEAT_LEN: usize = 10;
 
-/// One cell of a sketch of many prints; see [`kv::gossip`](crate::kv::gossip).
+/// One cell of a sketch, which summarizes a set of fingerprints. See [`kv::gossip`](crate::kv::gossip).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Symbol {
-    /// All prints in this cell, by exclusive or.
+    /// The XOR of all fingerprints in this cell.
     pub sum: u64,
-    /// Their checksums, likewise.
+    /// The XOR of their checksums.
     pub check: u32,
-    /// How many there are.
+    /// The number of fingerprints in this cell.
     pub count: i32,
 }
 
-/// A message for a node that understands it.
+/// A message in the compact encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compact {
-    /// Who says it; answers go there.
+    /// The sender, which also receives any response.
     pub from: NodeName,
-    /// What is said.
+    /// The message body.
     pub said: Said,
 }
 
-/// What is said.
+/// The body of a compact message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// These entries are still there.
+    /// Heartbeats: new timestamps for otherwise unchanged entries.
     Beats(Vec<Beat>),
-    /// What are these entries?
+    /// Requests the entries with these fingerprints.
     Ask(Vec<u64>),
-    /// Here are entries.
+    /// Delivers full entries.
     Tell {
-        /// Whether whoever gets it should not answer with what is newer there.
+        /// Whether this is a response. If so, the receiver does not reply with its own newer entries.
         is_answer: bool,
-        /// As in the state of a push/pull.
+        /// Key-value pairs, encoded as in the state of a push/pull.
         pairs: Bytes,
     },
-    /// Do you hold the same?
+    /// Asks the receiver to compare its state with the sender's.
     Compare {
-        /// The sum of all prints.
+        /// The sum of all the sender's fingerprints.
         sum: u64,
-        /// Those that were not heard of for longest.
+        /// The entries that have gone longest without a heartbeat.
         stale: Vec<Beat>,
     },
-    /// No; this is what I hold.
+    /// A sketch of the sender's state, sent when a comparison finds a difference.
     Sketch(Vec<Symbol>),
-    /// That is not enough to find the differences: send so many symbols.
+    /// Requests a sketch with this many symbols, because the previous one was too small to find the differences.
     Larger(u32),
-    /// Keep this, and say so.
+    /// Asks the receiver to store entries and acknowledge them.
     Keep {
-        /// Named in the answer.
+        /// The request ID, repeated in the acknowledgement.
         id: u64,
-        /// As in the state of a push/pull.
+        /// Key-value pairs, encoded as in the state of a push/pull.
         pairs: Bytes,
     },
-    /// It is kept here.
+    /// Acknowledges a `Keep` request.
     Kept {
-        /// The number of what was to be kept.
+        /// The ID of the request.
         id: u64,
-        /// The time there, in milliseconds since the Unix epoch.
+        /// The sender's time, in milliseconds since the Unix epoch.
         unix_millis: i64,
     },
 }
 
-/// Why bytes are no such message.
+/// Why a compact message could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompactError {
-    /// They end too early.
-    #[error("the message ends too early")]
+    /// The message ends early.
+    #[error("the message is truncated")]
     Truncated,
-    /// A newer version says more.
-    #[error("a message of kind {0}, which this version does not know")]
+    /// The message kind is unknown. It may come from a newer version.
+    #[error("message kind {0} is unknown to this version")]
     Unknown(u8),
-    /// The name of the sender is none.
-    #[error("the sender has no name")]
+    /// The sender's name is empty or not UTF-8.
+    #[error("the sender's name is empty or not UTF-8")]
     NoName,
-    /// A number has more than 64 bits, or there is something behind the end.
+    /// The first byte is wrong, a number is out of range, or there are trailing bytes.
     #[error("the message is damaged")]
     Damaged,
 }
 
-/// Whether a message of the application is one of these.
+/// Returns whether a user message is in the compact encoding.
 #[must_use]
 pub fn is_compact(message: &[u8]) -> bool {
     message.first() == Some(&FIRST)
 }
 
-/// What a message means for whoever wants to know by which way news come.
+/// The path by which a message delivers updates, for tracking how updates reach a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// It is said to many, as it should be.
+    /// A regular broadcast.
     Broadcast,
-    /// A heartbeat: always in small packets, so it says nothing of how others come.
+    /// A heartbeat. These always fit in small packets, so they do not show whether other updates arrive.
     Beats,
-    /// Somebody was asked, or found out that it was missing.
+    /// A repair: entries sent on request, or after a peer found that they were missing.
     Repair,
 }
 
 impl Way {
-    /// That of a message of the application.
+    /// Classifies a user message.
     #[must_use]
     pub fn of(message: &[u8]) -> Self {
         match message {
@@ -138,7 +140,7 @@ impl Way {
 }
 
 impl Compact {
-    /// The message for the wire.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(64);
@@ -177,10 +179,10 @@ impl Compact {
         out.freeze()
     }
 
-    /// Reads a message. What is made of it takes no more memory than twice its bytes.
+    /// Decodes a message. The result uses at most twice as much memory as the input.
     ///
     /// # Errors
-    /// [`CompactError`].
+    /// Returns a [`CompactError`] if the message is invalid.
     pub fn decode(mut bytes: Bytes) -> Result<Self, CompactError> {
         let short = |_| CompactError::Truncated;
         let (first, kind) = (bytes.try_get_u8().map_err(short)?, bytes.try_get_u8().map_err(short)?);
@@ -264,7 +266,7 @@ fn get_beats(bytes: &mut Bytes) -> Result<Vec<Beat>, CompactError> {
     Ok(beats)
 }
 
-/// Small numbers of either sign take one byte.
+/// Writes a zigzag varint, in which small numbers of either sign take one byte.
 fn put_signed(out: &mut BytesMut, number: i64) {
     let mut rest = (number << 1 ^ number >> 63) as u64;
     while rest >= 0x80 {

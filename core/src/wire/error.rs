@@ -1,132 +1,133 @@
-//! Why bytes from the network were refused.
+//! Errors from decoding network data.
 
 use super::label::Label;
 
-/// Why bytes were refused.
+/// Why a packet or stream was rejected.
 ///
-/// A refusal changes no state: the packet, the part of a compound, or the stream is dropped, and the caller counts it
-/// by [`reason`](Self::reason). On a stream any error is final, and the connection should be closed.
+/// A rejection changes no state. The packet, compound part or stream is dropped, and the caller counts it by
+/// [`reason`](Self::reason). On a stream every error is final, and the connection should be closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
-    /// A packet, or a part of a compound, without a single byte.
-    #[error("nothing there")]
+    /// The packet or compound part has no bytes.
+    #[error("empty message")]
     Empty,
-    /// The bytes end before the message does.
-    #[error("cut short")]
+    /// The data ends before the message does.
+    #[error("truncated")]
     Truncated,
-    /// The bodies of a compound end early: so many parts are lost; those before them were kept.
-    #[error("compound cut short, {lost} parts lost")]
+    /// A compound ends early. The complete parts before that point were kept.
+    #[error("compound message truncated, {lost} parts lost")]
     CompoundTruncated {
         /// How many parts could not be read.
         lost: usize,
     },
-    /// A type byte that nobody defined.
+    /// The type byte is not defined by the protocol.
     #[error("unknown message type {0}")]
     UnknownType(u8),
-    /// A known type where it may not stand: a layer twice or out of order, a compound in a compound, or a message of
-    /// streams in a packet (or the reverse). No peer sends these; nested layers are how decoders are made to explode.
-    #[error("message type {0} may not stand here")]
+    /// A known type appears where it is not allowed: a repeated or misordered layer, a nested compound, or a stream
+    /// message in a packet (or the reverse). No legitimate peer sends these, and nesting could exhaust a decoder.
+    #[error("message type {0} is not allowed at this position")]
     Misplaced(u8),
-    /// An encrypted stream, and this node has no key. (An encrypted packet without a key cannot be told from a damaged
-    /// ping, and is refused for whatever its bytes happen to look like.)
-    #[error("encrypted, and there is no key here")]
+    /// The stream is encrypted, but this node has no key. An encrypted *packet* is indistinguishable from a damaged
+    /// ping in that case, so it fails with whichever error its bytes cause.
+    #[error("the message is encrypted, but the receiver has no key")]
     NoKey,
-    /// Not encrypted, and this node has a key and takes nothing else.
-    #[error("not encrypted, though there is a key here")]
+    /// The message is plaintext, but this node requires encryption.
+    #[error("the message is not encrypted, but the receiver requires encryption")]
     NotEncrypted,
-    /// Encrypted with another key, for another label or transport, or damaged; or a ping that is not encrypted. These
-    /// are not told apart, so that nobody learns from the answer how far a forgery came.
-    #[error("no key here decrypts it")]
+    /// Decryption failed. The message was encrypted with another key or for another label or transport, is damaged, or
+    /// is a plaintext ping. These cases share one error so that the response reveals nothing to a forger.
+    #[error("none of the receiver's keys decrypts the message")]
     NotDecrypted,
-    /// A compression algorithm that nobody defined.
+    /// The compression algorithm is not defined by the protocol.
     #[error("unknown compression algorithm {0}")]
     UnknownCompression(u8),
-    /// Compressed data that is damaged or ends early.
+    /// The compressed data is damaged or truncated.
     #[error("compressed data is damaged")]
     NotDecompressed,
-    /// A label header of length zero.
-    #[error("label header without a label")]
+    /// The label header has length zero.
+    #[error("the label header is empty")]
     EmptyLabel,
-    /// Another cluster's label, or none where one is required, or one where none is configured.
+    /// The label is not accepted: it belongs to another cluster, is missing, or is present although none is configured.
     #[error("{}", wrong_label(got))]
     WrongLabel {
-        /// The label that arrived; [`Label::NONE`] when there was none.
+        /// The received label, or [`Label::NONE`] if there was none.
         got: Label,
     },
-    /// The checksum does not match: damaged on the way, or not a CRC layer at all.
-    #[error("checksum is {found:08x}, the header says {expected:08x}")]
+    /// The checksum does not match. The packet was damaged in transit, or this is not a CRC layer.
+    #[error("checksum mismatch: computed {found:08x}, expected {expected:08x}")]
     CrcMismatch {
-        /// What the header says.
+        /// The checksum in the header.
         expected: u32,
-        /// What the bytes give.
+        /// The checksum computed from the data.
         found: u32,
     },
-    /// A field, a key or a message body of a msgpack type that it cannot have.
+    /// A field, key or message body has the wrong msgpack type.
     #[error("{field}: wrong msgpack type")]
     WrongType {
         /// The field, by its name on the wire.
         field: &'static str,
     },
-    /// A number that is negative or too large for its field.
+    /// A number is negative or too large for its field.
     #[error("{field}: number out of range")]
     OutOfRange {
         /// The field, by its name on the wire.
         field: &'static str,
     },
-    /// Longer than this decoder accepts.
-    #[error("{field}: {len} is more than {max}")]
+    /// A length exceeds the decoder's limit.
+    #[error("{field}: length {len} exceeds the limit of {max}")]
     TooLong {
-        /// The field, by its name on the wire, or the thing that is too long.
+        /// The field's name on the wire, or the name of the item that is too long.
         field: &'static str,
-        /// What was announced, in bytes or items.
+        /// The declared length, in bytes or items.
         len: u64,
-        /// What is accepted.
+        /// The maximum length.
         max: u64,
     },
-    /// A name or an error text that is not UTF-8. Go would take it; Annulus prints and compares names as text.
+    /// A name or error text is not UTF-8. Go accepts this, but Annulus prints and compares names as text.
     #[error("{field}: not UTF-8")]
     NotUtf8 {
         /// The field, by its name on the wire.
         field: &'static str,
     },
-    /// A name with control characters. Go would take it; no member is named so, and names end up in logs and tables.
-    #[error("{field}: control characters")]
+    /// A name contains control characters. Go accepts this, but real members have no such names, and names appear in
+    /// logs and tables.
+    #[error("{field}: contains control characters")]
     NotPrintable {
         /// The field, by its name on the wire.
         field: &'static str,
     },
-    /// Neither empty nor as long as it must be: versions of fewer than six bytes, which confuse a cluster of Go
-    /// members.
-    #[error("{field}: {len} is less than {min}")]
+    /// A value is not empty but shorter than required. Applies to version arrays of fewer than six bytes, which confuse
+    /// a cluster of Go members.
+    #[error("{field}: length {len} is below the minimum of {min}")]
     TooShort {
-        /// The field, by its name on the wire, or the thing that is too short.
+        /// The field's name on the wire, or the name of the item that is too short.
         field: &'static str,
-        /// What there is, in bytes.
+        /// The actual length, in bytes.
         len: u64,
-        /// What is needed.
+        /// The minimum length, in bytes.
         min: u64,
     },
-    /// An address that has neither 0 nor 4 nor 16 bytes.
-    #[error("{field}: an address of {len} bytes")]
+    /// An IP address is not 0, 4 or 16 bytes long.
+    #[error("{field}: invalid IP address of {len} bytes")]
     BadAddress {
         /// The field, by its name on the wire.
         field: &'static str,
-        /// Its length.
+        /// The length of the address, in bytes.
         len: usize,
     },
-    /// More nested than the eight levels that are accepted.
-    #[error("nested too deep")]
+    /// Msgpack containers are nested more than eight levels deep.
+    #[error("msgpack values are nested too deeply")]
     TooDeep,
-    /// The first byte of a connection of dskit's TCP transport is neither a packet's (1) nor a stream's (2).
-    #[error("unknown type of connection {0}")]
+    /// On dskit's TCP transport, the first byte of a connection is neither 1 (packet) nor 2 (stream).
+    #[error("unknown connection type {0}")]
     UnknownConnection(u8),
-    /// A packet of dskit's TCP transport that its MD5 does not fit: damaged, or cut short. (dskit counts it and takes
-    /// the packet all the same, which then lacks its last bytes.)
-    #[error("the packet's digest does not fit")]
+    /// On dskit's TCP transport, a packet does not match its MD5 digest, so it is damaged or truncated. dskit counts
+    /// this error but still processes the packet, which then lacks its last bytes.
+    #[error("the packet does not match its digest")]
     DigestMismatch,
-    /// The bytes ask for more work or memory than one packet or stream may cost.
-    #[error("more {what} than one packet or stream may cost")]
+    /// Decoding needs more work or memory than one packet or stream is allowed.
+    #[error("decoding exceeds the limit on {what} per packet or stream")]
     OverBudget {
         /// `bytes` or `items`.
         what: &'static str,
@@ -135,14 +136,14 @@ pub enum WireError {
 
 fn wrong_label(got: &Label) -> String {
     if got.is_empty() {
-        "there is no label, and one is required".to_owned()
+        "the message has no label, but one is required".to_owned()
     } else {
         format!("label {got} is not accepted")
     }
 }
 
 impl WireError {
-    /// A short, stable name for metrics and logs. It carries nothing that came from the network.
+    /// Returns a short, stable name for metrics and logs. It never contains data from the network.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {

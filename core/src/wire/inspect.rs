@@ -1,7 +1,7 @@
-//! Explains bytes to people: every layer, every message, and exactly where and why it stops.
+//! Describes a packet or stream for debugging: its layers, its messages, and the position and cause of any error.
 //!
-//! This is what `annulus decode` prints. It is not another decoder: it calls those that run a cluster, in the same
-//! order, and shows what they noted. So what it refuses, a node with the same options refuses, and for the same reason.
+//! `annulus decode` prints the result. This module calls the production decoders in the same order as a node, so it
+//! rejects the same input, for the same reason, as a node with the same options.
 //!
 //! ```
 //! use annulus_core::wire::{PacketOptions, Stage, inspect};
@@ -29,22 +29,22 @@ use super::message::{Message, StreamMessage};
 use super::packet::{PacketOptions, Unsealed, decode_message, decode_part, unpack, unseal};
 use super::stream::{StreamDecoder, StreamSide};
 
-/// The shortest blob that AES-GCM can be: a version byte, a nonce and a tag.
+/// Minimum length of an encrypted blob: a version byte, a nonce and a tag.
 const SHORTEST_BLOB: usize = 29;
 
-/// What bytes turned out to be.
+/// The result of inspecting a packet or stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Inspection {
-    /// The layers that were taken off, outermost first.
+    /// The decoded layers, outermost first.
     pub layers: Vec<Layer>,
     /// The messages, in the order in which they were sent.
     pub messages: Vec<Inspected>,
-    /// Where and why the first thing was refused; what stands in `layers` and `messages` was in order all the same.
+    /// The first error, if any. The entries in `layers` and `messages` are valid regardless.
     pub error: Option<Stop>,
 }
 
-/// A layer that was taken off.
+/// A decoded layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Layer {
@@ -52,9 +52,9 @@ pub enum Layer {
     Grafana {
         /// What the connection carries.
         connection: Connection,
-        /// The address that the sender of a packet gives.
+        /// The sender's advertised address. Only packets have one.
         from: Option<String>,
-        /// Bytes inside.
+        /// Payload length, in bytes.
         len: usize,
     },
     /// A label header.
@@ -63,14 +63,14 @@ pub enum Layer {
     Encryption {
         /// Its version: 0 with padding, 1 without.
         version: u8,
-        /// Which of the keys opened it, counted from 0.
+        /// The zero-based index of the key that decrypted it.
         key: usize,
-        /// Bytes of the encrypted blob.
+        /// Length of the encrypted blob, in bytes.
         len: usize,
-        /// Bytes that were in it.
+        /// Length of the plaintext, in bytes.
         plain: usize,
     },
-    /// A checksum, which fits.
+    /// A valid checksum.
     Crc {
         /// The CRC-32.
         value: u32,
@@ -79,16 +79,16 @@ pub enum Layer {
     Compression {
         /// 0 is LZW, 1 is snappy.
         algorithm: u8,
-        /// Bytes of the compressed data.
+        /// Compressed length, in bytes.
         len: usize,
-        /// Bytes that it became.
+        /// Decompressed length, in bytes.
         plain: usize,
     },
     /// A compound.
     Compound {
-        /// Its whole parts.
+        /// The complete parts.
         parts: Vec<Part>,
-        /// How many parts were announced and are not all there.
+        /// The number of declared parts that are missing or incomplete.
         lost: usize,
     },
 }
@@ -97,46 +97,46 @@ pub enum Layer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Part {
-    /// Where it begins in the compound.
+    /// Byte offset within the compound.
     pub offset: usize,
-    /// Its length.
+    /// Length, in bytes.
     pub len: usize,
-    /// Why it was refused, if it was. The other parts are read all the same.
+    /// Why the part was rejected, if it was. The other parts are still decoded.
     pub refused: Option<WireError>,
 }
 
 /// A message of a packet or of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Inspected {
-    /// Of a packet.
+    /// A packet message.
     Packet(Message),
-    /// Of a stream.
+    /// A stream message.
     Stream(StreamMessage),
 }
 
-/// Where and why bytes were refused.
+/// The position and cause of a decoding error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stop {
     /// The layer that was being read.
     pub stage: Stage,
-    /// Where it is wrong: bytes from the first of this layer, its type byte included. For a message of a compound, from
-    /// the type byte of that message; for what ends too early, how many bytes there are.
+    /// Byte offset from the start of the layer, including its type byte. Inside a compound, the offset is relative to
+    /// the message's own type byte. For truncated input, it is the number of bytes available.
     pub offset: usize,
-    /// Why, for people.
+    /// A human-readable description.
     pub reason: String,
-    /// Why.
+    /// The underlying error.
     pub error: WireError,
 }
 
 impl Inspection {
-    /// Whether nothing was refused.
+    /// Returns `true` if there was no error.
     #[must_use]
     pub const fn is_ok(&self) -> bool {
         self.error.is_none()
     }
 
-    /// Notes an error, unless there is an earlier one.
+    /// Records an error, unless there is an earlier one.
     fn stop(&mut self, stage: Stage, offset: usize, error: WireError) {
         self.stop_because(stage, offset, error.to_string(), error);
     }
@@ -145,7 +145,7 @@ impl Inspection {
         self.error.get_or_insert(Stop { stage, offset, reason, error });
     }
 
-    /// Adds the layers that a decoder took off, in their order.
+    /// Appends the layers recorded in `trace`, outermost first.
     fn walked(&mut self, label: Label, trace: &DecodeTrace) {
         if !label.is_empty() {
             self.layers.push(Layer::Label(label));
@@ -166,7 +166,7 @@ impl Inspection {
     }
 }
 
-/// Explains a packet: one datagram.
+/// Inspects one datagram.
 #[must_use]
 pub fn packet(bytes: &Bytes, options: &PacketOptions) -> Inspection {
     let mut seen = Inspection::default();
@@ -179,7 +179,7 @@ fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions)
     let label = label::split(bytes).ok().flatten().map_or(Label::NONE, |(label, _)| Label::received(label));
     let unsealed = unseal(bytes, options, &mut trace);
     let unpacked = unsealed.and_then(|Unsealed { bytes, doubtful, .. }| {
-        // Without the right key, what is encrypted looks like a damaged ping.
+        // Without the right key, an encrypted packet looks like a damaged ping.
         let sealed = doubtful || options.keyring.is_empty() && looks_encrypted(&bytes);
         unpack(bytes, &mut budget, &mut trace).map(|bytes| (bytes, sealed, doubtful))
     });
@@ -194,7 +194,7 @@ fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions)
     let read = decode_message(&bytes, 0..bytes.len(), &mut budget);
     let doubt = match &read {
         _ if !sealed => None,
-        Ok(message) if says_nothing(message) => Some("it says nothing".to_owned()),
+        Ok(message) if says_nothing(message) => Some("its fields are empty".to_owned()),
         Ok(_) => None,
         Err(error) => Some(error.to_string()),
     };
@@ -202,7 +202,7 @@ fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions)
         (_, Some(_)) if doubtful => seen.stop(Stage::Encryption, 0, WireError::NotDecrypted),
         (_, Some(why)) => {
             let other = if bytes.first() == Some(&kind::PING) { "ping" } else { "indirect ping" };
-            let reason = format!("encrypted, and no key was given; or else a damaged {other}: {why}");
+            let reason = format!("encrypted, and no key was given (or this is a damaged {other}: {why})");
             seen.stop_because(Stage::Encryption, 0, reason, WireError::NoKey);
         }
         (Ok(message), None) => seen.messages.push(Inspected::Packet(message)),
@@ -210,12 +210,12 @@ fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions)
     }
 }
 
-/// A packet says nowhere that it is encrypted: its first byte is a version, which is also the type of a ping.
+/// Guesses whether a packet is encrypted. There is no marker: the version bytes 0 and 1 are also the ping types.
 fn looks_encrypted(bytes: &[u8]) -> bool {
     matches!(bytes.first(), Some(&(kind::PING | kind::INDIRECT_PING))) && bytes.len() >= SHORTEST_BLOB
 }
 
-/// A nonce may begin as an empty message does. No ping is empty: sequence numbers begin at 1.
+/// Detects an empty ping, which a random nonce can decode as. Real pings have sequence numbers from 1 up.
 fn says_nothing(message: &Message) -> bool {
     match message {
         Message::Ping(ping) => ping.seq_no == 0 && ping.node.is_empty(),
@@ -252,7 +252,7 @@ fn inspect_compound(seen: &mut Inspection, bytes: &Bytes, budget: &mut Budget) {
     seen.layers.push(Layer::Compound { parts, lost });
 }
 
-/// Explains what one side wrote on a stream.
+/// Inspects the bytes that one side wrote to a stream.
 #[must_use]
 pub fn stream(bytes: &[u8], options: &PacketOptions, side: StreamSide) -> Inspection {
     let mut seen = Inspection::default();
@@ -264,7 +264,7 @@ fn inspect_stream(seen: &mut Inspection, bytes: &[u8], options: &PacketOptions, 
     let mut decoder = StreamDecoder::new(options, side);
     let polled = decoder.feed(bytes).and_then(|()| decoder.poll());
     let trace = decoder.trace();
-    // On a dialed stream it is ours, and no header says it.
+    // A dialed stream has no label header. Its decoder holds the local label, which is not a layer.
     let label = if side == StreamSide::Accepted { decoder.label().clone() } else { Label::NONE };
     seen.walked(label, &trace);
     match polled {
@@ -274,12 +274,12 @@ fn inspect_stream(seen: &mut Inspection, bytes: &[u8], options: &PacketOptions, 
     }
     if let Some(error) = decoder.refused().first() {
         let (offset, all) = (decoder.refused_at(), decoder.refused().len());
-        let reason = format!("{all} members of the push/pull refused; the first: {error}");
+        let reason = format!("the push/pull has invalid members ({all}); first error: {error}");
         seen.stop_because(Stage::Message, offset, reason, error.clone());
     }
 }
 
-/// Explains what one side wrote on a connection of dskit's TCP transport: a packet or a stream.
+/// Inspects the bytes that one side wrote to a connection of dskit's TCP transport, either a packet or a stream.
 #[must_use]
 pub fn grafana(bytes: &[u8], options: &PacketOptions) -> Inspection {
     let mut seen = Inspection::default();

@@ -77,12 +77,18 @@ fn the_byte_at_which_a_message_is_wrong_is_named() {
     assert_eq!(stop("0082a44e6f6465a1ff", &plain), ("message", 7, "Node: not UTF-8".to_owned()));
     assert_eq!(
         stop("0082a44e6f6465a16ea55365714e6fcb00", &plain),
-        ("message", 15, "SeqNo: cut short".to_owned()).cut()
+        ("message", 15, "SeqNo: truncated".to_owned()).cut()
     );
     assert_eq!(stop("0b81a55365714e6fff", &plain), ("message", 8, "SeqNo: number out of range".to_owned()));
-    assert_eq!(stop("0481a441646472a3010203", &plain), ("message", 7, "Addr: an address of 3 bytes".to_owned()));
-    assert_eq!(stop("0481a356736ea3010203", &plain), ("message", 6, "Vsn: 3 is less than 6".to_owned()));
-    assert_eq!(stop("0481a44e6f6465a2610a", &plain), ("message", 7, "Node: control characters".to_owned()));
+    assert_eq!(
+        stop("0481a441646472a3010203", &plain),
+        ("message", 7, "Addr: invalid IP address of 3 bytes".to_owned())
+    );
+    assert_eq!(
+        stop("0481a356736ea3010203", &plain),
+        ("message", 6, "Vsn: length 3 is below the minimum of 6".to_owned())
+    );
+    assert_eq!(stop("0481a44e6f6465a2610a", &plain), ("message", 7, "Node: contains control characters".to_owned()));
     assert_eq!(stop("04a0", &plain), ("message", 1, "alive: wrong msgpack type".to_owned()));
     assert_eq!(stop("63", &plain), ("message", 0, "unknown message type 99".to_owned()));
     assert_eq!(stop("", &plain).0, "label");
@@ -98,7 +104,7 @@ trait Cut {
 impl Cut for (&'static str, usize, String) {
     /// What is cut short does not say its field.
     fn cut(mut self) -> Self {
-        self.2 = "cut short".to_owned();
+        self.2 = "truncated".to_owned();
         self
     }
 }
@@ -106,21 +112,21 @@ impl Cut for (&'static str, usize, String) {
 #[test]
 fn the_byte_at_which_a_layer_is_wrong_is_named() {
     let plain = PacketOptions::default();
-    assert_eq!(stop("f4", &plain), ("label", 1, "cut short".to_owned()));
-    assert_eq!(stop("f4036c", &plain), ("label", 3, "cut short".to_owned()));
-    assert_eq!(stop("f40008", &plain), ("label", 1, "label header without a label".to_owned()));
+    assert_eq!(stop("f4", &plain), ("label", 1, "truncated".to_owned()));
+    assert_eq!(stop("f4036c", &plain), ("label", 3, "truncated".to_owned()));
+    assert_eq!(stop("f40008", &plain), ("label", 1, "the label header is empty".to_owned()));
     assert_eq!(stop("f4016c08", &plain), ("label", 0, "label \"l\" is not accepted".to_owned()));
     assert_eq!(stop("0c0000000008", &plain).0, "crc");
     assert_eq!(stop("0c0000000008", &plain).1, 1);
-    assert_eq!(stop("0c0000", &plain), ("crc", 3, "cut short".to_owned()));
+    assert_eq!(stop("0c0000", &plain), ("crc", 3, "truncated".to_owned()));
     assert_eq!(stop("0982a4416c676f09a3427566a0", &plain).2, "unknown compression algorithm 9");
     // The data begins at byte 13, and its first two bytes are good.
     let (layer, offset, reason) = stop("0982a4416c676f00a3427566a400c3ffff", &plain);
     assert_eq!((layer, reason.as_str()), ("compression", "compressed data is damaged"));
     assert!((13..=17).contains(&offset), "{offset}");
-    assert_eq!(stop("0703000100", &plain), ("compound", 5, "cut short".to_owned()));
+    assert_eq!(stop("0703000100", &plain), ("compound", 5, "truncated".to_owned()));
     let lost = stop("070200020008 0868 08", &plain);
-    assert_eq!(lost, ("compound", 9, "compound cut short, 1 parts lost".to_owned()));
+    assert_eq!(lost, ("compound", 9, "compound message truncated, 1 parts lost".to_owned()));
 }
 
 #[test]
@@ -171,20 +177,23 @@ fn a_stream_is_explained_to_the_byte() {
     let bytes = unhex(&format!("{header} 81a441646472a3010203"));
     let (layer, offset, reason) = stream_stop(&bytes, &plain);
     assert_eq!((layer, offset), ("message", unhex(header).len() + 6));
-    assert_eq!(reason, "1 members of the push/pull refused; the first: Addr: an address of 3 bytes");
+    assert_eq!(reason, "the push/pull has invalid members (1); first error: Addr: invalid IP address of 3 bytes");
     let whole = unhex(&format!("{header} 81a44e616d65a16e"));
     assert!(stream(&whole, &plain, StreamSide::Accepted).is_ok());
     for len in 1..whole.len() {
-        assert_eq!(stream_stop(&whole[..len], &plain), ("message", len, "cut short".to_owned()));
+        assert_eq!(stream_stop(&whole[..len], &plain), ("message", len, "truncated".to_owned()));
     }
-    assert_eq!(stream_stop(b"", &plain), ("label", 0, "cut short".to_owned()));
+    assert_eq!(stream_stop(b"", &plain), ("label", 0, "truncated".to_owned()));
     assert_eq!(stream_stop(b"\x0a\xff\xff\xff\xff", &keyed()).0, "encryption");
     assert_eq!(stream_stop(b"\x0a\xff\xff\xff\xff", &keyed()).1, 1);
     assert_eq!(
         stream_stop(b"\x08", &keyed()),
-        ("encryption", 0, "not encrypted, though there is a key here".to_owned())
+        ("encryption", 0, "the message is not encrypted, but the receiver requires encryption".to_owned())
     );
-    assert_eq!(stream_stop(b"\x04", &plain), ("message", 0, "message type 4 may not stand here".to_owned()));
+    assert_eq!(
+        stream_stop(b"\x04", &plain),
+        ("message", 0, "message type 4 is not allowed at this position".to_owned())
+    );
     // Inside encryption and compression, offsets count from the layer that they are in.
     let options = PacketOptions { compression: Compression::Snappy, ..keyed() };
     let request = encode_request(&StreamMessage::Error("e".repeat(300)), &options, &mut nonces());

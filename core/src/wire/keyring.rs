@@ -1,8 +1,11 @@
-//! Keys: what a cluster encrypts with, and the order in which they are tried.
+//! Gossip encryption keys.
 //!
-//! A key is 16, 24 or 32 bytes, for AES-128, AES-192 and AES-256. A [`Keyring`] holds several so that a cluster can
-//! change its key without a moment in which two members do not understand each other: first every member gets the new
-//! key behind the old one, then every member makes it the first, then the old one is removed.
+//! A key is 16, 24 or 32 bytes long, for AES-128, AES-192 or AES-256. A [`Keyring`] holds several keys so that a
+//! cluster can rotate its key without interrupting gossip:
+//!
+//! 1. Add the new key on every member, after the old one.
+//! 2. Make the new key the primary on every member.
+//! 3. Remove the old key.
 //!
 //! Sources: memberlist v0.6.0, keyring.go, `AddKey`, `UseKey` and `RemoveKey`.
 
@@ -19,40 +22,40 @@ use sha2::{Digest, Sha256};
 
 /// The longest key, in bytes.
 const MAX_KEY: usize = 32;
-/// Bytes of a nonce.
+/// Nonce length, in bytes.
 pub(super) const NONCE: usize = 12;
-/// Bytes of a tag.
+/// Authentication tag length, in bytes.
 pub(super) const TAG: usize = 16;
 
-/// Most keys of one [`Keyring`]. Every packet that none of them fits costs the work of trying them all, so a stranger
-/// must not be able to make a node do that many times over. A change of keys needs two.
+/// Maximum number of keys in a [`Keyring`]. An undecryptable packet is tried with every key, so this limits the work
+/// that an attacker can cause. A rotation needs two keys.
 pub const MAX_KEYS: usize = 8;
 
-/// Why a key, or a change of a [`Keyring`], was refused. Never says anything about the bytes of a key.
+/// Why a key or a keyring change was rejected. The error never reveals key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// Neither 16 nor 24 nor 32 bytes.
-    #[error("a key has 16, 24 or 32 bytes, this one has {0}")]
+    /// The key is not 16, 24 or 32 bytes long. Holds the actual length.
+    #[error("a key must be 16, 24 or 32 bytes long, but this one has {0}")]
     Length(usize),
-    /// Not standard base64 with padding.
+    /// The text is not standard base64 with padding.
     #[error("not base64")]
     NotBase64,
-    /// The keyring holds [`MAX_KEYS`] keys already.
-    #[error("there are {MAX_KEYS} keys already")]
+    /// The keyring already holds the maximum of 8 keys.
+    #[error("the keyring already holds the maximum of {MAX_KEYS} keys; remove one first")]
     Full,
     /// The key is not in the keyring.
     #[error("no such key is installed")]
     Unknown,
-    /// The first key is the one that encrypts: another must become the first before it can go.
-    #[error("the key that encrypts cannot be removed")]
+    /// The primary key, which encrypts outgoing messages, cannot be removed. Make another key the primary first.
+    #[error("the primary key cannot be removed; make another key the primary first")]
     Primary,
 }
 
-/// A key of AES-GCM. Cheap to clone.
+/// An AES-GCM key for gossip encryption. Cheap to clone.
 ///
-/// It keeps the expanded key, which is overwritten when the last clone is dropped, and a digest to tell keys apart; the
-/// bytes that it was made from are not kept. `Debug` shows the kind of key and nothing of its value.
+/// It stores the expanded key, which is overwritten when the last clone is dropped, and a digest for comparing keys.
+/// The original bytes are not kept. `Debug` shows only the key size.
 #[derive(Clone)]
 pub struct Key(Arc<Inner>);
 
@@ -70,11 +73,11 @@ enum Cipher {
 }
 
 impl Key {
-    /// A key of these bytes.
+    /// Creates a key from raw bytes.
     ///
     /// # Errors
     ///
-    /// [`KeyError::Length`] unless there are 16, 24 or 32.
+    /// Returns [`KeyError::Length`] unless `bytes` is 16, 24 or 32 bytes long.
     pub fn new(bytes: &[u8]) -> Result<Self, KeyError> {
         let wrong = |_| KeyError::Length(bytes.len());
         let cipher = match bytes.len() {
@@ -86,14 +89,14 @@ impl Key {
         Ok(Self(Arc::new(Inner { cipher, digest: Sha256::digest(bytes).into() })))
     }
 
-    /// A key as operators write it: standard base64 with padding, as `serf keygen` and `consul keygen` print it.
+    /// Parses a key in standard base64 with padding, as printed by `serf keygen` and `consul keygen`.
     ///
     /// # Errors
     ///
-    /// [`KeyError::NotBase64`], or [`KeyError::Length`].
+    /// Returns [`KeyError::NotBase64`] or [`KeyError::Length`].
     pub fn from_base64(text: &str) -> Result<Self, KeyError> {
         let text = text.trim();
-        // base64 asks for room for whole groups of three.
+        // The base64 decoder needs space for whole groups of three bytes.
         let mut bytes = [0; MAX_KEY + 3];
         let longest = base64::encoded_len(MAX_KEY, true).unwrap_or(usize::MAX);
         if text.len() > longest {
@@ -105,19 +108,19 @@ impl Key {
         let len = STANDARD.decode_slice(text, &mut bytes).map_err(|_| KeyError::NotBase64)?;
         let key = Self::new(bytes.get(..len).unwrap_or_default());
         bytes.fill(0);
-        // Keeps the compiler from leaving out a write that nobody reads.
+        // Keeps the compiler from optimizing away the zeroing.
         std::hint::black_box(&bytes);
         key
     }
 
-    /// What the key is called where it must not be shown: the first four bytes of its SHA-256 in hexadecimal. Enough to
-    /// tell the keys of a keyring apart, and all nodes call a key the same.
+    /// Returns an identifier that is safe to display: the first four bytes of the key's SHA-256, in hexadecimal. It is
+    /// the same on every node, and long enough to distinguish the keys of a keyring.
     #[must_use]
     pub fn id(&self) -> String {
         self.0.digest.iter().take(4).map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// How long the key is, in bits: 128, 192 or 256.
+    /// Returns the key size in bits: 128, 192 or 256.
     #[must_use]
     pub fn bits(&self) -> usize {
         match self.0.cipher {
@@ -127,7 +130,7 @@ impl Key {
         }
     }
 
-    /// Encrypts in place and gives the tag. `None` beyond the 64 GiB that AES-GCM allows, and nothing is left there.
+    /// Encrypts in place and returns the tag. Returns `None` if `text` exceeds AES-GCM's limit of 64 GiB.
     pub(super) fn encrypt(&self, nonce: &[u8; NONCE], aad: &[u8], text: &mut [u8]) -> Option<[u8; TAG]> {
         let (nonce, text) = (nonce.into(), InOutBuf::from(text));
         let tag = match &self.0.cipher {
@@ -138,7 +141,7 @@ impl Key {
         tag.ok().map(Into::into)
     }
 
-    /// Decrypts in place, if the tag is right; the tag is compared in constant time, and before anything is decrypted.
+    /// Verifies the tag in constant time and, only if it is valid, decrypts in place and returns `true`.
     pub(super) fn decrypt(&self, nonce: &[u8; NONCE], aad: &[u8], text: &mut [u8], tag: &[u8; TAG]) -> bool {
         let (nonce, text, tag) = (nonce.into(), InOutBuf::from(text), tag.into());
         match &self.0.cipher {
@@ -168,19 +171,18 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The keys of a node, in order: the first, called primary, encrypts; all of them decrypt. Cheap to clone.
+/// The ordered keys of a node. The first (primary) key encrypts, and all keys decrypt. Cheap to clone.
 ///
-/// An empty keyring, which is the default, means that nothing is encrypted. The rules of the changes are those of
-/// memberlist.
+/// The default keyring is empty, which disables encryption. Changes follow the same rules as in memberlist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyring(Arc<Vec<Key>>);
 
 impl Keyring {
-    /// A keyring of these keys, the primary first. A key that comes twice counts once.
+    /// Creates a keyring. The first key becomes the primary, and duplicates are ignored.
     ///
     /// # Errors
     ///
-    /// [`KeyError::Full`] for more than [`MAX_KEYS`].
+    /// Returns [`KeyError::Full`] if there are more than [`MAX_KEYS`] distinct keys.
     pub fn new(keys: impl IntoIterator<Item = Key>) -> Result<Self, KeyError> {
         let mut ring = Self::default();
         for key in keys {
@@ -189,44 +191,44 @@ impl Keyring {
         Ok(ring)
     }
 
-    /// Whether there is no key, and so no encryption.
+    /// Returns `true` if there are no keys, which disables encryption.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// The key that encrypts.
+    /// Returns the key that encrypts outgoing messages.
     #[must_use]
     pub fn primary(&self) -> Option<&Key> {
         self.0.first()
     }
 
-    /// All keys, the primary first: the order in which they are tried.
+    /// Iterates over the keys in the order in which they are tried, primary first.
     pub fn iter(&self) -> impl Iterator<Item = &Key> {
         self.0.iter()
     }
 
-    /// The key of this [`id`](Key::id).
+    /// Returns the key with this [`id`](Key::id).
     ///
     /// # Errors
     ///
-    /// [`KeyError::Unknown`] when no key has it, or two have.
+    /// Returns [`KeyError::Unknown`] unless exactly one key has the ID.
     pub fn find(&self, id: &str) -> Result<&Key, KeyError> {
         let mut found = self.0.iter().filter(|key| key.id() == id);
         found.next().filter(|_| found.next().is_none()).ok_or(KeyError::Unknown)
     }
 
-    /// Installs a key behind the others; it becomes the primary of an empty keyring. Does nothing when it is there.
+    /// Appends a key, unless it is already installed. In an empty keyring it becomes the primary.
     ///
     /// # Errors
     ///
-    /// [`KeyError::Full`] when there are [`MAX_KEYS`].
+    /// Returns [`KeyError::Full`] if the keyring already holds [`MAX_KEYS`] keys.
     pub fn add(&mut self, key: Key) -> Result<(), KeyError> {
         if self.0.contains(&key) {
             return Ok(());
@@ -242,7 +244,7 @@ impl Keyring {
     ///
     /// # Errors
     ///
-    /// [`KeyError::Unknown`] when it is not installed.
+    /// Returns [`KeyError::Unknown`] if the key is not installed.
     pub fn use_key(&mut self, key: &Key) -> Result<(), KeyError> {
         let place = self.0.iter().position(|installed| installed == key).ok_or(KeyError::Unknown)?;
         if let Some(until_key) = Arc::make_mut(&mut self.0).get_mut(..=place) {
@@ -255,7 +257,7 @@ impl Keyring {
     ///
     /// # Errors
     ///
-    /// [`KeyError::Primary`] for the key that encrypts.
+    /// Returns [`KeyError::Primary`] for the primary key.
     pub fn remove(&mut self, key: &Key) -> Result<(), KeyError> {
         if self.primary() == Some(key) {
             return Err(KeyError::Primary);

@@ -1,4 +1,4 @@
-//! What only a transport without datagrams counts, and the wrapper that counts the bytes of its connections.
+//! Counters specific to the TCP-only transport, and a stream wrapper that counts bytes.
 
 use std::io::Result;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::transport::counters::add;
 
-/// Running totals beside those of [`Counters`](crate::transport::Counters).
+/// Running totals in addition to [`Counters`](crate::transport::Counters).
 #[derive(Debug, Default)]
 pub(super) struct TcpCounters {
     pub(super) packets_received_errors: AtomicU64,
@@ -21,21 +21,21 @@ pub(super) struct TcpCounters {
     pub(super) received_bytes: AtomicU64,
 }
 
-/// Totals of a [`TcpTransport`](super::TcpTransport), since it was made, beside those that every transport has.
+/// A snapshot of the counters specific to a [`TcpTransport`](super::TcpTransport), as totals since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TcpCounterValues {
-    /// Connections that began as a packet and held none that could be read: too slow, too long, damaged, malformed.
+    /// Inbound packets that could not be read because they were too slow, too long, damaged or malformed.
     pub packets_received_errors: u64,
-    /// Of these, packets that did not match their digest.
+    /// Inbound packets that did not match their digest. Also counted in `packets_received_errors`.
     pub packets_damaged: u64,
-    /// Packets that could not be brought to their receiver: refused, or not taken in time.
+    /// Outbound packets that could not be delivered because the connection failed or timed out.
     pub packets_sent_errors: u64,
-    /// Connections whose first byte means nothing, and those that sent none in time.
+    /// Inbound connections whose first byte was not recognized or did not arrive in time.
     pub unknown_connections: u64,
-    /// Bytes written to connections of both kinds, framing included.
+    /// Bytes written to packet and stream connections, including framing.
     pub sent_bytes: u64,
-    /// Bytes read from connections of both kinds, framing included.
+    /// Bytes read from packet and stream connections, including framing.
     pub received_bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Connections that others opened: what they carry, read within limits that no peer can stretch.
+//! Accepts inbound connections and reads them within fixed time and size limits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,10 +22,10 @@ use crate::transport::io::{ReadError, ReadLimits, feed_until};
 use crate::transport::tcp::is_of_the_peer;
 use crate::transport::{InboundPacket, RETRY};
 
-/// How long a connection may say nothing.
+/// Timeout for the first byte of a connection.
 const FIRST_BYTE: Duration = Duration::from_secs(2);
 
-/// Sets a signal when nothing is accepted any more, however that came.
+/// Sets the `ended` signal when the accept task ends for any reason.
 struct Ended(Arc<Shared>);
 
 impl Drop for Ended {
@@ -34,25 +34,25 @@ impl Drop for Ended {
     }
 }
 
-/// Accepts until the transport is closed. A panic ends the connection that it was about, not this.
+/// Accepts connections until the transport is closed. A panic loses only the connection being handled.
 pub(super) async fn attend(shared: Arc<Shared>) {
     let ended = Ended(shared);
     revive(|| accept(ended.0.clone())).await;
 }
 
-/// Does it again for as long as it panics.
+/// Runs `work`, restarting it with backoff whenever it panics.
 async fn revive<F: Future<Output = ()> + Send + 'static>(mut work: impl FnMut() -> F) {
     let mut backoff = RETRY;
     while let Err(error) = task::spawn(work()).await
         && error.is_panic()
     {
-        tracing::error!(%error, "accepting connections begins anew");
+        tracing::error!(%error, "the task that accepts gossip connections panicked; restarting it");
         tokio::time::sleep(backoff.next_pause()).await;
     }
 }
 
-/// Accepts until the transport is closed. The listeners are borrowed for a moment at a time only, so that closing the
-/// transport closes them at once.
+/// Accepts connections until the transport is closed. The listeners are locked only while they are polled, so closing
+/// the transport closes them immediately.
 async fn accept(shared: Arc<Shared>) {
     let shared = &shared;
     let accepting = async {
@@ -95,13 +95,13 @@ async fn serve(shared: Arc<Shared>, stream: Accepted<TcpStream>, from: SocketAdd
     let _: io::Result<()> = shared.closed.unless_closed(work).await;
 }
 
-/// The connection as it is spoken over, if it is to be.
+/// Applies the security layer, if any. Returns `None` if the connection should be dropped.
 async fn secured(shared: &Shared, stream: Accepted<TcpStream>, from: SocketAddr) -> Option<Box<dyn Stream>> {
     let Some(secure) = &shared.secure else { return Some(Box::new(stream)) };
     let (start, mut first) = (Instant::now(), [0]);
     match timeout_at(start + FIRST_BYTE, stream.get_ref().peek(&mut first)).await {
         Ok(Ok(1)) => secure.accepted(from, first[0], Box::new(stream), start + shared.settings.read_timeout).await.ok(),
-        // As below: nobody wanted anything.
+        // Closed without data, as load balancer health checks do. Not an error.
         Ok(_) => None,
         Err(_) => {
             add(&shared.tcp.unknown_connections, 1);
@@ -114,14 +114,14 @@ async fn receive(shared: &Arc<Shared>, mut stream: Box<dyn Stream>, from: Socket
     let start = Instant::now();
     let first = match timeout_at(start + FIRST_BYTE, stream.read_u8()).await {
         Ok(Ok(first)) => first,
-        // Connected and closed, as probes of load balancers do: nobody wanted anything.
+        // Closed without data, as load balancer health checks do. Not an error.
         Ok(Err(_)) => return,
         Err(_) => return add(&shared.tcp.unknown_connections, 1),
     };
     match shared.framing.carries(first) {
         Carries::Packet => match read_packet(shared, &mut stream, first, start).await {
             Ok(packet) => {
-                // As with a datagram: an empty one is not answered, and not handed on.
+                // If the queue is full, its oldest packet is dropped.
                 if shared.packets.push(packet).is_some() {
                     add(&shared.counters.packets_dropped, 1);
                 }
@@ -142,7 +142,7 @@ async fn receive(shared: &Arc<Shared>, mut stream: Box<dyn Stream>, from: Socket
     }
 }
 
-/// Reads a connection to its end: there the packet ends, too.
+/// Reads a connection to EOF, which marks the end of the packet.
 async fn read_packet(
     shared: &Shared,
     stream: &mut Box<dyn Stream>,
@@ -150,7 +150,7 @@ async fn read_packet(
     start: Instant,
 ) -> Result<InboundPacket, ReadError<FramingError>> {
     let settings = &shared.settings;
-    // One more, so that a packet of the largest size is seen to end.
+    // Allow one extra byte, so that EOF is still seen after a packet of maximum size.
     let max = shared.framing.frame_len(settings.max_packet) + 1;
     let limits = ReadLimits { first_byte: FIRST_BYTE, ..ReadLimits::new(start + settings.read_timeout, max) };
     let mut permit = shared.budget.permit();
@@ -168,7 +168,7 @@ async fn read_packet(
     if packet.len() > settings.max_packet {
         return Err(ReadError::TooLarge { max });
     }
-    // A slice would keep the whole buffer, of up to twice the size, for as long as the queue keeps the packet.
+    // Copy, because a slice would keep the whole buffer (up to twice the size) alive while the packet is queued.
     Ok(InboundPacket { from, bytes: Bytes::copy_from_slice(&packet) })
 }
 

@@ -1,20 +1,19 @@
-//! A transport that has nothing but TCP: each packet travels in a connection of its own.
+//! A TCP-only transport that sends each packet over its own connection.
 //!
-//! Grafana's databases gossip this way. What a connection carries is said by a [`Framing`]; deadlines, sizes and
-//! numbers of connections are bounded here, in both directions:
+//! Grafana's databases gossip this way. A [`Framing`] defines the encoding. This module limits the duration, size and
+//! number of connections:
 //!
-//! * **Inbound**, a connection has two seconds to say what it carries, and a packet [`TcpSettings::read_timeout`] to
-//!   arrive whole. [`Limits`] bound the connections, [`TcpSettings::max_packet`] each packet, and a [`ByteBudget`] all
-//!   packets that are being read. A packet that does not match its digest is dropped and counted.
-//! * **Outbound**, sending never waits: packets go through a bounded queue with a place for each destination, to a
-//!   bounded number of writers. Peers that hang keep at most half of them, so they cannot stop the probes of the
-//!   others.
+//! * **Inbound:** the first byte must arrive within two seconds, and a whole packet within
+//!   [`TcpSettings::read_timeout`]. [`Limits`] bound the connections, [`TcpSettings::max_packet`] bounds each packet,
+//!   and a [`ByteBudget`] bounds all packets being read. A packet that does not match its digest is dropped and
+//!   counted.
+//! * **Outbound:** sending never blocks. Packets pass through bounded per-destination queues to a bounded number of
+//!   writers. Unresponsive peers can occupy at most half of the writers, so they cannot block probes to other peers.
+//! * **TLS:** the optional handshake ([`Secure`]) comes first and has its own deadlines. A peer that hangs during the
+//!   handshake is treated as one that does not read packets.
 //!
-//! * **TLS**, if there is any ([`Secure`]), comes before both, within deadlines of its own. Who hangs in it is treated
-//!   as one that takes no packets.
-//!
-//! `Ok` from [`try_send_packet`](Transport::try_send_packet) means that the packet was queued. Whether it left is
-//! counted. Packets to one destination may overtake each other.
+//! `Ok` from [`try_send_packet`](Transport::try_send_packet) means that the packet was queued. The outcome is recorded
+//! in the counters. Packets to the same destination may be reordered.
 
 mod counters;
 mod inbound;
@@ -53,28 +52,28 @@ use super::{
 };
 use crate::task;
 
-/// What a [`TcpTransport`] allows itself and others.
+/// Limits and timeouts of a [`TcpTransport`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TcpSettings {
-    /// How many connections may be open that others opened. A packet is one, too, for the moment that it takes: default
-    /// 512 in total, and 64 from one IP address; they may be opened as often as packets may come elsewhere.
+    /// Limits on inbound connections, including those that carry a single packet. The defaults are 512 open connections
+    /// in total and 64 per IP address, opened at up to the rates of [`Rates::PACKETS`].
     pub limits: Limits,
-    /// Most bytes of one packet, sent or received. Default 10 MiB and 64 KiB.
+    /// Maximum size of a sent or received packet, in bytes. Default 10 MiB + 64 KiB.
     pub max_packet: usize,
-    /// How long a packet may take to arrive whole. Default 5 s.
+    /// Timeout for receiving a whole packet. Default 5 s.
     pub read_timeout: Duration,
-    /// How long the connection for a packet may take to be there. Default 2 s.
+    /// Timeout for opening the connection for a packet. Default 2 s.
     pub dial_timeout: Duration,
-    /// How long the other side may take to read a packet. Default 5 s.
+    /// Timeout for writing a packet. Default 5 s.
     pub write_timeout: Duration,
-    /// Packets that are written at the same time, at least 2. Default 64: each costs a socket and no thread.
+    /// Maximum number of concurrent packet writes (minimum 2). Each uses a socket but no thread. Default 64.
     pub writers: usize,
 }
 
 impl Default for TcpSettings {
     fn default() -> Self {
         Self {
-            // What elsewhere is a packet is a connection here.
+            // Every packet is a connection, so connections get the rate limits of packets.
             limits: Limits { max_streams: 512, max_streams_per_ip: 64, streams: Rates::PACKETS, ..Limits::default() },
             max_packet: (10 << 20) + (64 << 10),
             read_timeout: Duration::from_secs(5),
@@ -85,7 +84,7 @@ impl Default for TcpSettings {
     }
 }
 
-/// A [`Transport`] over TCP alone.
+/// A TCP-only [`Transport`] that sends each packet over its own connection, as Grafana's databases do.
 ///
 /// Its tasks belong to the tokio runtime in which it was bound.
 pub struct TcpTransport {
@@ -95,11 +94,11 @@ pub struct TcpTransport {
     runtime: Handle,
 }
 
-/// What the tasks of a transport share.
+/// State shared by the tasks of a transport.
 struct Shared {
     settings: TcpSettings,
     framing: Arc<dyn Framing>,
-    /// `None`: connections are used as they are.
+    /// `None` for plaintext connections.
     secure: Option<Arc<dyn Secure>>,
     /// The address that is announced to others.
     advertised: OnceLock<SocketAddr>,
@@ -108,12 +107,12 @@ struct Shared {
     packets: PacketQueue,
     streams: mpsc::Sender<(Box<dyn Stream>, SocketAddr)>,
     outbox: Mutex<PacketOutbox>,
-    /// Notified when packets were written or given up.
+    /// Notified when packets are written or dropped.
     finished: Notify,
     budget: ByteBudget,
-    /// Nothing new may begin.
+    /// Set when the transport is closed. No new work starts after that.
     closed: CloseSignal,
-    /// Nothing is accepted any more, and the port is free.
+    /// Set when the accept task has ended and the port is free.
     ended: CloseSignal,
     counters: Counters,
     tcp: Arc<TcpCounters>,
@@ -124,7 +123,7 @@ impl Shared {
         self.listeners.lock()
     }
 
-    /// A connection that was opened, as everything is sent over it.
+    /// Applies the security layer, if any, to an outgoing connection.
     async fn secured(&self, to: SocketAddr, stream: TcpStream, deadline: Instant) -> io::Result<Dialed> {
         match &self.secure {
             None => Ok(Dialed { stream: Box::new(stream), settled: true }),
@@ -142,11 +141,11 @@ impl std::fmt::Debug for TcpTransport {
 impl TcpTransport {
     /// Listens on every address, with the same port. Port 0 picks one that is free for all of them.
     ///
-    /// An address that appears twice is bound once.
+    /// Duplicate addresses are bound once.
     ///
     /// # Errors
-    /// [`BindError`]; nothing stays bound. A list without an address, and a call outside a tokio runtime, are errors
-    /// too.
+    /// Returns a [`BindError`] if an address cannot be bound, if `ips` is empty, or if called outside a tokio runtime.
+    /// No socket remains bound.
     pub fn bind(
         ips: &[IpAddr],
         port: u16,
@@ -156,7 +155,7 @@ impl TcpTransport {
         Self::bind_secured(ips, port, settings, framing, None)
     }
 
-    /// As [`bind`](Self::bind), with something around each connection.
+    /// Like [`bind`](Self::bind), with an optional security layer around each connection.
     pub(crate) fn bind_secured(
         ips: &[IpAddr],
         port: u16,
@@ -183,7 +182,7 @@ impl TcpTransport {
             listeners.push(listener);
         }
         let (streams, to_accept) = mpsc::channel(settings.limits.max_streams.max(1));
-        // A handshake takes two round trips more, and there must be time for as many packets.
+        // A handshake adds two round trips, so allow more concurrent writes to keep the same packet rate.
         let per_destination = if secure.is_some() { 2 * PER_DESTINATION } else { PER_DESTINATION };
         let shared = Arc::new(Shared {
             settings,
@@ -205,13 +204,14 @@ impl TcpTransport {
         Ok(Self { addrs, to_accept: tokio::sync::Mutex::new(to_accept), shared, runtime })
     }
 
-    /// Says where others can reach this transport, if not at the address that it is bound to. Counts once; packets
-    /// carry it, and answers to them go there.
+    /// Sets the address at which peers reach this transport, if it differs from the bound address. Every packet carries
+    /// this address, and peers reply to it. Only the first call has an effect, and only before the first packet is
+    /// sent.
     pub fn advertise(&self, addr: SocketAddr) {
         let _ = self.shared.advertised.set(addr);
     }
 
-    /// Every address that is bound, in the order they were given.
+    /// Returns all bound addresses, in the order in which they were given.
     #[must_use]
     pub fn local_addrs(&self) -> &[SocketAddr] {
         &self.addrs
@@ -223,7 +223,8 @@ impl TcpTransport {
             return Err(closed_error());
         }
         if bytes.len() > shared.settings.max_packet {
-            let text = format!("a packet of {} bytes, more than the {}", bytes.len(), shared.settings.max_packet);
+            let text =
+                format!("a packet of {} bytes exceeds the limit of {} bytes", bytes.len(), shared.settings.max_packet);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         shared.advertised.get_or_init(|| self.local_addr());
@@ -243,7 +244,7 @@ impl Transport for TcpTransport {
 
     fn try_send_packet(&self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
         let queued = self.queue(to, bytes);
-        // What was queued is counted when it has left.
+        // A queued packet is counted later, when it is written.
         if queued.is_err() { self.shared.counters.sent(bytes.len(), queued) } else { queued }
     }
 
@@ -281,10 +282,10 @@ impl Transport for TcpTransport {
 
     fn flush(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            // Not for what comes after: a node that still answers others always has something to send.
+            // Wait only for packets queued so far: a node that still responds to peers always has more to send.
             let last = self.shared.outbox.lock().last();
             loop {
-                // Made before looking, so that the last packet cannot leave in between.
+                // Created before the check, so that a packet finishing in between is not missed.
                 let finished = self.shared.finished.notified();
                 if self.shared.outbox.lock().is_finished(last) {
                     return;
@@ -303,10 +304,10 @@ impl Transport for TcpTransport {
     fn close(&self) {
         self.shared.closed.close();
         *self.shared.listeners() = None;
-        // What is being written is finished; what only waits is not begun.
+        // Writes in progress finish. Queued packets are dropped.
         outbound::dropped(&self.shared, self.shared.outbox.lock().clear());
         self.shared.finished.notify_waiters();
-        // Hangs up on those who wait to be accepted. Locked only by an accept that waits, and then nobody else waits.
+        // Close the streams waiting to be accepted. Only a pending accept holds the lock, and then there are none.
         if let Ok(mut to_accept) = self.to_accept.try_lock() {
             to_accept.close();
             while to_accept.try_recv().is_ok() {}

@@ -1,4 +1,4 @@
-//! Writing packets, each to a connection of its own.
+//! Writes outbound packets, each over its own connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,11 +16,12 @@ use crate::transport::counters::add;
 use crate::transport::secure::{Dialed, Refusal};
 use crate::transport::tcp;
 
-/// How long the other side may take for its part of a handshake, and then to close or to say that it refuses us. It is
-/// there, and may be busy: plain connections wait for it in its system's queues. A later packet would be old news.
+/// Timeout for the peer's part of a handshake, and again for the peer to close or reject the connection after the
+/// write. The peer is reachable but may be busy, in which case a plaintext connection would wait in its kernel's
+/// queues. A packet that took longer would be stale.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Starts a writer for each packet that may be written now. Each starts those that its end makes room for.
+/// Starts a writer for each packet that is ready. Each writer calls this again when it finishes.
 pub(super) fn pump(shared: &Arc<Shared>, runtime: &Handle) {
     loop {
         let (job, too_old) = shared.outbox.lock().next(Instant::now());
@@ -33,7 +34,7 @@ pub(super) fn pump(shared: &Arc<Shared>, runtime: &Handle) {
     }
 }
 
-/// Counts packets that were given up before anything was tried.
+/// Counts packets that were dropped without a delivery attempt.
 pub(super) fn dropped(shared: &Shared, count: usize) {
     if count > 0 {
         add(&shared.counters.packets_dropped, count);
@@ -41,7 +42,7 @@ pub(super) fn dropped(shared: &Shared, count: usize) {
     }
 }
 
-/// A packet that is being written. Gives its place back when dropped, also when its task does not end well.
+/// A packet being written. Releases its writer slot on drop, even if the task panics or is cancelled.
 struct Writing {
     shared: Arc<Shared>,
     job: ReadyPacket,
@@ -61,8 +62,8 @@ impl Drop for Writing {
 }
 
 async fn deliver(shared: Arc<Shared>, runtime: Handle, mut writing: Writing) {
-    // Connecting keeps a thread busy for a good while. Whoever waits to hear that his write is on its way hears it
-    // first.
+    // Connecting occupies the thread for a while. Yield first, so that a caller waiting for its write to be
+    // acknowledged runs sooner.
     tokio::task::yield_now().await;
     writing.outcome = Some(write(&shared, &writing.job).await);
     drop(writing);
@@ -83,7 +84,7 @@ async fn write(shared: &Shared, job: &ReadyPacket) -> Delivery {
         add(&shared.tcp.sent_bytes, frame.len());
         add(&shared.counters.packets_out, 1);
         add(&shared.counters.packet_bytes_out, job.packet.len());
-        // The end of the connection is the end of the packet.
+        // Closing the connection marks the end of the packet.
         stream.shutdown().await
     };
     let written = timeout_at(Instant::now() + settings.write_timeout, write).await;
@@ -93,8 +94,8 @@ async fn write(shared: &Shared, job: &ReadyPacket) -> Delivery {
     if matches!(written, Ok(Ok(()))) { Delivery::Written } else { Delivery::NotTaken }
 }
 
-/// A connection for a packet. Who hangs up in the handshake is dialled once more: what else waits for it would go with
-/// this packet.
+/// Opens the connection for a packet. Retries once if the peer hangs up during the handshake, because a failure also
+/// drops all other packets queued for that peer.
 async fn dial(shared: &Shared, to: SocketAddr) -> Result<Dialed, Delivery> {
     let (begun, mut again) = (Instant::now(), true);
     loop {
@@ -110,8 +111,8 @@ async fn dial(shared: &Shared, to: SocketAddr) -> Result<Dialed, Delivery> {
     }
 }
 
-/// Whether the other side does not want us. Over TLS 1.3 it has not seen our certificate when we begin to write. What
-/// it sends otherwise makes the next handshake cheaper.
+/// Returns whether the peer rejected the connection. With TLS 1.3, writing starts before the peer has verified the
+/// client certificate. This read also receives the session ticket that makes the next handshake cheaper.
 async fn is_refused(stream: &mut Box<dyn Stream>) -> bool {
     let verdict = timeout(PATIENCE, stream.read_u8()).await;
     matches!(verdict, Ok(Err(error)) if Refusal::is(&error))

@@ -1,16 +1,15 @@
-//! Packets that wait to be written to connections of their own, and which of them may be written next.
+//! The queue of outbound packets, and the policy that selects the next one to write.
 //!
-//! A connection to a host that is gone hangs until its deadline. If whoever writes takes packets as they come, a few
-//! such hosts stop everything, also the probes of those that live, and then those are suspected, too. So:
+//! A connection to an unreachable host hangs until its deadline. With a single FIFO queue, a few such hosts would block
+//! all writers. Probes to healthy members would then fail too, and those members would be suspected. Therefore:
 //!
-//! * each destination has a short queue of its own, and its oldest packet goes when that is full: gossip repeats
-//!   itself;
-//! * destinations take turns, and each has at most [`PER_DESTINATION`] packets being written;
-//! * a destination whose last packet failed has one at a time, and all of those together at most half of the writers.
-//!   The other half is always there for the destinations that answer;
-//! * a packet that waited longer than [`MAX_WAIT`] is dropped: its receiver would only get old news.
+//! * Each destination has its own short queue, which drops its oldest packet when full. Gossip is retransmitted anyway.
+//! * Destinations are served round-robin, each with at most [`PER_DESTINATION`] concurrent writes.
+//! * A destination whose last packet failed gets one write at a time. All such destinations together get at most half
+//!   of the writers, which leaves the other half for healthy destinations.
+//! * A packet that has waited longer than [`MAX_WAIT`] is stale and is dropped.
 //!
-//! No sockets here: this decides, and [`TcpTransport`](super::TcpTransport) writes.
+//! This module does no I/O. [`TcpTransport`](super::TcpTransport) performs the writes.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -19,35 +18,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-/// Packets that wait for one destination.
+/// Maximum queued packets per destination.
 const QUEUE: usize = 32;
-/// Packets that are being written to one destination, so that a small one need not wait for a large one.
+/// Maximum concurrent writes per destination. More than one, so that a large packet does not delay a small one.
 pub(super) const PER_DESTINATION: usize = 2;
-/// Packets that wait for all destinations.
+/// Maximum queued packets in total.
 const MAX_WAITING: usize = 4096;
-/// Bytes that wait for all destinations.
+/// Maximum queued bytes in total.
 const MAX_BYTES: usize = 64 << 20;
-/// How long a packet waits at most. Longer than probes wait for their answer would be of no use.
+/// Maximum time in the queue. There is no benefit in exceeding the probe timeout.
 const MAX_WAIT: Duration = Duration::from_secs(2);
-/// How long it is remembered that a destination failed.
+/// How long a destination's failure is remembered.
 const REMEMBERED: Duration = Duration::from_secs(30);
 
-/// What waits, and what is being written.
+/// Tracks queued packets and writes in progress.
 #[derive(Debug)]
 pub(super) struct PacketOutbox {
     writers: usize,
     per_destination: usize,
     destinations: HashMap<SocketAddr, Destination>,
-    /// Destinations with packets that wait, each once.
+    /// The round-robin order of the destinations with queued packets, without duplicates.
     turns: VecDeque<SocketAddr>,
     waiting: usize,
     bytes: usize,
     writing: usize,
-    /// How many of those go to destinations that had failed.
+    /// Writes in progress to destinations whose last packet failed.
     writing_doubtful: usize,
-    /// Packets are numbered from 1 on as they come.
+    /// The number of the most recent packet. Numbering starts at 1.
     last: u64,
-    /// The numbers of those that wait or are being written.
+    /// The numbers of the packets that are queued or being written.
     unfinished: BTreeSet<u64>,
 }
 
@@ -65,7 +64,7 @@ struct Waiting {
     packet: Bytes,
 }
 
-/// A packet that may be written now. Give it back with [`PacketOutbox::done`].
+/// A packet that is ready to be written. Report the outcome with [`PacketOutbox::done`].
 #[derive(Debug)]
 pub(super) struct ReadyPacket {
     pub(super) to: SocketAddr,
@@ -74,19 +73,19 @@ pub(super) struct ReadyPacket {
     doubtful: bool,
 }
 
-/// What became of a packet.
+/// The outcome of writing a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// It was written whole.
+    /// The whole packet was written.
     Written,
-    /// Nobody could be reached.
+    /// The connection failed or was rejected.
     NotConnected,
-    /// Somebody could be reached, and did not take it.
+    /// The peer was reachable, but the handshake or the write did not complete.
     NotTaken,
 }
 
 impl PacketOutbox {
-    /// With so many packets being written at a time, at least 2, and so many of them to one destination.
+    /// Creates an outbox with at most `writers` concurrent writes (minimum 2), `per_destination` of them per peer.
     pub(super) fn new(writers: usize, per_destination: usize) -> Self {
         Self {
             writers: writers.max(2),
@@ -102,7 +101,7 @@ impl PacketOutbox {
         }
     }
 
-    /// Lets a packet wait. Says how many packets had to go for it, or `None` when there is no room at all for it.
+    /// Queues a packet. Returns the number of packets evicted, or `None` if the outbox is full and rejects the packet.
     pub(super) fn push(&mut self, now: Instant, to: SocketAddr, packet: Bytes) -> Option<usize> {
         if self.waiting >= MAX_WAITING || self.bytes.saturating_add(packet.len()) > MAX_BYTES {
             return None;
@@ -129,8 +128,7 @@ impl PacketOutbox {
         Some(dropped)
     }
 
-    /// The next packet that may be written, and how many were dropped on the way to it because they had waited too
-    /// long.
+    /// Returns the next packet that is ready, and the number of stale packets dropped during the search.
     pub(super) fn next(&mut self, now: Instant) -> (Option<ReadyPacket>, usize) {
         let mut dropped = 0;
         for _ in 0..self.turns.len() {
@@ -172,8 +170,8 @@ impl PacketOutbox {
         (None, dropped)
     }
 
-    /// Says what became of a packet. What else waits for somebody who cannot be reached goes with it: the number of
-    /// those is returned.
+    /// Records the outcome of a write. If the destination was unreachable, drops its queued packets and returns their
+    /// number.
     pub(super) fn done(&mut self, now: Instant, job: &ReadyPacket, outcome: Delivery) -> usize {
         self.writing -= 1;
         self.writing_doubtful -= usize::from(job.doubtful);
@@ -195,7 +193,7 @@ impl PacketOutbox {
         gone
     }
 
-    /// Drops everything that waits, and says how much that was.
+    /// Drops all queued packets and returns their number.
     pub(super) fn clear(&mut self) -> usize {
         self.turns.clear();
         let unfinished = &mut self.unfinished;
@@ -209,12 +207,12 @@ impl PacketOutbox {
         std::mem::take(&mut self.waiting)
     }
 
-    /// The number of the packet that came last.
+    /// Returns the number of the most recently queued packet.
     pub(super) fn last(&self) -> u64 {
         self.last
     }
 
-    /// Whether this packet and all before it were written or given up.
+    /// Returns whether packet `number` and all earlier ones have been written or dropped.
     pub(super) fn is_finished(&self, number: u64) -> bool {
         self.unfinished.first().is_none_or(|first| *first > number)
     }
@@ -226,7 +224,7 @@ impl PacketOutbox {
         }
     }
 
-    /// Keeps the memory of failures from growing: addresses come from gossip, that is, from strangers.
+    /// Bounds the number of remembered failures, because destination addresses come from untrusted gossip.
     fn forget(&mut self, now: Instant) {
         if self.destinations.len() < MAX_WAITING / 4 {
             return;
@@ -257,7 +255,7 @@ mod tests {
     fn destinations_that_do_not_answer_leave_half_of_the_writers_to_the_others() {
         let now = Instant::now();
         let mut outbox = PacketOutbox::new(8, PER_DESTINATION);
-        // Everybody fails once.
+        // Every destination fails once.
         for gone in 1..=20 {
             outbox.push(now, addr(gone), "x".into()).unwrap();
             for job in take(&mut outbox, now) {

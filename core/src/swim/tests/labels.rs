@@ -46,7 +46,7 @@ fn a_node_that_accepts_any_label_cannot_pull_a_verifying_one_into_its_cluster() 
         net.nodes[open_node].user_state = Bytes::from_static(b"the ring of another cluster");
         let (joined, error) = join(&mut net, strict, open_node);
         assert_eq!(joined, 0);
-        assert!(error.contains("another label"), "{error}");
+        assert!(error.contains("a different label"), "{error}");
         let contact = &net.nodes[strict].contacts[0];
         assert!(matches!(&contact.1, Contact::Failed(error) if error.kind == ContactErrorKind::Label), "{contact:?}");
         net.run(secs(30));
@@ -174,7 +174,7 @@ fn how_a_contact_ended_is_told_apart_and_who_is_refused_is_named() {
     let mistyped = net.add("mistyped", 7001, &config("prdo", true, &[]));
     let friend = net.add("friend", 7002, &config("prod", true, &[]));
     let (joined, error) = join(&mut net, mistyped, strict);
-    assert_eq!((joined, error.as_str()), (0, "10.0.0.1:7000: it closed the connection without an answer"));
+    assert_eq!((joined, error.as_str()), (0, "10.0.0.1:7000: the peer closed the connection without an answer"));
     let kind = |contact: &Contact| match contact {
         Contact::Failed(error) => Some(error.kind),
         Contact::Answered | Contact::Ourselves => None,
