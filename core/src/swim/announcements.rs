@@ -1,11 +1,12 @@
-//! Which announcements are taken: those of members that we can understand and reach, under a name that is theirs.
+//! Admission of alive messages (announcements). The member must have compatible versions, a reachable address and a
+//! name that no other member holds.
 //!
-//! Every member costs memory, probes and gossip, and an announcement is easily forged where gossip is not encrypted. So
-//! names that are new are taken at a bounded rate, unless they come in the answer to a push/pull that this node began:
-//! it chose whom to ask, and a node that joins must learn a cluster of any size at once. What is refused for the rate
-//! comes again with the next push/pull.
+//! Every member costs memory, probes and gossip, and announcements are easy to forge in unencrypted gossip. New names
+//! are therefore rate-limited. Responses to push/pulls that this node started are exempt, because this node chose the
+//! peer and a joining node must learn a cluster of any size at once. Rate-limited members arrive again with the next
+//! push/pull.
 //!
-//! Source: memberlist v0.6.0, state.go, `aliveNode`, which takes addresses that nobody can dial, and names at any rate.
+//! Source: memberlist v0.6.0, state.go, `aliveNode`, which accepts undialable addresses and has no rate limit.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,37 +19,37 @@ use super::shared::Shared;
 use crate::wire::MAX_META;
 use crate::wire::message::{Alive, MemberState, Vsn};
 
-/// Pause between two searches for dead members to forget in a table that is full of living ones.
+/// Minimum interval between searches for dead members to evict while the table is full of live ones.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
-/// How an announcement came here.
+/// How an announcement arrived.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Via {
     /// In a packet from this address.
     Packet(SocketAddr),
-    /// In a push/pull that somebody else began.
+    /// In a push/pull that a peer started.
     Request,
-    /// In the answer to a push/pull of ours.
+    /// In the response to a push/pull that this node started.
     Answer {
-        /// Whether others may not know it yet.
+        /// Whether other members may not know it yet, so that it should be rebroadcast.
         is_news: bool,
     },
 }
 
-/// Decides about announcements, and counts and reports those that it refuses.
+/// Admits announcements, and counts and reports the rejected ones.
 #[derive(Debug, Default)]
 pub(super) struct Announcements {
     new_names: NewNames,
-    /// When the table was last found to be full of living members.
+    /// When the table was last found to be full of live members.
     full: Option<Instant>,
-    /// Whose announcements were refused because their name is another's, as far as the application heard.
+    /// Names recently reported to the application because of a name conflict.
     conflicts: Reported,
-    /// Whose announcements were refused for their addresses, likewise.
+    /// Names recently reported to the application because of an undialable address.
     undialable: Reported,
 }
 
 impl Announcements {
-    /// Whether an announcement is taken, and with which versions. `known` is the member of that name.
+    /// Returns the member's versions if the announcement is accepted. `known` is the existing member with that name.
     pub(super) fn admit(
         &mut self,
         now: Instant,
@@ -77,10 +78,10 @@ impl Announcements {
         alive.vsn.filter(|_| is_admitted)
     }
 
-    /// Whether the address that a member announces is one that anybody can dial. Members are gossiped to everybody, and
-    /// one that nobody reaches is suspected by all for as long as it says that it lives.
+    /// Returns whether the announced address can be dialed at all. An unreachable member would be gossiped to every
+    /// node and suspected by all of them for as long as it keeps refuting.
     fn can_be_dialed(&mut self, now: Instant, alive: &Alive, shared: &mut Shared) -> bool {
-        // Our own name with another address is a conflict, and reported as one.
+        // The local name with another address is reported as a conflict instead.
         if shared.is_self(&alive.node) {
             return true;
         }
@@ -92,7 +93,7 @@ impl Announcements {
         false
     }
 
-    /// Whether a known name is announced with its address, or has become free for another one.
+    /// Returns whether a known name is announced with its existing address, or may be reused with a new one.
     fn owns_name(&mut self, now: Instant, alive: &Alive, known: &Arc<Member>, shared: &mut Shared) -> bool {
         let reclaim = shared.config.dead_reclaim_time;
         let is_free = match known.state {
@@ -113,11 +114,11 @@ impl Announcements {
         false
     }
 
-    /// Whether a member with a new name is taken.
+    /// Returns whether a member with a new name may be added.
     fn may_be_added(&mut self, now: Instant, alive: &Alive, via: Via, shared: &mut Shared) -> bool {
         let is_chosen = matches!(via, Via::Answer { .. });
         let refusal = if alive.incarnation == 0 {
-            // No member ever has incarnation 0; memberlist would add it as a dead one.
+            // No real member has incarnation 0. memberlist would add it as dead.
             "alive_incarnation_zero"
         } else if !is_chosen && !self.new_names.try_acquire(now) {
             "too_many_new_members"
@@ -130,7 +131,7 @@ impl Announcements {
         false
     }
 
-    /// Forgets the older half of those that are dead or left, if there are any.
+    /// Evicts the older half of the dead and left members. Returns whether any were evicted.
     fn make_room(&mut self, now: Instant, shared: &mut Shared) -> bool {
         if self.full.is_some_and(|last| now.saturating_duration_since(last) < SEARCH_PAUSE) {
             return false;
@@ -142,8 +143,8 @@ impl Announcements {
     }
 }
 
-/// Why the allow-list of networks refuses an announcement, if so. It applies to the address that is announced, and to
-/// the sender of a packet that announces it.
+/// Returns the reason if the network allow-list rejects an announcement. The list applies both to the announced address
+/// and to the sender of the packet.
 ///
 /// Source: memberlist v0.6.0, config.go, `IPAllowed`; net.go, `ensureCanConnect`.
 fn disallowed(alive: &Alive, via: Via, shared: &Shared) -> Option<&'static str> {
@@ -156,14 +157,14 @@ fn disallowed(alive: &Alive, via: Via, shared: &Shared) -> Option<&'static str> 
     }
 }
 
-/// Why nobody can dial an address, if so, as it is counted.
+/// Returns the counter label for the reason if an address cannot be dialed.
 fn undialable(ip: IpAddr, port: u16) -> Option<&'static str> {
     match ip.to_canonical() {
         _ if port == 0 => Some("alive_port_zero"),
         ip if ip.is_unspecified() => Some("alive_address_unspecified"),
         ip if ip.is_multicast() => Some("alive_address_multicast"),
         IpAddr::V4(ip) if ip.is_broadcast() => Some("alive_address_broadcast"),
-        // Which network it is on is not announced (RFC 4007 §6).
+        // The announcement does not include the scope, that is, the link (RFC 4007 §6).
         IpAddr::V6(ip) if ip.is_unicast_link_local() => Some("alive_address_link_local"),
         _ => None,
     }

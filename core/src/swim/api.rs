@@ -1,4 +1,4 @@
-//! What goes into the core and what comes out of it.
+//! Inputs and outputs of the membership core.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,19 +11,19 @@ use super::member::Member;
 use crate::wire::message::{Alive, NodeName, StreamMessage, UserBroadcast};
 use crate::wire::{Keyring, Label, WireError};
 
-/// Who this node is.
+/// The identity of this node.
 #[derive(Clone, Debug)]
 pub struct LocalNode {
-    /// Its name, unique in the cluster.
+    /// The node's name, unique in the cluster.
     pub name: NodeName,
-    /// The address at which others reach it, by packets and by streams. It keeps it for its life.
+    /// The address at which peers reach the node with packets and streams. It is fixed for the node's lifetime.
     pub addr: SocketAddr,
-    /// What is announced about it, at most [`MAX_META`](super::MAX_META) bytes: what its application says, and maybe a
-    /// [`Trailer`](super::Trailer) around that. Zones count for a node that announces its [`Place`](super::Place).
+    /// The announced metadata, at most [`MAX_META`](super::MAX_META) bytes: the application's metadata and an optional
+    /// [`Trailer`](super::Trailer). Including a [`Place`](super::Place) enables zone-aware routing.
     pub meta: Bytes,
 }
 
-/// What must outlive the actor that runs a core: enough to go on as the same member. See
+/// The state needed to continue as the same member after the core's actor restarts. See
 /// [`Swim::resume`](super::Swim::resume).
 #[derive(Clone, Debug)]
 pub struct ResumeState {
@@ -31,90 +31,90 @@ pub struct ResumeState {
     pub members: Vec<Arc<Member>>,
     /// [`Swim::has_left`](super::Swim::has_left).
     pub left: bool,
-    /// What [`Input::SetSeeds`] said last.
+    /// The seeds from the last [`Input::SetSeeds`].
     pub seeds: Vec<SocketAddr>,
 }
 
-/// One exchange over a stream.
+/// Identifies one exchange over a stream.
 ///
-/// The core numbers those that it opens; whoever runs the core numbers the accepted ones, with the top bit set.
+/// The core assigns the IDs of outgoing streams. The caller assigns those of accepted streams, with the top bit set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExchangeId(pub u64);
 
-/// What happened.
+/// An event or command for the core.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time passed: [`Swim::next_deadline`](super::Swim::next_deadline) is reached.
+    /// The time returned by [`Swim::next_deadline`](super::Swim::next_deadline) has been reached.
     Tick,
     /// A packet arrived.
     Packet {
-        /// Its sender's socket address.
+        /// The sender's socket address.
         from: SocketAddr,
-        /// Its bytes as received.
+        /// The packet as received.
         bytes: Bytes,
     },
-    /// A peer opened a stream and sent this. Each is answered by one [`Output::RespondStream`].
+    /// A peer opened a stream and sent a message. The core responds with exactly one [`Output::RespondStream`].
     StreamRequest {
         /// Chosen by the caller, top bit set.
         exchange: ExchangeId,
-        /// The peer's socket address; its port is not the one at which it listens.
+        /// The peer's socket address. The port is not its listening port.
         from: SocketAddr,
-        /// The label that it sent ([`StreamDecoder::label`](crate::wire::StreamDecoder::label)): an encrypted answer
-        /// goes back under it.
+        /// The peer's label ([`StreamDecoder::label`](crate::wire::StreamDecoder::label)), which an encrypted response
+        /// must authenticate.
         label: Label,
-        /// What it sent.
+        /// The request.
         message: StreamMessage,
     },
-    /// How an [`Output::OpenStream`] ended. Optional when no reply was expected.
+    /// The result of an [`Output::OpenStream`]. Optional if no reply was expected.
     StreamReply {
         /// The exchange that was opened.
         exchange: ExchangeId,
-        /// The reply, `None` when the peer closed without one, or why it failed.
+        /// The reply, `None` if the peer closed the stream without one, or the error.
         result: Result<Option<StreamMessage>, ContactError>,
     },
-    /// The answer to [`Output::NeedUserState`]: the application's state, encoded; all of it, or as much as there is
-    /// room for.
+    /// The response to [`Output::NeedUserState`]: the application's encoded state, or as much of it as fits.
     UserState {
         /// The exchange that needs it.
         exchange: ExchangeId,
         /// The state; may be empty.
         bytes: Bytes,
     },
-    /// Become part of the cluster that these addresses belong to. Ends in [`Output::JoinDone`].
+    /// Joins the cluster through the given seeds. Completes with [`Output::JoinDone`].
     Join {
         /// Chosen by the caller.
         id: u64,
-        /// Addresses of members, one's own allowed (it is skipped).
+        /// Addresses of existing members. The local address is skipped.
         seeds: Vec<SocketAddr>,
     },
-    /// Addresses to which this node should always be connected: those that are missing among the live members are
-    /// contacted again and again. Replaces the former ones.
+    /// Replaces the seeds that this node should stay connected to. Seeds that are not live members are contacted
+    /// periodically.
     SetSeeds(Vec<SocketAddr>),
-    /// Say goodbye. Ends in [`Output::LeaveDone`]. There is no way back: a core that left cannot join again.
+    /// Leaves the cluster. Completes with [`Output::LeaveDone`]. A core that has left cannot join again.
     Leave,
-    /// Tell every member.
+    /// Queues a broadcast to all members.
     Broadcast(UserBroadcast),
-    /// Tell a few members what is queued now, instead of at the next tick: what was just acknowledged to a user should
-    /// not die with this node.
+    /// Gossips the queued broadcasts immediately instead of in the next round, so that a write that was just
+    /// acknowledged survives a crash of this node.
     GossipNow,
-    /// Tell one member, once: by packet if it fits, by stream otherwise. Nothing happens when the member is unknown.
+    /// Sends a message to one member, once: as a packet if it fits, otherwise over a stream. Does nothing if the member
+    /// is unknown.
     SendUser {
-        /// Who.
+        /// The recipient.
         to: NodeName,
-        /// What.
+        /// The message.
         bytes: Bytes,
     },
-    /// Tell one random live member that [understands few bytes](crate::wire::compact). Nothing happens when there is
-    /// none.
+    /// Sends a message to one random live member that supports the [compact encoding](crate::wire::compact), if there
+    /// is one.
     SendCompact(Bytes),
-    /// Exchange all that is known with a random member, the application's state included.
+    /// Starts a full push/pull with a random member, including the application's state.
     ExchangeState,
-    /// Say something else about this node. Refused (and counted) above [`MAX_META`](super::MAX_META) bytes; without
-    /// effect when it is what was said before, or when this node left.
+    /// Replaces this node's metadata. Metadata over [`MAX_META`](super::MAX_META) bytes is rejected and counted. Does
+    /// nothing if the metadata is unchanged or this node has left.
     UpdateMeta(Bytes),
-    /// Encrypt and decrypt with these keys from now on.
+    /// Replaces the encryption keys.
     SetKeyring(Keyring),
-    /// Find out which members accept this label. Ends in [`Output::LabelChecked`].
+    /// Checks which members accept a label. Completes with [`Output::LabelChecked`].
     CheckLabel {
         /// Chosen by the caller.
         id: u64,
@@ -123,45 +123,46 @@ pub enum Input {
     },
 }
 
-/// What is to be done.
+/// An action for the caller to perform, or a notification from the core.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// Send one datagram.
     SendPacket {
-        /// Where to.
+        /// The destination.
         to: SocketAddr,
-        /// The datagram, label and all.
+        /// The complete datagram, including the label.
         bytes: Bytes,
     },
-    /// Dial, send, and (if a reply is expected) read one message. Report it as [`Input::StreamReply`].
+    /// Open a stream, send a request and, if a reply is expected, read one message. Report the result as
+    /// [`Input::StreamReply`].
     OpenStream {
         /// Chosen by the core, top bit clear.
         exchange: ExchangeId,
-        /// Whom to dial.
+        /// The address to dial.
         to: SocketAddr,
-        /// What to send, label and all.
+        /// The complete request, including the label.
         bytes: Bytes,
-        /// Whether the peer answers.
+        /// Whether the peer sends a reply.
         expect_reply: bool,
-        /// For the whole exchange, dialing included.
+        /// The timeout for the whole exchange, including dialing.
         timeout: Duration,
     },
-    /// Answer an accepted stream and close it.
+    /// Respond on an accepted stream and close it.
     RespondStream {
         /// The exchange of the request.
         exchange: ExchangeId,
-        /// The answer; `None`: close without one.
+        /// The response, or `None` to close the stream without one.
         bytes: Option<Bytes>,
     },
-    /// The application's state is needed for an exchange; answer with [`Input::UserState`].
+    /// An exchange needs the application's state. Respond with [`Input::UserState`].
     NeedUserState {
         /// The exchange.
         exchange: ExchangeId,
-        /// How many bytes of it a peer takes; of a longer one nothing is sent.
+        /// The maximum size of the state, in bytes. A state that is too long for the peer is omitted entirely.
         room: usize,
         /// Whether it is a join.
         join: bool,
-        /// Whether the peer is known to understand values that only Annulus has.
+        /// Whether the peer is known to support Annulus-only value types.
         ours: bool,
     },
     /// A peer's application state arrived.
@@ -178,72 +179,72 @@ pub enum Output {
     },
     /// The membership changed.
     Event(MemberEvent),
-    /// Contacting an address that may not know us ended: a seed of a join, or one that is missing among the members, or
-    /// a member that was lost.
+    /// An attempt to contact a peer that may not know this node has ended. The peer is a seed or a failed member.
     Contacted {
         /// The address.
         to: SocketAddr,
-        /// How it ended.
+        /// The outcome.
         contact: Contact,
     },
-    /// A packet was refused for its label, or for how it is encrypted or is not. One for each such packet: whoever
-    /// tells somebody must bound it.
+    /// A packet was rejected because of its label or encryption. This is emitted for every such packet, so the caller
+    /// must rate-limit its reports.
     Stranger {
-        /// Its sender's socket address, which is easily forged.
+        /// The sender's socket address, which is easy to forge.
         from: SocketAddr,
         /// Why it was refused.
         error: WireError,
     },
-    /// An announcement of a member at an address that nobody can dial was refused. Reported once a minute for each
-    /// name, and for at most 64 names.
+    /// An announcement with an undialable address was rejected. Reported at most once a minute per name, for up to 64
+    /// names.
     Undialable {
-        /// What was announced.
+        /// The rejected announcement.
         alive: Alive,
-        /// Why the address is none, as it is counted.
+        /// Why the address is undialable, as a counter label.
         reason: &'static str,
     },
     /// A join ended.
     JoinDone {
         /// The join's id.
         id: u64,
-        /// How many seeds answered and were merged.
+        /// The number of seeds that responded and were merged.
         joined: usize,
-        /// Why the others did not, one text for each.
+        /// One error message for each seed that failed.
         errors: Vec<String>,
     },
-    /// Every member was pinged under a label, up to four times.
+    /// A label check ended. Every live member was pinged with the label up to four times.
     LabelChecked {
         /// The check's id.
         id: u64,
-        /// Those who answered: they accept the label.
+        /// The members that responded, and therefore accept the label.
         accept: Vec<NodeName>,
-        /// Those who did not: they refuse it, or answer under a label that this node refuses, or cannot be reached.
+        /// The members that did not respond. They reject the label, respond with a label that this node rejects, or are
+        /// unreachable.
         silent: Vec<NodeName>,
     },
-    /// This node said goodbye, and enough members were told (or there are none, or time was up).
+    /// This node has left: its leave message was sent often enough, it has no peers, or the leave timed out.
     LeaveDone,
 }
 
 /// A change in the membership. Each carries the member as it is after the change.
 ///
-/// This node itself is a member too: it joins at creation, is updated by [`Input::UpdateMeta`], and leaves by
-/// [`Input::Leave`]. A rise of its incarnation, and a change of someone's address or versions, is no event.
+/// This node is a member too: it joins at creation, is updated by [`Input::UpdateMeta`], and leaves on
+/// [`Input::Leave`]. Changes to a member's incarnation, address or versions alone produce no event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberEvent {
     /// A member is new, or is back after it was dead or had left.
     Joined(Arc<Member>),
-    /// A live member changed its meta.
+    /// A live member changed its metadata.
     Updated(Arc<Member>),
-    /// A member did not answer; it has some time to say that it lives.
+    /// A member failed a probe. It has a limited time to refute the suspicion.
     Suspected(Arc<Member>),
     /// A suspect proved to be alive.
     Recovered(Arc<Member>),
     /// A member is dead.
     Failed(Arc<Member>),
-    /// A member said goodbye.
+    /// A member left gracefully.
     Left(Arc<Member>),
-    /// Somebody announced a live member's name with another address, and was refused. Reported once a minute for each
-    /// name, and for at most 64 names.
+    /// An announcement used a live member's name with a different address, and was rejected. Reported at most once a
+    /// minute per name, for up to 64 names.
     Conflict {
         /// The member that holds the name.
         existing: Arc<Member>,

@@ -1,7 +1,7 @@
-//! Local health: how much this node trusts its own judgement of others (Lifeguard's "local health multiplier").
+//! The local health score (Lifeguard's "local health multiplier").
 //!
-//! A node that misses acks, gets no nacks from helpers that should be alive, or has to refute, is probably slow
-//! itself. Its score goes up, and it gives others more time before it accuses them.
+//! A node that misses acks, gets no nacks from helpers that should be alive, or has to refute suspicions is probably
+//! slow itself. Its score rises, and it waits longer before suspecting other members.
 //!
 //! Sources: Lifeguard, "LHA-Probe"; memberlist v0.6.0, awareness.go, `ApplyDelta` and `ScaleTimeout`.
 
@@ -13,7 +13,7 @@ pub(super) struct Awareness {
 }
 
 impl Awareness {
-    /// `max` below 1 counts as 1: the score then stays 0.
+    /// Creates a score of 0. A `max` of 0 is treated as 1, which keeps the score at 0.
     pub(super) fn new(max: u32) -> Self {
         Self { score: 0, max: max.max(1) }
     }

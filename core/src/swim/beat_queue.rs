@@ -1,16 +1,16 @@
-//! Heartbeats that wait to be said in few bytes.
+//! The queue of heartbeats to send in the compact encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::wire::compact::Beat;
 
-/// Most that wait. Above it the one that was said most goes.
+/// Maximum number of queued beats. Above it, the most transmitted one is dropped.
 const MOST: usize = 65_536;
 
-/// How often a beat was said, then its age: the least often said goes first, of those the oldest.
+/// Send order: fewest transmissions first, then oldest first.
 type Rank = (u32, u64);
 
-/// Beats by the print of their entry. A later one takes the place of the one before.
+/// Queued beats, keyed by their entry's fingerprint. A beat with a later timestamp replaces the queued one.
 #[derive(Debug, Default)]
 pub(super) struct BeatQueue {
     waiting: BTreeMap<u64, (i64, Rank)>,
@@ -39,14 +39,14 @@ impl BeatQueue {
         }
     }
 
-    /// What the entry was is over.
+    /// Removes the beat with this fingerprint.
     pub(super) fn retire(&mut self, print: u64) {
         if let Some((_, rank)) = self.waiting.remove(&print) {
             self.order.remove(&(rank, print));
         }
     }
 
-    /// Takes up to `count` beats that are now said `times` times.
+    /// Returns up to `count` beats and records `times` transmissions for each. Beats that reach `limit` are removed.
     pub(super) fn fetch(&mut self, count: usize, times: u32, limit: u32) -> Vec<Beat> {
         let taken: Vec<(Rank, u64)> = self.order.iter().take(count).copied().collect();
         let mut beats = Vec::with_capacity(taken.len());

@@ -1,13 +1,15 @@
-//! What waits to be broadcast, and what goes into the next packet.
+//! The broadcast queues, and the policy for filling packets from them.
 //!
-//! A broadcast is sent a limited number of times, by each node that hears of it ([`retransmit_limit`]); what it misses
-//! is left to push/pull.
+//! Every node that receives a broadcast sends it a limited number of times ([`retransmit_limit`]). Push/pull repairs
+//! the members that it misses.
 //!
-//! There are queues for members, for changes of this node and for those of others; and the latter two once more for
-//! what only members of ours know. Broadcasts about members come first in a packet, but never so that the application
-//! starves: while both wait, packets alternate between keeping a third for the application and letting it go first. The
-//! application's own changes go before those that are passed on. (memberlist v0.6.0, broadcast.go, `getBroadcasts`,
-//! gives the application what members leave over, which in large clusters may be nothing: hashicorp/memberlist#299.)
+//! There are separate queues for membership messages, local user broadcasts and relayed user broadcasts. The last two
+//! exist a second time for Annulus-only value types. Local broadcasts are sent before relayed ones.
+//!
+//! Membership messages have priority, but cannot starve user broadcasts. While both are queued, packets alternate
+//! between reserving a third for user broadcasts and putting them first. memberlist (v0.6.0, broadcast.go,
+//! `getBroadcasts`) gives them only the leftover space, which may be none in a large cluster
+//! (hashicorp/memberlist#299).
 
 use std::sync::Arc;
 
@@ -20,22 +22,23 @@ use crate::wire::compact::BEAT_LEN;
 use crate::wire::message::{Message, NodeName, UserBroadcast};
 use crate::wire::{COMPOUND_PART, encode_message};
 
-/// The most broadcasts of the application that wait in one queue. Above it the one that was sent most is dropped:
-/// it has the best chance to be known already.
+/// Maximum number of user broadcasts in one queue. Above it, the most transmitted one is dropped, because it is the
+/// most likely to have reached all members.
 pub const MAX_USER_QUEUE: usize = 16_384;
 
-/// The most memory that broadcasts of the application take in one queue, in bytes, about. Above it the largest is
-/// dropped: push/pull carries it.
+/// Approximate memory limit of one queue of user broadcasts, in bytes. Above it, the largest broadcast is dropped and
+/// left to push/pull.
 pub const MAX_USER_QUEUE_BYTES: usize = 64 << 20;
 
-/// How often a broadcast of the application is sent at least: with `e⁻¹²` it misses a member, where memberlist's own
-/// rule is 4 to 8 times below a hundred members.
+/// Minimum number of transmissions of a user broadcast. It then misses a given member with probability `e⁻¹²`.
+/// memberlist sends it 4 to 8 times in clusters of under a hundred members.
 pub(super) const LEAST_TRANSMITS: u32 = 12;
 
-/// How often a broadcast is sent by each node that knows it.
+/// Returns how many times each node transmits a broadcast.
 ///
-/// `mult × ⌈log10(members + 1)⌉`, as in memberlist, which is only 4 for up to nine members: there one broadcast in
-/// twenty misses a member even without loss. So below ten members it is at least three rounds of gossip.
+/// The limit is `mult × ⌈log10(members + 1)⌉`, as in memberlist. For up to nine members that is only 4, so one
+/// broadcast in twenty would miss a member even without packet loss. Below ten members, the limit is therefore at least
+/// three rounds of gossip.
 ///
 /// Source: memberlist v0.6.0, util.go, `retransmitLimit`.
 #[must_use]
@@ -48,7 +51,7 @@ pub fn retransmit_limit(mult: u32, members: usize, gossip_nodes: usize) -> u32 {
     }
 }
 
-/// What was said last about a member.
+/// The latest membership message about a member.
 #[derive(Debug)]
 pub(super) struct AboutMember {
     name: NodeName,
@@ -75,10 +78,10 @@ impl Broadcast for AboutMember {
     }
 }
 
-/// An entry of a key's value; without a name, the key itself, where nothing is inside.
+/// A key and the name of an entry in its value. The name is `None` for a broadcast without entries.
 type UserPart = (Arc<str>, Option<Arc<str>>);
 
-/// A broadcast of the application, encoded.
+/// An encoded user broadcast.
 #[derive(Debug)]
 pub(super) struct AboutKey {
     parts: Vec<UserPart>,
@@ -104,7 +107,7 @@ impl Broadcast for AboutKey {
         &self.parts
     }
 
-    /// Whatever is said of a key says more than a message with nothing inside.
+    /// Any broadcast for a key supersedes one without entries.
     fn also_replaces(&self) -> Option<UserPart> {
         self.parts.first().map(|(key, _)| (key.clone(), None))
     }
@@ -118,18 +121,18 @@ impl Broadcast for AboutKey {
     }
 }
 
-/// Who there is to be told something.
+/// The kinds of live peers in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Audience {
-    /// Live members that understand few bytes.
+    /// Whether any supports the compact encoding.
     pub(super) compact: bool,
-    /// Live members that do not.
+    /// Whether any does not support the compact encoding.
     pub(super) others: bool,
-    /// Live members that know what only Annulus has.
+    /// Whether any supports Annulus-only value types.
     pub(super) ours: bool,
 }
 
-/// What the application says: changes of this node, and those of others.
+/// The queues of local and relayed user broadcasts.
 #[derive(Debug)]
 struct Updates {
     local: TransmitQueue<AboutKey>,
@@ -145,7 +148,7 @@ impl Updates {
         self.local.len() + self.relayed.len()
     }
 
-    /// What they take in a compound.
+    /// Returns their total size as compound parts, in bytes.
     fn size(&self) -> usize {
         self.local.waiting + self.relayed.waiting + COMPOUND_PART * self.len()
     }
@@ -156,17 +159,18 @@ impl Updates {
 pub(super) struct Broadcasts {
     pub(super) members: TransmitQueue<AboutMember>,
     to_all: Updates,
-    /// What only members of ours are told.
+    /// Broadcasts of Annulus-only value types.
     to_ours: Updates,
-    /// Heartbeats for those who understand few bytes ...
+    /// Heartbeats for members that support the compact encoding.
     pub(super) beats: BeatQueue,
-    /// ... and for all others, who get them as often as memberlist would send them: who misses one hears the next.
+    /// Heartbeats in the full encoding, for all other members. They use memberlist's lower transmit limit, because a
+    /// member that misses one gets the next.
     at_length: TransmitQueue<AboutKey>,
-    /// Whose turn it is when both kinds wait.
+    /// Whether user broadcasts go first. Alternates while membership messages are also queued.
     user_first: bool,
-    /// Whether the last round was left out.
+    /// Whether the last gossip round was skipped.
     waited: bool,
-    /// Whether all that this node wrote since it was asked last are heartbeats; `None` when it wrote nothing.
+    /// Whether all local writes since the last `take_wrote_beats` were heartbeats. `None` if there were no writes.
     wrote_beats: Option<bool>,
 }
 
@@ -188,28 +192,28 @@ impl Broadcasts {
         self.members.len() + self.to_all.len() + self.to_ours.len() + self.beats.len() + self.at_length.len()
     }
 
-    /// Whether nothing waits but heartbeats for those who understand few bytes.
+    /// Returns whether nothing but compact heartbeats is queued.
     pub(super) fn are_beats(&self) -> bool {
         self.beats.len() == self.len()
     }
 
-    /// Whether this node has written heartbeats, and nothing else, since this was asked last.
+    /// Returns whether this node has written heartbeats, and nothing else, since the last call.
     pub(super) fn take_wrote_beats(&mut self) -> bool {
         self.wrote_beats.take() == Some(true)
     }
 
-    /// Whether this round may be left out: every other one, while there is nothing but heartbeats.
+    /// Returns whether to skip this gossip round. Every other round is skipped while only heartbeats are queued.
     pub(super) fn may_wait(&mut self) -> bool {
         self.waited = self.are_beats() && !self.waited;
         self.waited
     }
 
-    /// How many of the node's own user messages wait.
+    /// Returns the number of queued local user broadcasts.
     pub(super) fn own_len(&self) -> usize {
         self.to_all.local.len() + self.to_ours.local.len()
     }
 
-    /// What waits of the application.
+    /// Returns the number and size of the queued user broadcasts.
     pub(super) fn queued_updates(&self) -> QueuedUpdates {
         let queues = [&self.to_all.relayed, &self.to_ours.relayed, &self.at_length];
         let bytes = queues.into_iter().chain([&self.to_all.local, &self.to_ours.local]).map(|queue| queue.waiting);
@@ -220,12 +224,12 @@ impl Broadcasts {
         }
     }
 
-    /// Whether something waits that only members of ours are told.
+    /// Returns whether any broadcast of an Annulus-only value type is queued.
     pub(super) fn waits_for_ours(&self) -> bool {
         self.to_ours.len() > 0
     }
 
-    /// Drops what nobody is there to hear any more.
+    /// Clears the queues that have no recipients left.
     pub(super) fn forget_unheard(&mut self, audience: Audience) {
         if !audience.ours && self.to_ours.len() > 0 {
             self.to_ours = Updates::new();
@@ -239,7 +243,7 @@ impl Broadcasts {
         self.members.push(AboutMember { name, message });
     }
 
-    /// Queues a broadcast of the application for these. Returns how many it pushed out of a full queue.
+    /// Queues a user broadcast for `audience`. Returns the number of broadcasts evicted from a full queue.
     pub(super) fn push_user(&mut self, broadcast: UserBroadcast, audience: Audience) -> usize {
         let UserBroadcast { key, content, version, local, only_ours, payload, beats, retires } = broadcast;
         retires.into_iter().for_each(|print| self.beats.retire(print));
@@ -251,7 +255,7 @@ impl Broadcasts {
         if in_short {
             beats.into_iter().for_each(|beat| self.beats.push(beat));
         }
-        // Who comes later gets it with everything else.
+        // Skip the full encoding if no current member needs it. Later members get the value with the full state.
         let nobody = if only_ours { !audience.ours } else { in_short && !audience.others };
         if payload.is_empty() || nobody {
             return 0;
@@ -277,14 +281,14 @@ impl Broadcasts {
         dropped
     }
 
-    /// As where no member understands few bytes.
+    /// Queues a broadcast as if no member supported the compact encoding.
     #[cfg(test)]
     pub(super) fn push_user_of_others(&mut self, broadcast: UserBroadcast) -> usize {
         self.push_user(broadcast, Audience { others: true, ..Audience::default() })
     }
 
-    /// Fills `budget` bytes of a compound, for a member of ours or another one. The limits are those of transmits of
-    /// what is said of members, and of what the application says.
+    /// Fills `budget` bytes of a compound. `limit` and `user_limit` are the transmit limits of membership messages and
+    /// user broadcasts. `ours` is whether the recipient supports Annulus-only value types.
     pub(super) fn fetch(&mut self, budget: usize, [limit, user_limit]: [u32; 2], ours: bool) -> Vec<Bytes> {
         let user_waits = self.to_all.size() + if ours { self.to_ours.size() } else { 0 };
         if user_waits == 0 || self.members.len() == 0 {
@@ -296,7 +300,7 @@ impl Broadcasts {
         }
         self.user_first = !self.user_first;
         if self.user_first {
-            // Now even a message that needs the whole packet gets it.
+            // On this turn, even a user broadcast that needs the whole packet gets it.
             let mut parts = self.fetch_user(budget, user_limit, ours);
             parts.extend(self.members.fetch(budget.saturating_sub(size(&parts)), COMPOUND_PART, limit));
             return parts;
@@ -307,17 +311,17 @@ impl Broadcasts {
         parts
     }
 
-    /// Fills `budget` bytes with what those who understand few bytes are told otherwise.
+    /// Fills `budget` bytes with heartbeats in the full encoding.
     pub(super) fn fetch_at_length(&mut self, budget: usize, limit: u32) -> Vec<Bytes> {
         self.at_length.fetch(budget, COMPOUND_PART, limit)
     }
 
-    /// Takes up to `count` of those whose message is longer than `size`, as with some hundred tokens over UDP.
+    /// Returns up to `count` full heartbeats longer than `size`, as happens over UDP with a few hundred tokens.
     pub(super) fn fetch_oversized_at_length(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
         self.at_length.fetch_longer_than(size, count, limit)
     }
 
-    /// Fills `budget` bytes with what the application says.
+    /// Fills `budget` bytes with user broadcasts.
     pub(super) fn fetch_user(&mut self, budget: usize, limit: u32, ours: bool) -> Vec<Bytes> {
         let mut parts = Vec::new();
         for queue in self.updates(ours) {
@@ -326,7 +330,7 @@ impl Broadcasts {
         parts
     }
 
-    /// Takes up to `count` broadcasts of the application whose message is longer than `size`: no packet takes them.
+    /// Returns up to `count` user broadcasts that are longer than `size` and so do not fit in a packet.
     pub(super) fn fetch_oversized(&mut self, size: usize, count: usize, limit: u32, ours: bool) -> Vec<Bytes> {
         let mut messages = Vec::new();
         for queue in self.updates(ours) {
@@ -335,7 +339,7 @@ impl Broadcasts {
         messages
     }
 
-    /// What the application tells a member of ours, or another one, in the order in which it goes.
+    /// Returns the user queues in priority order, including those for Annulus-only value types if `ours` is set.
     fn updates(&mut self, ours: bool) -> impl Iterator<Item = &mut TransmitQueue<AboutKey>> {
         let (all, only_ours) = (&mut self.to_all, &mut self.to_ours);
         let queues = [
@@ -348,7 +352,7 @@ impl Broadcasts {
     }
 }
 
-/// What these parts take in a compound.
+/// Returns the size of these parts in a compound, in bytes.
 fn size(parts: &[Bytes]) -> usize {
     parts.iter().map(|part| part.len() + COMPOUND_PART).sum()
 }

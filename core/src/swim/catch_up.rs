@@ -1,14 +1,15 @@
-//! Asking again after a join: who else came?
+//! Extra push/pulls after a join, to discover the nodes that joined at the same time.
 //!
-//! Where many nodes start at once and join the same member, that member's answer to the first of them names hardly
-//! anybody, and they are left to gossip, which is made for a few changes at a time: memberlist needs seconds for a
-//! hundred nodes, and the profiles that gossip seldom, or repeat little, need the next push/pull. So for some time
-//! after its join a node asks again, first the member through which it joined (which by then knows those who came
-//! later), then random ones, for as long as that brings somebody new. A node that joins a quiet cluster asks once.
+//! When many nodes join through the same member at once, the first ones receive an almost empty member list. Gossip is
+//! designed for a few changes at a time, so it fills the gap slowly: memberlist needs seconds for a hundred nodes, and
+//! profiles with infrequent gossip or few retransmissions need the next push/pull.
 //!
-//! What a newcomer learns from these answers is news to nobody but itself, so it does not pass it on: in a crowd, that
-//! would be most of the traffic. A node that joined through several members, or through which others joined, may stand
-//! between two clusters, and passes on all; and so does a bridge between [zones](super::zones).
+//! So for a short time after joining, a node repeats the push/pull: first with the member it joined through, then with
+//! random members, for as long as it discovers new ones. A node that joins a quiet cluster repeats it once.
+//!
+//! A newcomer does not rebroadcast the members it learns this way. Others already know them, and in a mass join these
+//! broadcasts would be most of the traffic. A node that joined through several members, or that others joined through,
+//! may connect two clusters and rebroadcasts everything. So does a bridge between [zones](super::zones).
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -21,33 +22,33 @@ use super::timers::Timer;
 use super::zones::Errand;
 use crate::wire::message::MemberState;
 
-/// For how long after its join a node asks again whenever it hears of somebody new.
+/// How long after a join the discovery of a new member triggers another push/pull.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// First pause before asking, on average; it grows by half each time.
+/// Average delay before the first extra push/pull. It grows by 50% each time.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// Above this many members the pauses grow in proportion: the answers do.
+/// Above this many members the delays grow in proportion, because the responses do.
 const SCALE_ABOVE: usize = 200;
 
-/// Where the asking stands.
+/// The state of the catch-up after a join.
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
-    /// When it is over; `None` before the first join.
+    /// The end of the catch-up window, or `None` before the first join.
     until: Option<Instant>,
-    /// When to ask next; a timer for another time is stale.
+    /// The time of the next push/pull. A timer for any other time is stale.
     at: Option<Instant>,
     pause: Duration,
-    /// The member through which we joined, until it was asked again.
+    /// The member that this node joined through, until it has been contacted again.
     through: Option<SocketAddr>,
-    /// Through how many members we joined.
+    /// The number of members that this node joined through.
     joins: u32,
-    /// Whether somebody joined through us.
+    /// Whether another node joined through this one.
     is_host: bool,
 }
 
 impl CatchUp {
-    /// This node joined through a member.
+    /// Records a successful join and opens the catch-up window.
     pub(super) fn joined(&mut self, now: Instant, through: SocketAddr, shared: &mut Shared) {
         self.joins = self.joins.saturating_add(1);
         self.until = Some(now + WINDOW);
@@ -56,12 +57,12 @@ impl CatchUp {
         self.ask_soon(now, shared);
     }
 
-    /// Somebody joins through us, or may have.
+    /// Records that another node has, or may have, joined through this one.
     pub(super) fn hosts(&mut self) {
         self.is_host = true;
     }
 
-    /// Whether the answer to a push/pull of ours may contain what the others do not know yet.
+    /// Returns whether the response to an outgoing push/pull may contain members that other nodes do not know yet.
     pub(super) fn is_news_to_others(&self, purpose: Purpose) -> bool {
         let other_joins = match purpose {
             Purpose::Join(_) => self.joins,
@@ -71,7 +72,7 @@ impl CatchUp {
         other_joins > 0 || self.is_host
     }
 
-    /// Somebody new is known, or an answer failed to come: there may be more to learn.
+    /// Schedules another push/pull if the window is open. Called after a new member or a failed attempt.
     pub(super) fn ask_soon(&mut self, now: Instant, shared: &mut Shared) {
         let is_open = self.until.is_some_and(|until| now < until);
         if !is_open || self.at.is_some() || shared.is_leaving {
@@ -84,7 +85,7 @@ impl CatchUp {
         shared.effects.timers.schedule(now + pause, Timer::CatchUp);
     }
 
-    /// [`Timer::CatchUp`]: returns whom to ask.
+    /// Handles [`Timer::CatchUp`] and returns the address to contact.
     pub(super) fn due(&mut self, due: Instant, shared: &mut Shared) -> Option<SocketAddr> {
         if self.at != Some(due) {
             return None;

@@ -1,4 +1,4 @@
-//! What can be set in the membership core, and the presets that operators of memberlist know.
+//! Settings of the membership core, and presets that match memberlist's.
 //!
 //! Source of the presets: memberlist v0.7.0, config.go, `DefaultLANConfig`, `DefaultWANConfig` and
 //! `DefaultLocalConfig`.
@@ -10,73 +10,78 @@ use super::table::MAX_MEMBERS;
 use crate::wire::PacketOptions;
 use crate::wire::message::{VSN, Vsn};
 
-/// Seeds contacted at a time, and answers that are enough where nobody wants more.
+/// The number of seeds contacted concurrently, and the default number of responses that completes a join.
 pub(super) const JOIN_WIDTH: usize = 3;
 
-/// Settings of the membership core.
+/// Settings of the SWIM membership protocol.
 ///
-/// [`SwimConfig::default`] is [`SwimConfig::lan`]. The defaults in brackets are those of the LAN preset. A duration of
-/// zero switches a periodic task off where that is said.
+/// [`SwimConfig::default`] is [`SwimConfig::lan`], and the defaults given below are those of that preset.
 ///
-/// All members of a cluster should agree on the probe and suspicion settings: they decide how long a member has to
-/// answer before others call it dead.
+/// All members of a cluster should use the same probe and suspicion settings, because these determine how long a member
+/// has to respond before it is declared dead.
 #[derive(Clone, Debug)]
 pub struct SwimConfig {
-    /// How packets are wrapped: label, keys, compression.
+    /// Label, encryption and compression settings.
     pub packet: PacketOptions,
-    /// Time between two probes of a member (1 s). Zero: never probe, so failures are only learned from
-    /// others; suspicion then counts in seconds.
+    /// Interval between probes, each of one member. Default 1 s. A shorter interval detects failures sooner and sends
+    /// more packets. Zero disables probing: the node then learns of failures only from peers, and computes suspicion
+    /// timeouts as if the interval were 1 s.
     pub probe_interval: Duration,
-    /// How long a direct ping may take before other members are asked to try (500 ms). Must be below
-    /// `probe_interval`; a larger value counts as `probe_interval`.
+    /// How long to wait for an ack before asking other members to ping the target. Default 500 ms. It should be below
+    /// `probe_interval`, because the probe ends after that time.
     pub probe_timeout: Duration,
-    /// Time between two gossip rounds (200 ms). Zero: news only travels on the back of probes and by push/pull.
+    /// Interval between gossip rounds. Default 200 ms. A shorter interval spreads updates faster and sends more
+    /// packets. Zero disables the rounds, so updates spread only with probes and push/pulls.
     pub gossip_interval: Duration,
-    /// How long a dead member still gets gossip, so that it can refute, and how long dead and left members stay in the
-    /// table (30 s).
+    /// How long a dead member still receives gossip, so that it can refute, and how long dead and left members stay in
+    /// the member table. Default 30 s.
     pub gossip_to_dead_time: Duration,
-    /// Time between two full exchanges of state with a random member (30 s), stretched in clusters above 32 members.
-    /// Zero: never.
+    /// Interval between full state exchanges (push/pulls) with a random member. Default 30 s. It is scaled up in
+    /// clusters of more than 32 members. Zero disables periodic exchanges.
     pub push_pull_interval: Duration,
-    /// How long [`Input::Leave`](super::Input::Leave) waits for its message to be sent often enough (5 s). Zero: for
-    /// as long as it takes.
+    /// How long [`Input::Leave`](super::Input::Leave) waits for the leave message to be sent often enough. Default 5 s.
+    /// Zero waits without a limit.
     pub leave_timeout: Duration,
-    /// How long a stream may take, dialing included (10 s).
+    /// Timeout for a stream exchange, including dialing. Default 10 s.
     pub stream_timeout: Duration,
-    /// How many members are asked to ping one that did not answer (3).
+    /// Number of members asked to ping a target that did not respond directly. Default 3.
     pub indirect_checks: usize,
-    /// How many members get each gossip round (3).
+    /// Number of members that receive each gossip round. Default 3.
     pub gossip_nodes: usize,
-    /// Each broadcast is sent `retransmit_mult × ⌈log10(N + 1)⌉` times (4); see
+    /// Each broadcast is sent `retransmit_mult × ⌈log10(N + 1)⌉` times in a cluster of N members. Default 4. See
     /// [`retransmit_limit`](super::retransmit_limit) for small clusters.
     pub retransmit_mult: u32,
-    /// Shortest suspicion, in probe intervals and times log10 of the cluster's size (4). Also decides how many
-    /// confirmations shorten it to that: `suspicion_mult − 2`.
+    /// The minimum suspicion timeout is `suspicion_mult × max(1, log10(N)) × probe_interval` in a cluster of N members.
+    /// It applies once `suspicion_mult − 2` other members have confirmed the suspicion. Default 4. A higher value gives
+    /// slow members more time to refute, and delays failure detection.
     pub suspicion_mult: u32,
-    /// Longest suspicion, as a multiple of the shortest (6).
+    /// The maximum suspicion timeout, as a multiple of the minimum. Default 6.
     pub suspicion_max_mult: u32,
-    /// Local health goes from 0 to this minus one (8) and stretches the probe interval by up to this factor.
+    /// The maximum factor by which an unhealthy node stretches its probe interval. The local health score ranges from 0
+    /// to this value minus one. Default 8.
     pub awareness_max: u32,
-    /// Largest datagram that is sent, in bytes (1400). Larger broadcasts go over streams.
+    /// Maximum size of an outgoing packet, in bytes. Larger broadcasts are sent over streams. Default 1400.
     pub packet_budget: usize,
-    /// Never try a stream when pings get no answer (false). Set it when packets travel over TCP anyway.
+    /// Disables the fallback to a TCP ping when a probe gets no ack. Set it if packets already use TCP. Default false.
     pub disable_tcp_pings: bool,
-    /// How often seeds that are not among the live members, and members that failed, are contacted, so that a healed
-    /// partition becomes one cluster again (30 s). Zero: only while no other member is alive.
+    /// Interval between attempts to contact failed members and seeds that are not live members, so that the cluster
+    /// merges again after a partition. Default 30 s. With zero, they are contacted only while this node has no live
+    /// peer.
     pub rejoin_interval: Duration,
-    /// How many seeds a join wants an answer of (3). While there are fewer, it goes through all of them.
+    /// Number of seeds that must respond before a join stops contacting further seeds. Default 3.
     pub join_answers: usize,
-    /// After this time a dead member's name may return with another address (10 s; memberlist's own default is zero).
-    /// Zero: not before it is forgotten. The name of a member that left is free at once.
+    /// How long after a member's death its name may be reused with a different address. Default 10 s (memberlist's is
+    /// zero). With zero, the name is reserved until the member is removed from the table. The name of a member that
+    /// left is free immediately.
     pub dead_reclaim_time: Duration,
-    /// Networks that members may come from (empty: everybody).
+    /// The networks in which members may have addresses. The default, an empty list, allows all.
     pub allowed_networks: Networks,
-    /// The most members in the table, the dead and those who left included ([`MAX_MEMBERS`]). When it is full, new
-    /// members take the place of dead ones, and are refused while there are none.
+    /// Maximum size of the member table, including dead and left members. Default [`MAX_MEMBERS`]. When the table is
+    /// full, new members replace dead ones, and are rejected if there are none.
     pub max_members: usize,
-    /// Versions of what the application says over gossip: lowest and highest understood, and the one spoken (0, 0, 0,
-    /// as in memberlist). Members that exclude ours are refused, as we are by them. Agents of Serf, and with them
-    /// Consul and Nomad, need 2, 5, 5.
+    /// The application's protocol versions: lowest supported, highest supported and current. Default `[0, 0, 0]`, as in
+    /// memberlist. Members with incompatible versions reject each other. Serf agents, including Consul and Nomad, need
+    /// `[2, 5, 5]`.
     pub delegate_versions: [u8; 3],
 }
 
@@ -87,7 +92,7 @@ impl Default for SwimConfig {
 }
 
 impl SwimConfig {
-    /// For members in one data centre; memberlist's `DefaultLANConfig`.
+    /// Returns the preset for one data center, based on memberlist's `DefaultLANConfig`.
     #[must_use]
     pub fn lan() -> Self {
         Self {
@@ -116,7 +121,8 @@ impl SwimConfig {
         }
     }
 
-    /// For members far apart: slower probes, longer suspicion; memberlist's `DefaultWANConfig`.
+    /// Returns the preset for wide-area networks, based on memberlist's `DefaultWANConfig`. It has slower probes and
+    /// longer suspicion timeouts.
     #[must_use]
     pub fn wan() -> Self {
         Self {
@@ -135,7 +141,7 @@ impl SwimConfig {
         }
     }
 
-    /// For members on one machine; memberlist's `DefaultLocalConfig`.
+    /// Returns the preset for members on one machine, based on memberlist's `DefaultLocalConfig`.
     #[must_use]
     pub fn local() -> Self {
         Self {
@@ -153,8 +159,8 @@ impl SwimConfig {
         }
     }
 
-    /// For a cluster with Grafana's servers (Mimir, Loki, Tempo) and Cortex, whose packets travel over TCP: probes
-    /// every 5 s, no TCP pings, packets of up to 10 MiB, streams of 2 s.
+    /// Returns the preset for clusters with Mimir, Loki, Tempo or Cortex, which send packets over TCP. It has a 5 s
+    /// probe interval, no TCP pings, packets of up to 10 MiB and a 2 s stream timeout.
     #[must_use]
     pub fn grafana() -> Self {
         Self {
@@ -169,7 +175,7 @@ impl SwimConfig {
         }
     }
 
-    /// The version bytes that this node announces.
+    /// Returns the version bytes that this node announces.
     pub(super) fn vsn(&self) -> Vsn {
         let [min, max, current] = self.delegate_versions;
         [VSN[0], VSN[1], VSN[2], min, max, current]

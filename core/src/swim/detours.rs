@@ -1,9 +1,8 @@
-//! Members that answer probes by a detour only.
+//! Tracks members that respond to probes only through a fallback path (a "detour").
 //!
-//! A probe that is not answered goes on by other ways: other members ping the target, and a stream is opened to it.
-//! That keeps a member alive whose packets do not get through, and hides that they do not: gossip reaches it by
-//! push/pull alone, so it is late with everything. So who answered by which way is remembered, until packets get
-//! through again.
+//! When a direct ping gets no ack, other members ping the target and a stream is opened to it. These fallbacks keep the
+//! member alive, but hide that its packets are lost: it receives updates only by push/pull, so they arrive late. The
+//! fallback is therefore recorded until direct packets work again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,20 +10,20 @@ use std::time::Instant;
 
 use crate::wire::message::NodeName;
 
-/// How a member answered a probe.
+/// The path by which a member responded to a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProbeWay {
-    /// By a packet to this node: as it should be.
+    /// Directly, by packet. This is the normal case.
     Packets,
-    /// By packets to other members, which passed the answer on.
+    /// Through other members, which pinged it and relayed its ack.
     Helpers,
-    /// By a stream; neither we nor others got a packet.
+    /// Over a stream. Neither this node nor the other members received an ack by packet.
     Stream,
 }
 
 impl ProbeWay {
-    /// A short, stable name for status and scripts.
+    /// Returns a short, stable name for status output and scripts.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -35,18 +34,18 @@ impl ProbeWay {
     }
 }
 
-/// A member that answered its last probe by a detour.
+/// Records that a member responded to its last probe only through a fallback path, which indicates packet loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Detour {
-    /// By which; never [`ProbeWay::Packets`].
+    /// The fallback path. Never [`ProbeWay::Packets`].
     pub way: ProbeWay,
-    /// How many probes in a row were answered by this one.
+    /// The number of consecutive probes that succeeded through this path.
     pub times: u32,
-    /// Since when.
+    /// When the first of those probes succeeded.
     pub since: Instant,
 }
 
-/// All of them; at most as many as there are members.
+/// The fallback paths in use, at most one per member.
 #[derive(Debug, Default)]
 pub(super) struct Detours(Arc<BTreeMap<NodeName, Detour>>);
 
@@ -55,7 +54,7 @@ impl Detours {
         &self.0
     }
 
-    /// A member answered a probe.
+    /// Records the path by which a member responded to a probe.
     pub(super) fn answered(&mut self, now: Instant, name: &NodeName, way: ProbeWay) {
         if way == ProbeWay::Packets {
             return self.forget(name);
@@ -68,7 +67,7 @@ impl Detours {
         detour.times = detour.times.saturating_add(1);
     }
 
-    /// A member is gone, or its packets get through again.
+    /// Removes the record of a member that is gone or responds directly again.
     pub(super) fn forget(&mut self, name: &NodeName) {
         if self.0.contains_key(name) {
             Arc::make_mut(&mut self.0).remove(name);

@@ -1,4 +1,4 @@
-//! The way out of the core: what is to be done, what is to happen later, the random numbers, and the counters.
+//! The core's side effects: pending outputs, timers, random number generators and counters.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use super::api::{ExchangeId, MemberEvent, Output};
 use super::stats::Stats;
 use super::timers::Timers;
 
-/// Room for outputs that is kept when there are none.
+/// Capacity that the output queue keeps when it is empty.
 const OUTPUTS_KEPT: usize = 4;
 
 /// See the [module](self).
@@ -18,9 +18,9 @@ const OUTPUTS_KEPT: usize = 4;
 pub(super) struct Effects {
     outputs: VecDeque<Output>,
     pub(super) timers: Timers,
-    /// Decides who is probed, who is gossiped to, and when.
+    /// Selects probe and gossip targets, and adds jitter.
     pub(super) rng: SmallRng,
-    /// For encryption alone.
+    /// Used only for encryption.
     pub(super) nonces: StdRng,
     pub(super) stats: Stats,
     seq_no: u32,
@@ -29,7 +29,7 @@ pub(super) struct Effects {
 
 impl Effects {
     pub(super) fn new(mut rng: SmallRng, nonces: StdRng) -> Self {
-        // After a restart, a late answer to the predecessor's ping or stream must not be taken for one to ours.
+        // Start at random numbers, so that a late response from before a restart does not match a new ping or stream.
         let seq_no = rng.random();
         let exchange = u64::from(rng.random::<u32>()) << 24;
         Self {
@@ -43,25 +43,25 @@ impl Effects {
         }
     }
 
-    /// Begins with a small sequence number, which is short on the wire: for a core without a predecessor.
+    /// Starts at a small sequence number, which has a shorter encoding. Only for a core that is not being resumed.
     pub(super) fn shorten_seq_no(&mut self) {
         self.seq_no &= 0x3f;
     }
 
-    /// The number of the next ping.
+    /// Returns the sequence number for the next ping.
     pub(super) fn next_seq_no(&mut self) -> u32 {
         self.seq_no = self.seq_no.wrapping_add(1);
         self.seq_no
     }
 
-    /// The number of the next stream that this node opens.
+    /// Returns the ID for the next outgoing stream.
     pub(super) fn next_exchange(&mut self) -> ExchangeId {
         self.exchange = (self.exchange + 1) & (u64::MAX >> 1);
         ExchangeId(self.exchange)
     }
 
-    /// A random time within the first period of periodic work, so that nodes that start together do not act together.
-    /// `None` when the period is zero: then there is no such work.
+    /// Returns a random time within the first `period`, so that nodes that start together do not run periodic tasks in
+    /// sync. Returns `None` if the period is zero, which disables the task.
     pub(super) fn random_phase(&mut self, now: Instant, period: Duration) -> Option<Instant> {
         (!period.is_zero()).then(|| now + period.mul_f64(self.rng.random()))
     }
@@ -74,11 +74,11 @@ impl Effects {
         self.push(Output::Event(event));
     }
 
-    /// The next thing to do, until `None`.
+    /// Returns the next pending output.
     pub(super) fn poll(&mut self) -> Option<Output> {
         let output = self.outputs.pop_front();
         if output.is_none() {
-            // A join of many brings hundreds at once, which are large, and then hardly any.
+            // A mass join queues hundreds of large outputs at once. Release that memory afterwards.
             self.outputs.shrink_to(OUTPUTS_KEPT);
         }
         output

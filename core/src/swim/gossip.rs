@@ -1,4 +1,4 @@
-//! Telling: each round, a few random members get whatever is queued.
+//! Gossip rounds, which send the queued broadcasts to a few random members.
 //!
 //! Sources: SWIM §4.1; memberlist v0.6.0, state.go, `gossip`.
 
@@ -17,25 +17,25 @@ use crate::wire::compact::{BEAT_LEN, Beat, Compact, Said};
 use crate::wire::message::{MemberState, Message, NodeName};
 use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message};
 
-/// What a message of heartbeats has besides these and the sender's name, at most.
+/// Maximum overhead of a heartbeat message, excluding the beats and the sender's name.
 const BEATS_HEAD: usize = 16;
 
-/// How many packets full of heartbeats a member gets in one round, beside the usual one. Over UDP that carries some
-/// 700 heartbeats a second; of more, each is repeated less often.
+/// Maximum extra packets of heartbeats per member and round. Over UDP this carries about 700 heartbeats per second. At
+/// higher rates, each is retransmitted less often.
 const BEAT_PACKETS: usize = 8;
 
-/// How many broadcasts that fit no packet are streamed to one member in one round: each costs a connection.
+/// Maximum oversized broadcasts streamed per member and round. Each needs a connection.
 const STREAMED_PER_TARGET: usize = 2;
 
-/// Where the periodic rounds stand. An idle node does not wake for them.
+/// The scheduling state of the periodic rounds. An idle node sets no timer for them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum GossipRounds {
-    /// There are none: their interval is zero.
+    /// Rounds are disabled because the interval is zero.
     #[default]
     Never,
-    /// The next round has its timer.
+    /// The next round is scheduled.
     Scheduled,
-    /// No broadcast waits.
+    /// No broadcast is queued.
     Asleep {
         /// When the last round was due; the next one is a multiple of the interval later.
         last: Instant,
@@ -43,13 +43,13 @@ pub(super) enum GossipRounds {
 }
 
 impl GossipRounds {
-    /// The next round is at this time.
+    /// Schedules the next round.
     pub(super) fn schedule(&mut self, at: Instant, effects: &mut Effects) {
         effects.timers.schedule(at, Timer::Gossip);
         *self = Self::Scheduled;
     }
 
-    /// Schedules the next round if a broadcast waits.
+    /// Schedules the next round if a broadcast is queued.
     pub(super) fn wake(&mut self, now: Instant, shared: &mut Shared) {
         let Self::Asleep { last } = *self else { return };
         if shared.broadcasts.len() == 0 {
@@ -61,29 +61,28 @@ impl GossipRounds {
         self.schedule(now + wait, &mut shared.effects);
     }
 
-    /// [`Timer::Gossip`]: time for a round.
+    /// Handles [`Timer::Gossip`] by running a round.
     pub(super) fn due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
         *self = Self::Asleep { last: due };
-        // There are always some, and where each packet is a connection that is most of the work.
+        // Heartbeats are always queued, and sending them is most of the work when every packet is a connection.
         if !shared.broadcasts.may_wait() {
             gossip(now, shared);
         }
     }
 }
 
-/// Rounds before their time: what is new leaves at once, so that the first of all members that hear of it pass it on
-/// within milliseconds.
+/// Schedules early rounds, so that the first members to receive an update relay it within milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Hurry {
     at: Option<Instant>,
     last: Option<Instant>,
 }
 
-/// What comes together leaves together.
+/// Delay before an early round, to batch updates that arrive together.
 const COLLECT: Duration = Duration::from_millis(2);
 
 impl Hurry {
-    /// There is news. Four rounds in the time of one are enough.
+    /// Requests an early round. At most four run per gossip interval.
     pub(super) fn wanted(&mut self, now: Instant, shared: &mut Shared) {
         let interval = shared.config.gossip_interval;
         if self.at.is_some() || interval.is_zero() || shared.is_leaving {
@@ -95,32 +94,32 @@ impl Hurry {
         shared.effects.timers.schedule(at, Timer::GossipSoon);
     }
 
-    /// [`Timer::GossipSoon`].
+    /// Handles [`Timer::GossipSoon`].
     pub(super) fn due(&mut self, now: Instant, shared: &mut Shared) {
         *self = Self { at: None, last: Some(now) };
         round(now, What::News, shared.config.gossip_nodes, shared);
     }
 }
 
-/// What a round is for.
+/// The broadcasts that a round sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum What {
-    /// Whatever waits.
+    /// All queued broadcasts.
     Everything,
-    /// What the application says, but for heartbeats that have queues of their own. What is said of members keeps its
-    /// pace: sent all at once, it would be lost all at once.
+    /// User broadcasts, except those in the heartbeat queues. Membership messages keep their normal pace, because
+    /// retransmissions sent in a burst could all be lost together.
     News,
 }
 
-/// One round.
+/// Runs one full round.
 pub(super) fn gossip(now: Instant, shared: &mut Shared) {
     round(now, What::Everything, shared.config.gossip_nodes, shared);
 }
 
-/// One round at once. A heartbeat of this node's own is told to one member, and goes on with the rounds.
+/// Runs a round immediately. A local heartbeat goes to only one member, and the regular rounds spread it further.
 pub(super) fn gossip_now(now: Instant, shared: &mut Shared) {
     if shared.broadcasts.take_wrote_beats() && !shared.audience().compact {
-        // Its writer waits, so the whole entries of others stay for their round.
+        // The writer is waiting, so leave the full heartbeats of other nodes to the regular round.
         return round(now, What::News, 1, shared);
     }
     let nodes = if shared.broadcasts.are_beats() { 1 } else { shared.config.gossip_nodes };
@@ -143,7 +142,7 @@ fn round(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
     let readers = targets.iter().filter(|target| target.reads_compact()).count();
     let beats = if what == What::Everything { beats(readers, room, shared) } else { Vec::new() };
     let overflow: Vec<Bytes> = beats.chunks(1).skip(1).flat_map(|message| shared.packets(message, true)).collect();
-    // Nearly always all get the same, and then it is compressed and encrypted once.
+    // The targets nearly always get the same parts, so reuse the compressed and encrypted packets.
     let mut last: Option<(Vec<Bytes>, bool, Vec<Bytes>)> = None;
     for target in targets {
         let Some(to) = target.socket_addr() else { continue };
@@ -156,7 +155,7 @@ fn round(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
         }
         for message in oversized {
             shared.effects.stats.broadcasts_streamed += 1;
-            // The queue holds packet messages, whose type byte a stream writes for itself.
+            // Queued messages are encoded for packets. Strip the type byte, because the stream encoder adds its own.
             shared.stream_user(to, message.slice(1..));
         }
         let (mut parts, mut left) = (Vec::new(), room);
@@ -187,14 +186,15 @@ fn round(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
     }
 }
 
-/// The heartbeats that wait, for so many members. The first message leaves half of a packet's room to others; each
-/// further one is a packet by itself.
+/// Encodes the queued heartbeats for `readers` recipients. The first message uses at most half of a packet, leaving the
+/// rest for other broadcasts. Each further message fills its own packet.
 fn beats(readers: usize, room: usize, shared: &mut Shared) -> Vec<Bytes> {
     let Ok(times @ 1..) = u32::try_from(readers) else { return Vec::new() };
     let from = &shared.local.name;
     let fit = |room: usize| (room.saturating_sub(from.as_str().len() + BEATS_HEAD) / BEAT_LEN).max(1);
     let (half, whole) = (fit(room / 2), fit(room));
-    // No more often in a large cluster: the chance of each member to miss one stays the same, and it hears the next.
+    // The limit does not grow with the cluster: each member's chance of missing a beat stays the same, and it gets the
+    // next one.
     let beats = shared.broadcasts.beats.fetch(half + BEAT_PACKETS * whole, times, LEAST_TRANSMITS);
     let (first, rest) = beats.split_at(half.min(beats.len()));
     let message = |beats: &[Beat]| {
@@ -203,7 +203,7 @@ fn beats(readers: usize, room: usize, shared: &mut Shared) -> Vec<Bytes> {
     first.chunks(half).chain(rest.chunks(whole)).map(message).collect()
 }
 
-/// Sends a message to a random live member that understands it.
+/// Sends a message to a random alive member that supports the compact encoding.
 pub(super) fn send_compact(bytes: Bytes, shared: &mut Shared) {
     let target = shared.choose(Errand::Comparison, 1, |member| member.state == MemberState::Alive);
     if let Some(member) = target.first() {
@@ -211,7 +211,7 @@ pub(super) fn send_compact(bytes: Bytes, shared: &mut Shared) {
     }
 }
 
-/// Those who died not long ago get gossip, too: they may live, and refute.
+/// Returns whether a member is a gossip target. Recently dead members are, so that they can refute if they are alive.
 fn gets_gossip(member: &Member, now: Instant, window: Duration) -> bool {
     match member.state {
         MemberState::Alive | MemberState::Suspect => true,
@@ -220,7 +220,7 @@ fn gets_gossip(member: &Member, now: Instant, window: Duration) -> bool {
     }
 }
 
-/// Sends a message of the application to one member: by packet if it fits, by stream otherwise.
+/// Sends a user message to one member: as a packet if it fits, otherwise over a stream.
 ///
 /// Source: memberlist v0.6.0, memberlist.go, `SendBestEffort` and `SendReliable`, between which its caller chooses.
 pub(super) fn send_user(to: &NodeName, bytes: Bytes, shared: &mut Shared) {

@@ -5,14 +5,14 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::wire::Label;
 
-/// Which label each address sent last.
+/// The most recent cluster label received from each address.
 ///
-/// There are as many addresses as members and hardly ever more than one label, or two while labels are rolled out. So
-/// the addresses are kept close together, each with the number of its label.
+/// There is one address per member, but usually only one label, or two during a rollout. To save memory, each address
+/// stores only an index into a list of labels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeardLabels {
     labels: Vec<Label>,
-    /// In order of the addresses.
+    /// Sorted by address.
     heard: Vec<Heard>,
 }
 
@@ -22,7 +22,7 @@ struct Heard {
     label: u8,
 }
 
-/// An address to compare quickly. IPv4 ones are mapped, as a socket for both shows them.
+/// An address in a form that is fast to compare. IPv4 addresses are mapped to IPv6, as on a dual-stack socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Address {
     network: u64,
@@ -41,7 +41,7 @@ impl From<SocketAddr> for Address {
 }
 
 impl HeardLabels {
-    /// The label of the last packet from this address; `None` when none came.
+    /// Returns the label of the last packet from `address`, or `None` if none is recorded.
     #[must_use]
     pub fn of(&self, address: SocketAddr) -> Option<&Label> {
         let position = self.position(address.into()).ok()?;
@@ -56,7 +56,7 @@ impl HeardLabels {
         self.heard.len()
     }
 
-    /// Forgets all addresses but these.
+    /// Removes all addresses except these.
     pub(super) fn keep(&mut self, addresses: impl Iterator<Item = SocketAddr>) {
         let kept: BTreeSet<Address> = addresses.map(Address::from).collect();
         self.heard.retain(|heard| kept.contains(&heard.address));
@@ -68,7 +68,8 @@ impl HeardLabels {
         match (self.position(address), self.number(label)) {
             (Ok(position), Some(label)) => self.heard[position].label = label,
             (Err(position), Some(label)) => self.heard.insert(position, Heard { address, label }),
-            // Somebody makes labels up. Better none than one that is not true any more.
+            // All label indexes are in use, so a peer is inventing labels. Remove the entry rather than keep a stale
+            // one.
             (Ok(position), None) => {
                 self.heard.remove(position);
             }
@@ -76,12 +77,12 @@ impl HeardLabels {
         }
     }
 
-    /// Whether this label is new, and no further one is to be had without forgetting some.
+    /// Returns whether `label` is new and all label indexes are in use.
     pub(super) fn has_no_number_for(&self, label: &Label) -> bool {
         self.labels.len() > usize::from(u8::MAX) && !self.labels.contains(label)
     }
 
-    /// The number of a label, a new one if need be; `None` when all are in use.
+    /// Returns the index of a label, assigning one if necessary. Returns `None` if all are in use.
     fn number(&mut self, label: &Label) -> Option<u8> {
         if self.has_no_number_for(label) {
             self.forget_unused();
@@ -94,7 +95,7 @@ impl HeardLabels {
         Some(number)
     }
 
-    /// Forgets labels that nobody sends any more, which gives the others new numbers.
+    /// Removes the labels that no address uses, and renumbers the rest.
     fn forget_unused(&mut self) {
         let old = std::mem::take(&mut self.labels);
         let mut renumbered = BTreeMap::new();

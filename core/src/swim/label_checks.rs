@@ -1,7 +1,7 @@
-//! Asking the members whether they accept a label, before the cluster moves to it.
+//! Checks which members accept a label, before the cluster switches to it.
 //!
-//! No member says which labels it accepts, but each shows it: a ping under that label is answered by those who accept
-//! it, and dropped by the others. That holds for Go's memberlist as well (v0.6.0, net.go, `ingestPacket`).
+//! Members do not advertise the labels they accept. But a member responds to a ping only if it accepts the ping's
+//! label. This also holds for Go's memberlist (v0.6.0, net.go, `ingestPacket`).
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use super::timers::Timer;
 use crate::wire::message::{Message, NodeName, Ping};
 use crate::wire::{Label, PacketOptions, encode_message, encode_packets};
 
-/// How often a member is pinged under the label in question. Packets get lost.
+/// Maximum pings per member, to tolerate packet loss.
 const CHECK_PINGS: u32 = 4;
 
 /// The checks in progress, by the id that the caller chose.
@@ -24,14 +24,14 @@ pub(super) struct LabelChecks {
 #[derive(Debug)]
 struct LabelCheck {
     label: Label,
-    /// Those that have not answered, by the number of their ping.
+    /// The members that have not responded, by the sequence number of their ping.
     waiting: BTreeMap<u32, NodeName>,
     answered: Vec<NodeName>,
     pings_left: u32,
 }
 
 impl LabelChecks {
-    /// Begins to ask every live member.
+    /// Starts a check of all live members.
     pub(super) fn begin(&mut self, now: Instant, id: u64, label: Label, shared: &mut Shared) {
         let others = shared.members.iter().filter(|m| m.is_live() && m.name != shared.local.name);
         let waiting = others.map(|m| (shared.effects.next_seq_no(), m.name.clone())).collect();
@@ -39,7 +39,7 @@ impl LabelChecks {
         self.due(now, id, shared);
     }
 
-    /// [`Timer::LabelCheck`]: pings those who have not answered, and ends the check after the last of its pings.
+    /// Handles [`Timer::LabelCheck`]: pings the members that have not responded, or ends the check after the last ping.
     pub(super) fn due(&mut self, now: Instant, id: u64, shared: &mut Shared) {
         let Some(check) = self.by_id.get_mut(&id) else { return };
         if check.waiting.is_empty() || check.pings_left == 0 {
@@ -52,7 +52,7 @@ impl LabelChecks {
         shared.effects.timers.schedule(now + shared.config.probe_timeout, Timer::LabelCheck(id));
     }
 
-    /// An ack arrived that belongs to no probe.
+    /// Handles an ack that does not belong to a probe.
     pub(super) fn ack(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) {
         let answered = self.by_id.iter_mut().find_map(|(id, check)| {
             let name = check.waiting.remove(&seq_no)?;

@@ -1,7 +1,7 @@
-//! Going: a node that leaves says so, and the others need not find out.
+//! Leaving the cluster gracefully, so that peers do not have to detect a failure.
 //!
-//! It declares itself dead, and is done when that was sent often enough. After that it still answers others, but never
-//! announces itself again.
+//! The node broadcasts a dead message about itself (the leave message, or "goodbye") and is done once that has been
+//! sent often enough. Afterwards it still responds to peers, but never announces itself again.
 //!
 //! Source: memberlist v0.6.0, memberlist.go, `Leave`.
 
@@ -13,20 +13,20 @@ use super::shared::Shared;
 use super::timers::Timer;
 use crate::wire::message::Message;
 
-/// Whether this node said goodbye. There is no way back.
+/// The progress of leaving, which cannot be undone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Leave {
-    /// No.
+    /// The node is not leaving.
     #[default]
     No,
-    /// It does, and waits until enough members were sent its goodbye.
+    /// The leave message is being sent.
     Waiting,
-    /// It did.
+    /// The node has left.
     Done,
 }
 
 impl Leave {
-    /// This node is to leave. False when it was to before; if it has left already, that is reported again.
+    /// Starts leaving, or returns `false` if that has already begun. If it is complete, emits `LeaveDone` again.
     pub(super) fn begin(&mut self, shared: &mut Shared) -> bool {
         if *self == Self::Done {
             shared.effects.push(Output::LeaveDone);
@@ -39,7 +39,7 @@ impl Leave {
         begins
     }
 
-    /// Sets the time that the goodbye has.
+    /// Schedules the leave timeout.
     pub(super) fn limit_time(self, now: Instant, shared: &mut Shared) {
         let timeout = shared.config.leave_timeout;
         if !timeout.is_zero() {
@@ -47,8 +47,8 @@ impl Leave {
         }
     }
 
-    /// A contact ended that was in flight when this node left. Whoever it was may have taken us in from what we sent,
-    /// whether its answer came or not, and may be in nobody's table but ours: it is sent the goodbye directly.
+    /// Sends the leave message directly to a peer whose join exchange was in flight when this node left. The peer may
+    /// have added this node even if its response never arrived, and other members may not know the peer.
     pub(super) fn say_goodbye_to(self, to: SocketAddr, shared: &mut Shared) {
         if self != Self::No
             && let Some(goodbye) = shared.goodbye()
@@ -57,8 +57,8 @@ impl Leave {
         }
     }
 
-    /// Done when the goodbye has left the queue (it was sent often enough), or when there is no other member: nobody is
-    /// known, and nobody that was contacted may yet answer.
+    /// Completes the leave once its message has been sent often enough and has left the queue. A node without live
+    /// peers waits only for its join exchanges in flight.
     pub(super) fn check(&mut self, has_contacts: bool, shared: &mut Shared) {
         if *self != Self::Waiting {
             return;
@@ -70,7 +70,7 @@ impl Leave {
         }
     }
 
-    /// [`Timer::Leave`]: the time for the goodbye is over.
+    /// Handles [`Timer::Leave`], the leave timeout.
     pub(super) fn timeout_due(&mut self, shared: &mut Shared) {
         if *self == Self::Waiting {
             shared.effects.stats.goodbyes_unheard += 1;

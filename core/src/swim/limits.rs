@@ -1,36 +1,36 @@
-//! Two limits on what announcements can make this node do: how many new names it takes, and how often it reports one.
+//! Rate limits on accepting new member names and on reporting rejected announcements.
 
 use std::time::{Duration, Instant};
 
 use crate::rate::{Rate, TokenBucket};
 use crate::wire::message::NodeName;
 
-/// New names that are taken at once when none came for a while: larger than clusters are, so that two halves that find
-/// each other again, or a whole cluster that starts, never wait.
+/// The burst limit for new member names. It exceeds realistic cluster sizes, so it never delays the start of a whole
+/// cluster or a merge after a partition.
 pub const NEW_NAMES_BURST: u32 = 8192;
 
-/// New names a second after that.
+/// The sustained limit for new member names, per second.
 pub const NEW_NAMES_PER_SECOND: u32 = 100;
 
-/// In this time the application hears of the same name once, ...
+/// Each name is reported to the application at most once in this period.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
 
-/// ... and of so many names at most. All refusals are counted.
+/// Maximum names reported per period. All rejections are still counted.
 const MAX_REPORTED: usize = 64;
 
-/// How many new names may still come.
+/// The rate limiter for new member names.
 #[derive(Debug, Default)]
 pub(super) struct NewNames(TokenBucket);
 
 impl NewNames {
-    /// Takes one name out of the budget, if there is one.
+    /// Returns whether one more new name is allowed, and counts it if so.
     pub(super) fn try_acquire(&mut self, now: Instant) -> bool {
         self.0.try_acquire(now, Rate { per_second: f64::from(NEW_NAMES_PER_SECOND), burst: NEW_NAMES_BURST })
     }
 }
 
-/// The names about which the application heard lately. Whoever claims a name says so with every gossip, and anybody can
-/// forge that, as often as packets arrive.
+/// The names recently reported to the application. Reports need a limit because a rejected announcement recurs with
+/// every gossip round, and an attacker can forge one in every packet.
 #[derive(Debug, Default)]
 pub(super) struct Reported {
     /// When the period began.
@@ -39,7 +39,7 @@ pub(super) struct Reported {
 }
 
 impl Reported {
-    /// Whether the application is to hear of this name again.
+    /// Returns whether `name` should be reported now, and records it if so.
     pub(super) fn is_due(&mut self, now: Instant, name: &NodeName) -> bool {
         if self.since.is_none_or(|since| now.saturating_duration_since(since) >= REPORT_PERIOD) {
             *self = Self { since: Some(now), names: Vec::new() };

@@ -12,80 +12,81 @@ use crate::wire::message::{Alive, MemberState, NodeName, PushNode, Vsn, WireIp};
 /// A member of the cluster as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its name, unique in the cluster.
+    /// The member's name, unique in the cluster.
     pub name: NodeName,
-    /// Its address exactly as it announced it.
+    /// The member's IP address, exactly as announced.
     pub addr: WireIp,
-    /// Its port.
+    /// The member's gossip port.
     pub port: u16,
-    /// What its application says about it.
+    /// The metadata set by the member's application.
     pub meta: Bytes,
-    /// All that it announced about itself: before what its application says there may be a [`Place`], and behind it a
+    /// The complete announced metadata: an optional [`Place`], then `meta`, then an optional
     /// [`Trailer`](super::Trailer).
     pub announced: Bytes,
-    /// The highest incarnation heard of.
+    /// The highest known incarnation number. A member increases it to refute a suspicion or to update its metadata.
     pub incarnation: u32,
-    /// What we think of it.
+    /// The member's state, as seen by this node.
     pub state: MemberState,
-    /// Its protocol versions.
+    /// The member's protocol versions.
     pub vsn: Vsn,
     /// When `state` last changed.
     pub since: Instant,
 }
 
 impl Member {
-    /// Where to reach it; `None` when it announced no address.
+    /// Returns the member's gossip address, or `None` if it announced none.
     #[must_use]
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         self.addr.to_ip().map(|ip| SocketAddr::new(ip, self.port))
     }
 
-    /// Whether it is alive or suspect: a member that counts.
+    /// Returns `true` if the member is alive or suspect.
     #[must_use]
     pub fn is_live(&self) -> bool {
         matches!(self.state, MemberState::Alive | MemberState::Suspect)
     }
 
-    /// Whether it announced that it understands [few bytes](crate::wire::compact).
+    /// Returns whether the member supports the [compact encoding](crate::wire::compact) of heartbeats and state
+    /// comparisons.
     #[must_use]
     pub fn reads_compact(&self) -> bool {
         Trailer::of(&self.announced).is_some_and(|trailer| trailer.compact)
     }
 
-    /// Whether it announced that it knows values that only Annulus has.
+    /// Returns whether the member supports value types that exist only in Annulus.
     #[must_use]
     pub fn reads_own_types(&self) -> bool {
         Trailer::of(&self.announced).is_some_and(|trailer| trailer.own_types)
     }
 
-    /// Where it says that it is: its zone, and its role there. `None` for one without zone-aware routing.
+    /// Returns the member's zone and role, or `None` if it does not use zone-aware routing.
     #[must_use]
     pub fn place(&self) -> Option<Place<'_>> {
         Place::of(&self.announced)
     }
 
-    /// Takes over what it announces about itself.
+    /// Stores newly announced metadata.
     pub(super) fn announces(&mut self, announced: Bytes) {
         self.meta = application(&announced);
         self.announced = announced;
     }
 
-    /// Whether it answers pings over streams: since protocol version 3 (memberlist v0.6.0, state.go, `probeNode`).
+    /// Returns whether it supports stream pings, added in protocol 3 (memberlist v0.6.0, state.go, `probeNode`).
     pub(super) fn answers_stream_pings(&self) -> bool {
         self.vsn[1] >= 3
     }
 
-    /// Whether it says when it cannot reach whom it was asked to ping: since protocol version 4 (likewise).
+    /// Returns whether it sends nacks, added in protocol 4 (memberlist v0.6.0, state.go, `probeNode`).
     pub(super) fn sends_nacks(&self) -> bool {
         self.vsn[1] >= 4
     }
 
-    /// Whether it understands checksums: since protocol version 5 (memberlist v0.6.0, net.go, `rawSendMsgPacket`).
+    /// Returns whether it supports checksums, added in protocol 5 (memberlist v0.6.0, net.go, `rawSendMsgPacket`).
     pub(super) fn reads_checksums(&self) -> bool {
         self.vsn[1] >= 5
     }
 
-    /// Whether it announced this address; the two forms of an IPv4 address count as one.
+    /// Returns whether it announced this address. The 4- and 16-byte forms of an IPv4 address are equivalent.
     pub(super) fn has_address(&self, addr: WireIp, port: u16) -> bool {
         self.port == port && (self.addr == addr || self.addr.to_ip() == addr.to_ip())
     }
@@ -114,8 +115,8 @@ impl Member {
     }
 }
 
-/// Whether a node with the versions `own` and a member with those of `other` can understand each other: each speaks a
-/// protocol and a delegate version that lies in the other's range.
+/// Returns whether two nodes are compatible: each one's current protocol and delegate versions must be in the other's
+/// supported range.
 ///
 /// Source: memberlist v0.6.0, state.go, `verifyProtocol`, which compares with all members at once.
 pub(super) fn is_compatible(own: &Vsn, other: &Vsn) -> bool {

@@ -1,9 +1,11 @@
-//! Membership: who is in the cluster, and who of them is alive.
+//! Cluster membership and failure detection.
 //!
-//! This is SWIM as HashiCorp's memberlist speaks it, with Lifeguard's three additions: local health, suspicion that
-//! confirmations shorten, and telling a suspect about its suspicion. It is a plain state machine: it opens no socket,
-//! reads no clock, and draws random numbers only from the generator that it was given. Whoever runs it passes in what
-//! happened ([`Input`]), does what comes out ([`Output`]), and wakes it at [`Swim::next_deadline`].
+//! This module implements SWIM, compatible with HashiCorp's memberlist. It includes Lifeguard's three extensions: local
+//! health, suspicion timeouts that shrink with confirmations, and notifying a suspect directly.
+//!
+//! [`Swim`] is a pure state machine. It opens no sockets, reads no clock, and uses only the random number generators
+//! that it is given. The caller passes in each [`Input`], performs each [`Output`], and wakes it at
+//! [`Swim::next_deadline`].
 //!
 //! ```
 //! use annulus_core::clock::Now;
@@ -16,7 +18,7 @@
 //! let mut swim = Swim::new(SwimConfig::lan(), local, rng, nonces, now);
 //! swim.handle(now, Input::Join { id: 1, seeds: vec!["10.0.0.2:7946".parse()?] });
 //! while let Some(output) = swim.poll_output() {
-//!     // send the packet, open the stream, tell the application ...
+//!     // Send the packet, open the stream, or notify the application.
 //!     # let _ = output;
 //! }
 //! let wake_me_at = swim.next_deadline();
@@ -26,57 +28,56 @@
 //!
 //! # Where Annulus differs from memberlist
 //!
-//! The wire is the same; these differences stay inside one node.
+//! The wire format is the same. Only local behavior differs.
 //!
-//! * An incarnation never wraps: at its largest value it stays there.
-//! * Higher evidence for a death raises the stored incarnation, so an old announcement cannot revive the dead.
-//! * A member without versions, or with versions that exclude ours, is refused by itself; memberlist refuses the whole
-//!   exchange, so that one bad entry stops every join. Only when the peer *with whom we exchange* is incompatible is
-//!   everything that it says refused.
-//! * Helpers say that they cannot reach a probed member before the probe ends, not after it.
-//! * A member that announces itself with a stale incarnation is sent what is held against it, so that it can refute. A
-//!   member that is accused of what it refuted already announces itself again.
-//! * Seeds and failed members are contacted again: a partition heals by itself, however long it took.
-//! * After a join a node asks again who else joined, so that many that start together know each other within a second.
-//!   What a newcomer learns from the answers it does not pass on.
-//! * A lone ping or ack carries no checksum, whatever the peer's version; memberlist, too, sends them without.
-//! * The two forms of an IPv4 address (4 bytes, or 16) count as the same address.
-//! * In clusters below ten members broadcasts are sent more often; see [`retransmit_limit`].
-//! * Broadcasts that fit no packet go over streams.
-//! * New names are taken at a bounded rate, see [`NEW_NAMES_BURST`], and a name with control characters never.
-//! * A ping or an indirect ping cannot make this node send to an address that is neither its sender's nor a member's.
+//! * Incarnation numbers saturate instead of wrapping.
+//! * A dead message with a higher incarnation raises the stored one, so an old announcement cannot revive the member.
+//! * A member with missing or incompatible versions is rejected individually. memberlist rejects the whole exchange, so
+//!   one bad entry blocks every join. Annulus does that only if the exchanging peer itself is incompatible.
+//! * Helpers send their nack before the requester's probe ends, not after.
+//! * A member that announces a stale incarnation is sent the suspect or dead message about it, so that it can refute. A
+//!   member that receives an accusation it has already refuted announces itself again.
+//! * Seeds and failed members are contacted periodically, so a partition of any duration heals automatically.
+//! * After a join, a node repeats the push/pull, so that nodes that start together know each other within a second. A
+//!   newcomer does not rebroadcast the members it learns this way.
+//! * A lone ping or ack has no checksum, regardless of the peer's version. memberlist also sends them without one.
+//! * The 4- and 16-byte forms of an IPv4 address are equivalent.
+//! * Broadcasts are sent more often in clusters of fewer than ten members. See [`retransmit_limit`].
+//! * Broadcasts that are too large for a packet are sent over streams.
+//! * New names are rate-limited (see [`NEW_NAMES_BURST`]), and names with control characters are rejected.
+//! * A ping or indirect ping can make this node send only to the sender's address or to a member's.
 //!
 //! # Layout
 //!
-//! [`Swim`] owns machines that do not know each other. Begin with `router`, which says what goes to which of them and
-//! in which order; then each can be read by itself, with what all of them borrow.
+//! [`Swim`] owns several independent state machines. Start with `router`, which dispatches inputs to them. Each machine
+//! can then be read on its own, together with the shared state that all of them borrow.
 //!
 //! | file | subject |
 //! |---|---|
 //! | `api`, `contact`, `config`, `networks`, `stats` | inputs and outputs, settings, counters |
-//! | `router` | what goes to which machine, and in which order |
-//! | **borrowed** | |
-//! | `shared` | all of the following together, and how messages are sent |
-//! | `member`, `table`, `own` | a member, all members, and this node among them |
-//! | `place`, `trailer` | what members announce around what their application says |
-//! | `zones` | who is chosen to be told something, where traffic between zones is to be saved |
-//! | `broadcasts`, `transmit_queue`, `beat_queue` | what waits to be broadcast |
-//! | `awareness` | how much this node trusts itself |
-//! | `effects`, `timers` | what is to be done, now and later |
-//! | **machines** | |
-//! | `rules` | what alive, suspect and dead messages do to the table |
-//! | `announcements`, `limits` | its first part: which alive messages are taken |
-//! | `suspicions`, `reminders` | its other parts: how long a suspect has, and who is sent what is held against it |
-//! | `probing`, `detours` | finding out who is dead, and who is reached by a detour only |
-//! | `responder` | answering the probes of others |
-//! | `gossip` | telling a few members what waits |
-//! | `push_pulls`, `merge` | exchanging all that is known over streams, and taking it over |
-//! | `joins`, `catch_up`, `rejoin`, `leave` | coming, perhaps with many others; staying connected; going |
-//! | `labels`, `heard_labels`, `label_checks` | who sends which label, and who would accept another |
+//! | `router` | dispatch of inputs and timers |
+//! | **shared state** | |
+//! | `shared` | the struct that holds all of the following, and helpers for sending |
+//! | `member`, `table`, `own` | one member, the member table, and the local node's entry |
+//! | `place`, `trailer` | the zone prefix and the Annulus suffix of member metadata |
+//! | `zones` | zone-aware selection of targets |
+//! | `broadcasts`, `transmit_queue`, `beat_queue` | broadcast queues |
+//! | `awareness` | the local health score |
+//! | `effects`, `timers` | pending outputs and timers |
+//! | **state machines** | |
+//! | `rules` | applying alive, suspect and dead messages to the table |
+//! | `announcements`, `limits` | part of `rules`: admission of alive messages |
+//! | `suspicions`, `reminders` | part of `rules`: suspicion timeouts, and notifying accused members |
+//! | `probing`, `detours` | failure detection, and tracking of probe fallbacks |
+//! | `responder` | responding to the probes of peers |
+//! | `gossip` | gossip rounds |
+//! | `push_pulls`, `merge` | full state exchanges over streams |
+//! | `joins`, `catch_up`, `rejoin`, `leave` | joining, mass joins, reconnecting and leaving |
+//! | `labels`, `heard_labels`, `label_checks` | labels that peers send and accept |
 //!
 //! # Sources
 //!
-//! Where a rule of the protocol is carried out, its source is named:
+//! The implementation of each protocol rule cites its source:
 //!
 //! * *memberlist v0.6.0*: <https://github.com/hashicorp/memberlist>, at that tag, by file and function.
 //! * *SWIM*: Das, Gupta, Motivala: SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol,
@@ -148,7 +149,7 @@ pub use table::MAX_MEMBERS;
 pub use trailer::{MAX_APPLICATION_META, Trailer};
 pub use zones::MAX_ZONES;
 
-/// The most bytes that a member may say about itself.
+/// Maximum length of a member's metadata, in bytes.
 pub use crate::wire::MAX_META;
 pub use crate::wire::message::UserBroadcast;
 
@@ -170,8 +171,7 @@ use crate::wire::message::{MemberState, NodeName};
 
 /// The membership core of one node. See the [module](self).
 ///
-/// It owns the machines, which do not know each other. What one of them finds out, it returns, and `Swim` tells those
-/// whom it concerns.
+/// It owns independent state machines and passes the results of each to the others.
 #[derive(Debug)]
 pub struct Swim {
     shared: Shared,
@@ -190,11 +190,11 @@ pub struct Swim {
 }
 
 impl Swim {
-    /// A node that knows only itself, at incarnation 1.
+    /// Creates a node that knows only itself, at incarnation 1.
     ///
-    /// `rng` decides who is probed and gossiped to, and when. `nonces` is for encryption alone, and must be seeded from
-    /// the operating system for every core that is made, the resumed ones included: two cores that share a key and a
-    /// nonce break the encryption of the whole cluster (see [`wire::crypt`](crate::wire::crypt)).
+    /// `rng` selects probe and gossip targets and adds jitter. `nonces` is used for encryption and must be freshly
+    /// seeded from the operating system for every core, including resumed ones. If two cores use the same key and
+    /// nonce, the encryption of the whole cluster is broken (see [`wire::crypt`](crate::wire::crypt)).
     #[must_use]
     pub fn new(config: SwimConfig, local: LocalNode, rng: SmallRng, nonces: StdRng, now: Now) -> Self {
         let mut swim = Self::empty(config, local, rng, nonces);
@@ -204,13 +204,14 @@ impl Swim {
         swim
     }
 
-    /// The same member again, after the actor that ran its core died: it has the incarnation and the table of `state`,
-    /// and whether it had left. What was queued or in flight is gone, so it exchanges its full state with two members
-    /// at once. If it was leaving or had left, it says goodbye again and reports [`Output::LeaveDone`] again.
+    /// Recreates a member from `state` after the actor that ran its core has died.
     ///
-    /// Name and address of `local` should be as before; its meta is that of `state`, if this node is in there. Suspects
-    /// get their whole time again. For `nonces` see [`Swim::new`]: it must not be the generator, or the seed, of the
-    /// core before.
+    /// The incarnation and the member table are restored. Queued and in-flight messages are lost, so the node
+    /// immediately exchanges its full state with two members. Suspicion timeouts restart. If the node was leaving or
+    /// had left, it repeats its leave message and emits [`Output::LeaveDone`] again.
+    ///
+    /// `local` should have the same name and address as before. If `state` contains this node, its metadata takes
+    /// precedence. `nonces` must not reuse the previous core's generator or seed (see [`Swim::new`]).
     #[must_use]
     pub fn resume(
         config: SwimConfig,
@@ -223,7 +224,7 @@ impl Swim {
         let mut swim = Self::empty(config, local, rng, nonces);
         let shared = &mut swim.shared;
         swim.rejoin = Rejoin::with_seeds(state.seeds);
-        // Somebody may have joined through the core before this one.
+        // Another node may have joined through the previous core.
         swim.catch_up.hosts();
         let mut suspects = Vec::new();
         for member in state.members {
@@ -235,7 +236,7 @@ impl Swim {
             shared.members.insert(member, &mut shared.effects.rng);
         }
         match shared.members.get(&shared.local.name) {
-            // What the application said last, not what it said at first.
+            // Use the latest metadata, not the initial one.
             Some(own) => shared.local.meta = own.announced.clone(),
             None => shared.insert_self(now.mono),
         }
@@ -284,98 +285,99 @@ impl Swim {
         self.rejoin.soon(now, &mut self.shared);
     }
 
-    /// The next thing to do, until `None`.
+    /// Returns the next pending output. Call it until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.shared.effects.poll()
     }
 
-    /// When to call [`Swim::handle`] with [`Input::Tick`], unless something happens before.
+    /// Returns when to call [`Swim::handle`] with [`Input::Tick`], unless another input arrives first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.shared.effects.timers.next()
     }
 
-    /// All members, this node, the suspects, the dead and those who left included, in no order.
+    /// Returns all members in arbitrary order, including this node and the suspect, dead and left members.
     #[must_use]
     pub fn members(&self) -> Vec<Arc<Member>> {
         self.shared.members.iter().cloned().collect()
     }
 
-    /// How many members are alive, this node included; suspects do not count.
+    /// Returns the number of alive members, including this node and excluding suspects.
     #[must_use]
     pub fn alive_count(&self) -> usize {
         self.shared.members.iter().filter(|m| m.state == MemberState::Alive).count()
     }
 
-    /// A number that grows with every change of the table: when it is the same, so are [`Swim::members`] and those of
-    /// [`Swim::resume_state`].
+    /// Returns a counter that increases with every change to the member table. While it stays the same, so do the
+    /// members returned by [`Swim::members`] and [`Swim::resume_state`].
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.shared.members.changes()
     }
 
-    /// Local health: 0 is healthy, the highest is `awareness_max − 1`.
+    /// Returns the local health score, from 0 (healthy) to `awareness_max − 1`.
     #[must_use]
     pub fn health_score(&self) -> u32 {
         self.shared.awareness.score()
     }
 
-    /// How many broadcasts wait to be sent (again).
+    /// Returns the number of broadcasts queued for transmission or retransmission.
     #[must_use]
     pub fn queued_broadcasts(&self) -> usize {
         self.shared.broadcasts.len()
     }
 
-    /// How many of this node's own user broadcasts wait to be sent (again): what a goodbye waits for.
+    /// Returns the number of queued user broadcasts that originated on this node. A graceful leave waits for them.
     #[must_use]
     pub fn queued_own_broadcasts(&self) -> usize {
         self.shared.broadcasts.own_len()
     }
 
-    /// How many broadcasts of the application wait to be sent (again), and how large they are.
+    /// Returns the number and size of the queued user broadcasts.
     #[must_use]
     pub fn queued_updates(&self) -> QueuedUpdates {
         self.shared.broadcasts.queued_updates()
     }
 
-    /// The live members that answered the last probe by a detour only: by a stream, or through others.
+    /// Returns the live members that responded to their last probe only over a stream or through other members.
     #[must_use]
     pub fn detours(&self) -> &Arc<BTreeMap<NodeName, Detour>> {
         self.probing.detours()
     }
 
-    /// Which label each address sent last.
+    /// Returns the label that each address sent last.
     #[must_use]
     pub fn heard_labels(&self) -> &Arc<HeardLabels> {
         self.labels.heard()
     }
 
-    /// Packets and answers under labels that are not accepted.
+    /// Returns the counts of packets and responses with rejected labels.
     #[must_use]
     pub fn foreign_labels(&self) -> &ForeignLabels {
         self.labels.foreign()
     }
 
-    /// A number that grows with every change of [`heard_labels`](Self::heard_labels) and of
-    /// [`foreign_labels`](Self::foreign_labels).
+    /// Returns a counter that increases whenever [`heard_labels`](Self::heard_labels) or
+    /// [`foreign_labels`](Self::foreign_labels) changes.
     #[must_use]
     pub fn label_changes(&self) -> u64 {
         self.labels.changes()
     }
 
-    /// What happened so far.
+    /// Returns the protocol counters.
     #[must_use]
     pub fn stats(&self) -> &Stats {
         &self.shared.effects.stats
     }
 
-    /// Whether this node said goodbye, or is about to.
+    /// Returns whether this node is leaving or has left.
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.shared.is_leaving
     }
 
-    /// What [`Swim::resume`] needs. Copies the table, so take it when [`Swim::changes`] has moved.
+    /// Returns the state for [`Swim::resume`]. This copies the table, so call it only when [`Swim::changes`] has
+    /// changed.
     #[must_use]
     pub fn resume_state(&self) -> ResumeState {
         ResumeState { members: self.members(), left: self.has_left(), seeds: self.rejoin.seeds().to_vec() }

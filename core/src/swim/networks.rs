@@ -1,4 +1,4 @@
-//! The networks that members may come from: `memberlist.cidrs_allowed` in a form that can be asked.
+//! The network allow-list for members, parsed from `memberlist.cidrs_allowed`.
 //!
 //! Source: memberlist v0.7.0, config.go, `IPAllowed`.
 
@@ -6,12 +6,12 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net};
 
-/// An allow-list of networks. The empty list, which is the default, allows every address, as in memberlist (whose
-/// documentation says otherwise).
+/// An allow-list of IP networks. The default empty list allows every address, as in memberlist (despite what its
+/// documentation says).
 ///
 /// ```
-/// use annulus_core::swim::Networks;
-///
+/// # use annulus_core::swim::Networks;
+/// // Import `annulus::config::Networks`.
 /// let networks = Networks::parse(["10.0.0.0/8", "fd00::/8"])?;
 /// assert!(networks.allows("10.1.2.3".parse()?));
 /// assert!(networks.allows("::ffff:10.1.2.3".parse()?), "the same address in its IPv6 form");
@@ -21,21 +21,21 @@ use ipnet::{IpNet, Ipv4Net};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks(Vec<IpNet>);
 
-/// A text that is not a network.
+/// The error returned when a string is not a network in CIDR notation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a network such as 10.0.0.0/8 or fd00::/8")]
 pub struct NotANetwork {
-    /// Where in the list it stands, from 0.
+    /// The zero-based index of the string in the list.
     pub index: usize,
-    /// The text.
+    /// The invalid string.
     pub text: String,
 }
 
 impl Networks {
-    /// Networks in CIDR notation, IPv4 and IPv6. Bits behind the prefix mean nothing: `10.1.2.3/8` is `10.0.0.0/8`.
+    /// Parses IPv4 and IPv6 networks in CIDR notation. Host bits are ignored: `10.1.2.3/8` equals `10.0.0.0/8`.
     ///
     /// # Errors
-    /// The first text that is not a network. An address without a prefix length is none: write `10.1.2.3/32`.
+    /// Fails on the first invalid string. The prefix length is required, so write a single address as `10.1.2.3/32`.
     pub fn parse<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Result<Self, NotANetwork> {
         let parse = |(index, text): (usize, T)| match text.as_ref().trim().parse::<IpNet>() {
             Ok(network) => Ok(canonical(network)),
@@ -44,13 +44,13 @@ impl Networks {
         texts.into_iter().enumerate().map(parse).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Whether the list is empty, so that everybody may come.
+    /// Returns `true` if the list is empty, which allows every address.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether a member may have this address. IPv4-mapped IPv6 addresses count as IPv4.
+    /// Returns whether `ip` is allowed. IPv4-mapped IPv6 addresses are treated as IPv4.
     #[must_use]
     pub fn allows(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
@@ -58,7 +58,7 @@ impl Networks {
     }
 }
 
-/// `::ffff:10.0.0.0/104` means the same as `10.0.0.0/8`, and addresses are looked up in the second form.
+/// Converts an IPv4-mapped network such as `::ffff:10.0.0.0/104` to `10.0.0.0/8`, the form used for lookups.
 fn canonical(network: IpNet) -> IpNet {
     let IpNet::V6(v6) = network else { return network };
     let as_v4 = v6.addr().to_ipv4_mapped().zip(v6.prefix_len().checked_sub(96));

@@ -1,6 +1,6 @@
-//! This node as a member of its own table: it announces itself, and has the last word about itself.
+//! The local node's entry in the member table: announcing it and refuting accusations.
 //!
-//! Only a member itself raises its incarnation. So whatever others hold against it, it can refute with a higher one.
+//! Only a member increases its own incarnation, so it can override any suspect or dead message with a higher one.
 //!
 //! Sources: SWIM §4.2; memberlist v0.6.0, state.go, `refute`; memberlist.go, `setAlive` and `UpdateNode`.
 
@@ -17,7 +17,7 @@ use crate::wire::MAX_META;
 use crate::wire::message::{Dead, MemberState, Message, NodeName, WireIp};
 
 impl Shared {
-    /// The incarnation that this node last announced.
+    /// Returns the incarnation that this node last announced.
     pub(super) fn own_incarnation(&self) -> Option<u32> {
         self.members.get(&self.local.name).map(|own| own.incarnation)
     }
@@ -52,7 +52,7 @@ impl Shared {
         self.broadcast_member(alive.node.clone(), &Message::Alive(alive));
     }
 
-    /// The application says something else about this node.
+    /// Applies new metadata from the application.
     pub(super) fn update_meta(&mut self, meta: Bytes) {
         if meta.len() > MAX_META {
             return self.effects.stats.refuse_message("own_meta_too_long");
@@ -61,7 +61,7 @@ impl Shared {
         self.announce_meta(meta);
     }
 
-    /// Announces this about this node, if it is news.
+    /// Announces `meta` if it differs from the current metadata.
     pub(super) fn announce_meta(&mut self, meta: Bytes) {
         let meta = self.zones.with_present_role(meta);
         let is_news = self.members.get(&self.local.name).is_some_and(|own| own.announced != meta);
@@ -78,8 +78,8 @@ impl Shared {
         self.announce();
     }
 
-    /// This node lives, whatever was said about its incarnation `accused`: it announces itself with a higher one. That
-    /// it had to may mean that it is slow.
+    /// Refutes an accusation by announcing an incarnation above `accused`. Also worsens the local health score, because
+    /// being accused suggests that this node is slow.
     pub(super) fn refute(&mut self, accused: u32) {
         self.effects.stats.refutations += 1;
         self.awareness.worsen(1);
@@ -91,15 +91,15 @@ impl Shared {
         self.announce();
     }
 
-    /// Somebody still accuses `accused` of something. If that is us, and we refuted it, our announcement did not get
-    /// there, so it is sent again.
+    /// Handles an outdated accusation. If it concerns this node, the accuser missed the refutation, so it is sent
+    /// again.
     pub(super) fn repeat_refutation(&mut self, accused: &NodeName) {
         if self.is_self(accused) && !self.broadcasts.members.has(accused) {
             self.announce();
         }
     }
 
-    /// This node's goodbye: who declares itself dead has left (memberlist v0.6.0, state.go, `deadNode`).
+    /// Returns the leave message: a dead message from this node about itself (memberlist v0.6.0, state.go, `deadNode`).
     pub(super) fn goodbye(&self) -> Option<Dead> {
         let (node, from) = (self.local.name.clone(), self.local.name.clone());
         Some(Dead { incarnation: self.own_incarnation()?, node, from })

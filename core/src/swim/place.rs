@@ -1,45 +1,45 @@
-//! Where a member is, and whether it talks to other zones: what Grafana's dskit has in its metadata.
+//! A member's zone and routing role, encoded as in dskit's node metadata.
 //!
-//! | byte | what |
+//! | byte | content |
 //! |--:|---|
 //! | 0 | 1, the version |
 //! | 1 | the role: 1 member, 2 bridge |
 //! | 2 | the length of the zone's name |
 //! | 3 … | the name |
 //!
-//! dskit says nothing else, and reads nothing behind that. So a node of ours that announces its zone has this at the
-//! beginning of its metadata, its application's behind it, and a [`Trailer`](super::Trailer) at the end.
+//! dskit writes only these bytes and ignores any that follow. An Annulus node with a zone therefore puts them at the
+//! start of its metadata, followed by the application's metadata and a [`Trailer`](super::Trailer).
 //!
 //! Source: dskit, kv/memberlist/node_meta.go.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-/// The longest name of a zone, in bytes: dskit's.
+/// Maximum length of a zone name, in bytes. The same as in dskit.
 pub const MAX_ZONE: usize = 16;
 
-/// What stands before the name.
+/// Length of the header before the zone name.
 const HEAD: usize = 3;
 
-/// Most bytes that a place takes.
+/// Maximum encoded length of a place.
 pub(super) const MAX_PLACE: usize = HEAD + MAX_ZONE;
 
 const VERSION: u8 = 1;
 
-/// Whom a member gossips with when zones count.
+/// A member's role in zone-aware gossip routing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::VariantNames)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 pub enum NodeRole {
-    /// With its own zone.
+    /// Gossips within its own zone.
     #[default]
     Member,
-    /// With its own zone, and with the bridges of others.
+    /// Gossips within its own zone and with the bridges of other zones.
     Bridge,
 }
 
 impl NodeRole {
-    /// A short, stable name for status and scripts.
+    /// Returns a short, stable name for status output and scripts.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -64,30 +64,30 @@ impl NodeRole {
     }
 }
 
-/// Where a member says that it is.
+/// The zone and role that a member announces for zone-aware gossip routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place<'a> {
-    /// The name of its zone; never empty.
+    /// The name of the zone. Never empty.
     pub zone: &'a str,
-    /// What it does for that zone.
+    /// The member's role in that zone.
     pub role: NodeRole,
 }
 
 impl<'a> Place<'a> {
-    /// What is announced of it; `None` when dskit could not announce this zone: without a name, or with one that is
-    /// longer than [`MAX_ZONE`] or has control characters.
+    /// Encodes the place as dskit node metadata. Returns `None` if the zone name is empty, is longer than 16 bytes, or
+    /// contains control characters.
     #[must_use]
     pub fn encode(self) -> Option<Bytes> {
         let Self { zone, role } = self;
         let mut bytes = BytesMut::with_capacity(HEAD + zone.len());
         bytes.put_slice(&[VERSION, role.number(), u8::try_from(zone.len()).ok()?]);
         bytes.put_slice(zone.as_bytes());
-        // One rule for both ways.
+        // Validate with the decoder, so that both directions apply the same rules.
         Place::read(&bytes)?;
         Some(bytes.freeze())
     }
 
-    /// The place at the beginning of these bytes, and how many it takes.
+    /// Decodes the place at the start of `bytes` and returns it with its encoded length.
     pub(super) fn read(bytes: &'a [u8]) -> Option<(Self, usize)> {
         let [VERSION, role, len, rest @ ..] = bytes else { return None };
         let (role, len) = (NodeRole::of(*role)?, usize::from(*len));
@@ -97,7 +97,7 @@ impl<'a> Place<'a> {
     }
 }
 
-/// The same metadata, which begin with a place, with this role.
+/// Returns a copy of `meta`, which must start with a place, with the role replaced.
 pub(super) fn with_role(meta: &Bytes, role: NodeRole) -> Bytes {
     let mut changed = BytesMut::from(&meta[..]);
     if let Some(byte) = changed.get_mut(1) {

@@ -1,9 +1,9 @@
-//! Finding out who is dead: one member is probed in each interval, and each in turn.
+//! Failure detection. One member is probed per interval, in round-robin order.
 //!
-//! A probe is a ping; if no ack comes in time, other members are asked to ping the target, and a stream is tried. Only
-//! when all of that fails is the target suspected. A helper that cannot reach the target says so (a nack), and says it
-//! before the probe ends: silence of a helper means that we ourselves are slow or cut off, and lowers our local health
-//! instead of blaming the target twice.
+//! A probe starts with a ping. If no ack arrives in time, other members (helpers) are asked to ping the target, and a
+//! stream ping is tried. The target is suspected only if all of these fail. A helper that cannot reach the target sends
+//! a nack before the probe ends. A missing nack therefore suggests that this node is slow or isolated, and worsens its
+//! local health score.
 //!
 //! Sources: SWIM §3.1 (ping, then ping-req) and §4.3 (each in turn, in a random order); Lifeguard, "LHA-Probe" (nacks,
 //! and an interval that grows with the health score); memberlist v0.6.0, state.go, `probe` and `probeNode`.
@@ -21,13 +21,13 @@ use super::timers::{Timer, TimerId};
 use crate::wire::message::{Ack, IndirectPing, MemberState, Message, Nack, NodeName, Ping, StreamMessage, Suspect};
 use crate::wire::{encode_message, encode_request};
 
-/// The prober: whose turn it is, and the one probe in progress.
+/// The prober's position in the member table, and the probe in progress.
 #[derive(Debug, Default)]
 pub(super) struct Probing {
-    /// The next place in the table.
+    /// The table index of the next candidate.
     cursor: usize,
     current: Option<Probe>,
-    /// An interval passed while a (stretched) probe was running: start the next one right after it.
+    /// Whether an interval elapsed during a stretched probe. If so, the next probe starts as soon as that one ends.
     overdue: bool,
     detours: Detours,
 }
@@ -42,24 +42,24 @@ struct Probe {
     timers: [TimerId; 2],
     nacks_expected: u32,
     nacks: u32,
-    /// Who was asked to ping the target.
+    /// The members asked to ping the target.
     helpers: Vec<SocketAddr>,
     stream: Option<ExchangeId>,
     stream_answered: bool,
 }
 
 impl Probing {
-    /// The live members that answered the last probe by a detour only.
+    /// Returns the live members that responded to their last probe only through a fallback path.
     pub(super) fn detours(&self) -> &Arc<BTreeMap<NodeName, Detour>> {
         self.detours.all()
     }
 
-    /// A member is dead, or has left.
+    /// Forgets a member that has died or left.
     pub(super) fn forget(&mut self, name: &NodeName) {
         self.detours.forget(name);
     }
 
-    /// [`Timer::Probe`]: an interval begins.
+    /// Handles [`Timer::Probe`], the start of an interval.
     pub(super) fn interval_due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
         shared.effects.timers.again(now, due, shared.config.probe_interval, Timer::Probe);
         if self.current.is_some() {
@@ -69,15 +69,15 @@ impl Probing {
         }
     }
 
-    /// After a probe ended: begins the next one, if its interval has come already.
+    /// Starts the next probe if it became due during the one that just ended.
     pub(super) fn begin_overdue(&mut self, now: Instant, shared: &mut Shared) {
         if self.overdue {
             self.probe_next(now, shared);
         }
     }
 
-    /// Probes the next member in the table's order. Walks the table once at most. At its end those are forgotten who
-    /// have been dead for long, and the others come into a new order (memberlist v0.6.0, state.go, `resetNodes`).
+    /// Probes the next live member in table order, making at most one pass. At the end of the table, removes long-dead
+    /// members and shuffles the rest (memberlist v0.6.0, state.go, `resetNodes`).
     fn probe_next(&mut self, now: Instant, shared: &mut Shared) {
         self.overdue = false;
         for _ in 0..=shared.members.len() {
@@ -124,7 +124,7 @@ impl Probing {
         send_ping(to, target, seq_no, shared);
     }
 
-    /// [`Timer::ProbeTimeout`]: the direct ping had its time. Others are asked, and a stream is tried.
+    /// Handles [`Timer::ProbeTimeout`]: the direct ping timed out, so tries the helpers and a stream.
     pub(super) fn timeout_due(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) {
         let Some(probe) = self.current.as_mut().filter(|probe| probe.seq_no == seq_no) else { return };
         let Some(target) = shared.members.get(&probe.target).cloned() else { return };
@@ -132,17 +132,17 @@ impl Probing {
         probe.try_stream(now, &target, shared);
     }
 
-    /// The reply to a stream that the current probe opened. False when it belongs to something else.
+    /// Handles a stream reply. Returns `false` if it does not belong to the current probe.
     pub(super) fn stream_reply(&mut self, exchange: ExchangeId, reply: Option<&StreamMessage>) -> bool {
         let Some(probe) = self.current.as_mut().filter(|probe| probe.stream == Some(exchange)) else {
             return false;
         };
-        // Packets are what membership needs, so an ack by packet may still come: the verdict waits for the end.
+        // Do not end the probe yet: an ack may still arrive and show that packets, which gossip needs, get through.
         probe.stream_answered = matches!(reply, Some(StreamMessage::Ack(ack)) if ack.seq_no == probe.seq_no);
         true
     }
 
-    /// An ack arrived. False when it belongs to something else.
+    /// Handles an ack. Returns `false` if it does not belong to the current probe.
     pub(super) fn ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack, shared: &mut Shared) -> bool {
         let Some(probe) = self.current.take_if(|probe| probe.seq_no == ack.seq_no) else { return false };
         for timer in probe.timers {
@@ -158,16 +158,17 @@ impl Probing {
         true
     }
 
-    /// A helper says that it cannot reach the target.
+    /// Counts a helper's report that it cannot reach the target.
     pub(super) fn nack(&mut self, nack: Nack) {
         if let Some(probe) = self.current.as_mut().filter(|probe| probe.seq_no == nack.seq_no) {
             probe.nacks += 1;
         }
     }
 
-    /// [`Timer::ProbeEnd`]: the probe had its time. Returns whom to suspect, if nobody and nothing answered.
+    /// Handles [`Timer::ProbeEnd`]. Returns a suspicion if the target did not respond on any path.
     ///
-    /// Then [`begin_overdue`](Self::begin_overdue) is to be called: the next ping carries the suspicion.
+    /// The caller must apply it before calling [`begin_overdue`](Self::begin_overdue), so that the next ping carries
+    /// it.
     pub(super) fn end_due(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) -> Option<Suspect> {
         let probe = self.current.take_if(|probe| probe.seq_no == seq_no)?;
         if probe.stream_answered {
@@ -178,7 +179,7 @@ impl Probing {
             return None;
         }
         shared.effects.stats.probes_failed += 1;
-        // A helper that is silent, neither ack nor nack, speaks against us. Without helpers there is no such evidence.
+        // Each missing nack suggests a local problem. If no nacks were expected, the failed probe counts once.
         let blame = if probe.nacks_expected > 0 { probe.nacks_expected.saturating_sub(probe.nacks) } else { 1 };
         shared.awareness.worsen(blame);
         Some(Suspect { incarnation: probe.incarnation, node: probe.target, from: shared.local.name.clone() })
@@ -186,7 +187,7 @@ impl Probing {
 }
 
 impl Probe {
-    /// Asks some random members to ping the target, under the number of our own ping.
+    /// Asks random members to ping the target, using this probe's sequence number.
     fn ask_helpers(&mut self, target: &Member, shared: &mut Shared) {
         for helper in shared.helpers(target) {
             let Some(to) = helper.socket_addr() else { continue };
@@ -220,7 +221,7 @@ impl Probe {
     }
 }
 
-/// Pings a member. A suspect gets the suspicion with the ping, so that it can refute at once (Lifeguard, "Buddy
+/// Pings a member. A ping to a suspect includes the suspicion, so that it can refute immediately (Lifeguard, "Buddy
 /// System").
 fn send_ping(to: SocketAddr, target: &Member, seq_no: u32, shared: &mut Shared) {
     let ping = Message::Ping(Ping { seq_no, node: target.name.clone(), source: shared.source() });
@@ -233,7 +234,7 @@ fn send_ping(to: SocketAddr, target: &Member, seq_no: u32, shared: &mut Shared) 
     }
 }
 
-/// Whether two addresses are the same; a socket for both families shows an IPv4 one mapped.
+/// Compares two addresses, allowing for the IPv4-mapped form that a dual-stack socket reports.
 fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && one.ip().to_canonical() == other.ip().to_canonical()
 }

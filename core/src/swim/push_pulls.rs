@@ -1,8 +1,7 @@
 //! Full exchanges of state over streams.
 //!
-//! The dialer sends all that it knows, the other side answers with all that it knows, and then both merge
-//! ([`merge`](super::merge)). The application's state goes along; it is asked for when the exchange begins
-//! ([`Output::NeedUserState`]).
+//! The dialer sends its full state, the peer responds with its own, and both [`merge`](super::merge). The exchange
+//! includes the application's state, which the core requests at the start with [`Output::NeedUserState`].
 //!
 //! Sources: memberlist v0.6.0, state.go, `pushPull` and `pushPullNode`; net.go, `handleConn`, `sendLocalState` and
 //! `sendAndReceiveState`.
@@ -22,31 +21,31 @@ use crate::wire::message::{MemberState, PushNode, PushPull, StreamMessage};
 use crate::wire::stream::{MAX_ENCRYPTED, MAX_STREAM, MAX_USER_STATE};
 use crate::wire::{Label, PacketOptions, encode_reply, encode_request};
 
-/// The most push/pulls of others that wait for our state at a time; more are closed at once. Newcomers of ours are told
-/// to come again in a moment.
+/// Maximum number of inbound push/pulls waiting for the local state. Further ones are closed immediately, and joining
+/// Annulus nodes are asked to retry.
 pub const MAX_INBOUND_PUSH_PULLS: usize = 128;
 
 /// Above this many members push/pulls become less frequent.
 const SCALE_ABOVE: usize = 32;
 
-/// What a member takes in a push/pull besides its name and meta, at most, in bytes.
+/// Maximum encoded size of a member in a push/pull, excluding its name and metadata, in bytes.
 const NODE_BYTES: usize = 128;
 
-/// Room that is left for members who come between the question for the application's state and the answer.
+/// Bytes reserved for members that join while the application prepares its state.
 const ROOM_TO_SPARE: usize = 64 << 10;
 
-/// After another node was heard of under our name, it is taken to be there for so long.
+/// How long a conflict over this node's name is assumed to last after it was last seen.
 const NAME_TAKEN: Duration = Duration::from_secs(5 * 60);
 
-/// Least time between two exchanges because our zone lost its bridge. Whoever can forge suspicions decides when it
-/// does.
+/// Minimum interval between exchanges triggered by the loss of the zone's bridge. Forged suspicions could otherwise
+/// trigger them at any rate.
 const ASK_PAUSE: Duration = Duration::from_secs(10);
 
-/// In place of the application's state between nodes that compare it by themselves, in [few
-/// bytes](crate::wire::compact): members are all that they exchange.
+/// A placeholder for the application's state, used between nodes that compare it separately in the [compact
+/// encoding](crate::wire::compact). Their push/pulls exchange only members.
 pub(super) const IN_SHORT: Bytes = Bytes::from_static(&[crate::wire::compact::FIRST]);
 
-/// Time between two push/pulls: `base` up to 32 members, twice that up to 64, three times up to 128, and so on.
+/// Returns the push/pull interval: `base` for up to 32 members, twice that up to 64, three times up to 128, and so on.
 ///
 /// Source: memberlist v0.6.0, util.go, `pushPullScale`.
 #[must_use]
@@ -58,23 +57,23 @@ pub fn push_pull_interval(base: Duration, members: usize) -> Duration {
     base.saturating_mul(doublings + 1)
 }
 
-/// Why we began a push/pull.
+/// Why this node started a push/pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// It is time.
+    /// The regular periodic exchange.
     Periodic,
-    /// The application found no other way to agree with others.
+    /// To repair state that gossip or comparisons did not reconcile.
     Repair,
-    /// For this join.
+    /// For the join with this ID.
     Join(u64),
-    /// To find a lost seed or member again.
+    /// To reconnect to a missing seed or a failed member.
     Rejoin,
-    /// To hear who joined when we did.
+    /// To discover the nodes that joined at the same time as this one.
     CatchUp,
 }
 
 impl Purpose {
-    /// Whether the peer may not know us yet: what the protocol calls a join.
+    /// Returns whether the peer may not know this node yet, which sets the protocol's join flag.
     pub(super) fn is_join(self) -> bool {
         matches!(self, Self::Join(_) | Self::Rejoin)
     }
@@ -87,14 +86,14 @@ enum Open {
     Theirs(AcceptedPushPull),
 }
 
-/// A push/pull that this node began: with whom, and why.
+/// The peer and purpose of a push/pull that this node started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DialedPushPull {
     pub(super) to: SocketAddr,
     pub(super) purpose: Purpose,
 }
 
-/// A push/pull that a peer began. Its state waits until ours is sent.
+/// A push/pull that a peer started. Its state is merged after the local state has been sent.
 #[derive(Debug)]
 pub(super) struct AcceptedPushPull {
     pub(super) from: SocketAddr,
@@ -106,12 +105,12 @@ pub(super) struct AcceptedPushPull {
 #[derive(Debug, Default)]
 pub(super) struct PushPulls {
     open: BTreeMap<ExchangeId, Open>,
-    /// When others were asked because our zone had lost its bridge.
+    /// When the loss of the zone's bridge last triggered an exchange.
     asked: Option<Instant>,
 }
 
 impl PushPulls {
-    /// [`Timer::PushPull`]: time for the next one.
+    /// Handles [`Timer::PushPull`] by starting the periodic exchange.
     pub(super) fn interval_due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
         let interval = push_pull_interval(shared.config.push_pull_interval, shared.members.len());
         shared.effects.timers.again(now, due, interval, Timer::PushPull);
@@ -119,8 +118,8 @@ impl PushPulls {
         self.begin_with_random(now, 1 + usize::from(shared.is_bridge()), Purpose::Periodic, shared);
     }
 
-    /// Our zone has no bridge any more. What it was told last got no further, nor has our zone heard what others told
-    /// it: both come with one exchange.
+    /// Handles the loss of the zone's last bridge. Its final updates may not have been relayed in either direction, and
+    /// a full exchange recovers both.
     pub(super) fn bridge_lost(&mut self, now: Instant, shared: &mut Shared) {
         if self.asked.is_none_or(|at| now.saturating_duration_since(at) >= ASK_PAUSE) {
             self.asked = Some(now);
@@ -131,7 +130,7 @@ impl PushPulls {
     /// Begins to exchange state with up to `count` random members.
     pub(super) fn begin_with_random(&mut self, now: Instant, count: usize, purpose: Purpose, shared: &mut Shared) {
         let targets = shared.choose(Errand::State, count, |m| m.state == MemberState::Alive);
-        // Comparisons are answered to our name, so they are in vain where that is another node's as well.
+        // Responses to comparisons are addressed by name, so they are useless during a conflict over this node's name.
         let has_name = shared.name_taken.is_none_or(|at| now.saturating_duration_since(at) > NAME_TAKEN);
         let is_compact = Trailer::of(&shared.local.meta).is_some_and(|own| own.compact);
         let in_short = purpose == Purpose::Periodic && is_compact && has_name;
@@ -146,10 +145,10 @@ impl PushPulls {
         }
     }
 
-    /// Begins to exchange state with whoever is at an address.
+    /// Starts a push/pull with an address, which need not belong to a known member.
     pub(super) fn begin(&mut self, now: Instant, to: SocketAddr, purpose: Purpose, shared: &mut Shared) {
         let exchange = self.open(now, to, purpose, shared);
-        // Of a seed it is not known before it has answered.
+        // A seed's capabilities are unknown until it has responded.
         let known = shared.members.iter().find(|member| member.is_live() && member.socket_addr() == Some(to));
         let ours = known.is_some_and(|member| member.reads_own_types());
         ask_for_user_state(exchange, purpose.is_join(), ours, shared);
@@ -163,7 +162,7 @@ impl PushPulls {
         exchange
     }
 
-    /// A peer sent its state. False when it was turned away, as too many wait.
+    /// Accepts a peer's push/pull. Returns `false` if it was rejected because too many are pending.
     pub(super) fn accept(
         &mut self,
         now: Instant,
@@ -190,8 +189,8 @@ impl PushPulls {
         true
     }
 
-    /// The application's state is here, so ours can be sent. If a peer began the exchange, its state is returned: now
-    /// it can be merged.
+    /// Sends the local state, now that the application has provided its part. For an inbound exchange, returns the
+    /// peer's state for merging.
     pub(super) fn user_state(
         &mut self,
         exchange: ExchangeId,
@@ -207,13 +206,13 @@ impl PushPulls {
             return None;
         }
         let Some(Open::Theirs(accepted)) = self.close(exchange) else { return None };
-        // Answer first, as every peer does: even one whose state we refuse learns the members.
+        // Respond before merging, as all implementations do, so that even a rejected peer learns the members.
         let bytes = Some(own_state(accepted.remote.join, user_state, Some(&accepted.label), shared));
         shared.effects.push(Output::RespondStream { exchange, bytes });
         Some(accepted)
     }
 
-    /// Our stream ended. `None` when it was not for a push/pull that is still open.
+    /// Closes an outgoing exchange. Returns `None` if it is not an open push/pull.
     pub(super) fn ended(&mut self, exchange: ExchangeId) -> Option<DialedPushPull> {
         let Open::Ours { dialed, .. } = self.open.get(&exchange)? else { return None };
         let dialed = *dialed;
@@ -221,8 +220,8 @@ impl PushPulls {
         Some(dialed)
     }
 
-    /// [`Timer::Exchange`]: whoever runs the core gave no answer about this exchange, as it was restarted in between,
-    /// perhaps. Returns whom we contacted in vain.
+    /// Handles [`Timer::Exchange`]: the caller never reported on this exchange, perhaps because it restarted. Returns
+    /// the exchange if it was outgoing.
     pub(super) fn timeout_due(&mut self, exchange: ExchangeId, shared: &mut Shared) -> Option<DialedPushPull> {
         match self.close(exchange)? {
             Open::Ours { dialed, .. } => Some(dialed),
@@ -233,13 +232,13 @@ impl PushPulls {
         }
     }
 
-    /// Whether peers that may not know us yet were sent our state and have not answered.
+    /// Returns whether any join or rejoin request has been sent and is awaiting its response.
     pub(super) fn has_contacts(&self) -> bool {
         let is_contact = |open: &Open| matches!(open, Open::Ours { dialed, sent: true } if dialed.purpose.is_join());
         self.open.values().any(is_contact)
     }
 
-    /// Ends the exchanges of ours that have not been sent, and returns with whom they were.
+    /// Cancels and returns the outgoing exchanges that have not been sent yet.
     pub(super) fn give_up_unsent(&mut self) -> Vec<DialedPushPull> {
         let is_unsent = |open: &Open| matches!(open, Open::Ours { sent: false, .. });
         let unsent: Vec<_> = self.open.iter().filter(|(_, open)| is_unsent(open)).map(|(id, _)| *id).collect();
@@ -249,24 +248,24 @@ impl PushPulls {
     fn close(&mut self, exchange: ExchangeId) -> Option<Open> {
         let closed = self.open.remove(&exchange);
         if self.open.is_empty() {
-            // An empty map keeps a leaf, which is large. Hardly ever is there an exchange.
+            // An emptied `BTreeMap` keeps a large leaf node. Exchanges are rare, so free it.
             self.open = BTreeMap::new();
         }
         closed
     }
 }
 
-/// Whether this is a node like us that knows nobody yet.
+/// Returns whether the peer is a joining Annulus node that knows no other members.
 fn is_newcomer_of_ours(remote: &PushPull) -> bool {
     let is_ours = |meta: &[u8]| Trailer::of(meta).is_some_and(|trailer| trailer.compact);
     remote.join && matches!(&remote.nodes[..], [only] if is_ours(&only.meta))
 }
 
-/// Whether a peer knows values that only Annulus has, as far as can be told: of several members at its address, all
-/// must.
+/// Returns whether the peer is known to support Annulus-only value types. If several members share its IP address, all
+/// of them must.
 fn is_of_ours(remote: &PushPull, from: SocketAddr) -> bool {
     if let (true, [only]) = (remote.join, &remote.nodes[..]) {
-        // A newcomer, wherever it seems to come from.
+        // A newcomer lists only itself, so the source address is irrelevant.
         return Trailer::of(&only.meta).is_some_and(|trailer| trailer.own_types);
     }
     let is_live = |node: &&PushNode| matches!(node.state, Some(MemberState::Alive | MemberState::Suspect));
@@ -274,7 +273,7 @@ fn is_of_ours(remote: &PushPull, from: SocketAddr) -> bool {
     there.peek().is_some() && there.all(|node| Trailer::of(&node.meta).is_some_and(|trailer| trailer.own_types))
 }
 
-/// What a newcomer is answered when too many come at once: nothing but who we are.
+/// Builds the "busy, retry" response for a newcomer. It lists only this node.
 fn come_again(to: &Label, shared: &mut Shared) -> Bytes {
     let options = &shared.config.packet;
     let own = shared.members.get(&shared.local.name).map(|own| own.to_push_node());
@@ -284,28 +283,29 @@ fn come_again(to: &Label, shared: &mut Shared) -> Bytes {
     encode_reply(&state, options, to, &mut shared.effects.nonces)
 }
 
-/// Sets the time after which an exchange ends without the application's state, or without an answer.
+/// Schedules the timeout for an exchange whose application state or response never arrives.
 fn limit_time(now: Instant, exchange: ExchangeId, shared: &mut Shared) {
     let patience = shared.config.stream_timeout.saturating_mul(2).max(Duration::from_secs(1));
     shared.effects.timers.schedule(now + patience, Timer::Exchange(exchange));
 }
 
-/// Asks for the application's state.
+/// Requests the application's state.
 fn ask_for_user_state(exchange: ExchangeId, join: bool, ours: bool, shared: &mut Shared) {
     let room = room_for_user_state(shared);
     shared.effects.push(Output::NeedUserState { exchange, room, join, ours });
 }
 
-/// How long the application's state may be, so that a peer takes it together with the members.
+/// Returns the maximum size of the application's state that a peer accepts together with the member list.
 fn room_for_user_state(shared: &Shared) -> usize {
     let members = shared.members.iter();
     let nodes: usize = members.map(|member| NODE_BYTES + member.name.as_str().len() + member.announced.len()).sum();
     longest_stream(&shared.config.packet).saturating_sub(nodes + ROOM_TO_SPARE).min(MAX_USER_STATE)
 }
 
-/// All that this node knows, encoded: an answer to a stream with a label, or a request. If that is more than a peer
-/// takes, it would refuse all of it: then the application's state stays away, which is counted (and so logged and in
-/// the metrics), and the membership at least is exchanged.
+/// Encodes the local state as a request, or as a response if `answer_to` holds the dialer's label.
+///
+/// A peer would reject an oversized message entirely. In that case the application's state is omitted, so that the
+/// members are still exchanged. The omission is counted, which also puts it in the logs and metrics.
 fn own_state(join: bool, user_state: Bytes, answer_to: Option<&Label>, shared: &mut Shared) -> Bytes {
     let options = &shared.config.packet;
     let nodes: Vec<_> = shared.members.iter().map(|member| member.to_push_node()).collect();
@@ -328,8 +328,8 @@ fn own_state(join: bool, user_state: Bytes, answer_to: Option<&Label>, shared: &
     bytes
 }
 
-/// The most bytes that a peer reads of what we send: less where it is encrypted. The label in front is no part of it,
-/// and ignored here for its few bytes.
+/// Returns the maximum stream length that a peer accepts, which is lower with encryption. The few bytes of the label
+/// header are ignored.
 fn longest_stream(options: &PacketOptions) -> usize {
     let encrypted = !options.keyring.is_empty() && options.verify_outgoing;
     if encrypted { MAX_ENCRYPTED } else { MAX_STREAM }

@@ -1,9 +1,8 @@
-//! Staying connected: now and then a node looks whether it still knows everyone that it should.
+//! Periodic reconnection to missing seeds and failed members.
 //!
-//! Seeds that are not among the live members are contacted again, and so are members that failed, for a day. Without
-//! that, two halves of a cluster that were cut apart for longer than they remember each other's members would stay
-//! apart for ever. memberlist has nothing of the kind (hashicorp/memberlist#222); Serf does it for failed members (serf
-//! v0.10.2, serf.go, `reconnect`).
+//! Seeds that are not live members are contacted again, and so are failed members, for one day. Otherwise, two halves
+//! of a cluster would never merge once a partition had lasted long enough for them to forget each other. memberlist has
+//! no such mechanism (hashicorp/memberlist#222). Serf has one for failed members (serf v0.10.2, serf.go, `reconnect`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,31 +18,31 @@ use super::timers::Timer;
 use crate::backoff::Backoff;
 use crate::wire::message::NodeName;
 
-/// How long a failed member is looked for. Its address may belong to somebody else by then.
+/// How long a failed member is retried. After that, its address may belong to another host.
 const FAILED_KEPT: Duration = Duration::from_secs(24 * 3600);
 
-/// How many failed members are looked for; beyond it, those that failed first are given up.
+/// Maximum number of failed members to retry. Above it, the oldest failure is dropped.
 const FAILED_MAX: usize = 256;
 
-/// First pause between attempts of a node that knows no other live member; it doubles each time.
+/// Initial backoff of a node without live peers. It doubles with each attempt.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Longest such pause, where no rejoin interval says otherwise.
+/// Maximum backoff if `rejoin_interval` is zero.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// Whom we should be connected to.
+/// The addresses that this node should be connected to.
 #[derive(Debug, Default)]
 pub(super) struct Rejoin {
     seeds: Vec<SocketAddr>,
     failed: BTreeMap<NodeName, (Instant, SocketAddr)>,
-    /// When to look next; a timer for another time is stale.
+    /// The time of the next check. A timer for any other time is stale.
     at: Option<Instant>,
-    /// Attempts in a row at which this node knew no other live member.
+    /// The number of consecutive attempts made without a live peer.
     alone: u32,
 }
 
 impl Rejoin {
-    /// With the seeds that the core before this one had.
+    /// Restores the seeds of the previous core.
     pub(super) fn with_seeds(seeds: Vec<SocketAddr>) -> Self {
         Self { seeds, ..Self::default() }
     }
@@ -61,7 +60,7 @@ impl Rejoin {
         }
     }
 
-    /// A member failed at this time.
+    /// Records that a member failed at time `at`.
     pub(super) fn lost(&mut self, at: Instant, member: &Member) {
         let Some(addr) = member.socket_addr() else { return };
         self.failed.insert(member.name.clone(), (at, addr));
@@ -72,12 +71,12 @@ impl Rejoin {
         }
     }
 
-    /// A member is alive.
+    /// Stops retrying a member that is alive again.
     pub(super) fn found(&mut self, name: &NodeName) {
         self.failed.remove(name);
     }
 
-    /// Looks for others after about a second, and then with growing pauses while there are none.
+    /// Resets the backoff and schedules a check in about one second.
     pub(super) fn soon(&mut self, now: Instant, shared: &mut Shared) {
         self.alone = 0;
         self.after(now, FIRST_PAUSE, shared);
@@ -89,7 +88,7 @@ impl Rejoin {
         shared.effects.timers.schedule(at, Timer::Rejoin);
     }
 
-    /// [`Timer::Rejoin`]: returns whom to contact.
+    /// Handles [`Timer::Rejoin`] and returns the addresses to contact.
     pub(super) fn due(&mut self, now: Instant, due: Instant, shared: &mut Shared) -> Vec<SocketAddr> {
         if self.at != Some(due) || shared.is_leaving {
             return Vec::new();
@@ -113,7 +112,7 @@ impl Rejoin {
         targets
     }
 
-    /// Few at a time: all members do this, and one success is enough to bring two halves together.
+    /// Picks up to two seeds and one failed member. All members do this, and one success merges the partitions.
     fn some_of(
         &mut self,
         now: Instant,
@@ -131,13 +130,13 @@ impl Rejoin {
         targets
     }
 
-    /// A node that is alone takes whom it can get, and tries more often at first.
+    /// Picks targets for a node without live peers, and schedules the next attempt with exponential backoff.
     fn anybody(&mut self, now: Instant, everyone: Vec<SocketAddr>, shared: &mut Shared) -> Vec<SocketAddr> {
         let targets = everyone.sample(&mut shared.effects.rng, JOIN_WIDTH).copied().collect();
         let interval = shared.config.rejoin_interval;
         let longest = if interval.is_zero() { LONGEST_PAUSE } else { interval };
         self.alone = self.alone.saturating_add(1);
-        // The pause before this attempt was the first.
+        // Add one, because `soon` already used the first backoff step.
         let pause = Backoff::new(FIRST_PAUSE, longest).pause_after(self.alone.saturating_add(1));
         self.after(now, pause, shared);
         targets
@@ -152,7 +151,7 @@ mod tests {
     use crate::clock::Now;
     use crate::swim::tests::fixture::{addr, shared};
 
-    /// Lets the next look happen: when, and whom it contacts.
+    /// Runs the next check and returns its time and targets.
     fn look(rejoin: &mut Rejoin, shared: &mut Shared) -> (Instant, Vec<SocketAddr>) {
         let due = rejoin.at.expect("it looks again");
         (due, rejoin.due(due, due, shared))

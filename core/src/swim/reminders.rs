@@ -1,8 +1,8 @@
-//! Reminding members of what is held against them.
+//! Notifies members that the cluster considers them suspect or dead.
 //!
-//! A member that announces itself with an incarnation that is not above an accusation has restarted, or never heard of
-//! the accusation. Gossip may never reach it (those who left get none), so it is sent the accusation directly, and can
-//! refute. memberlist leaves it alone (hashicorp/memberlist#311).
+//! A member that announces an incarnation no higher than that of an accusation has restarted or missed the accusation.
+//! Gossip may never reach it, because members that left receive none. It is therefore sent the accusation directly, so
+//! that it can refute. memberlist does not do this (hashicorp/memberlist#311).
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -19,7 +19,7 @@ pub(super) struct Reminders {
 }
 
 impl Reminders {
-    /// Sends a member what is known of it, at most once in a probe interval.
+    /// Sends a member the suspect or dead message about it, at most once per probe interval.
     pub(super) fn remind(&mut self, now: Instant, member: &Member, shared: &mut Shared) {
         let every = shared.config.probe_interval;
         if self.sent.get(&member.name).is_some_and(|last| now.saturating_duration_since(*last) < every) {
@@ -27,7 +27,7 @@ impl Reminders {
         }
         let Some(to) = member.socket_addr() else { return };
         if self.sent.len() >= shared.members.len() && !self.sent.contains_key(&member.name) {
-            // Some of those reminded are members no more.
+            // Drop the entries of former members.
             self.sent.retain(|name, _| shared.members.get(name).is_some());
         }
         self.sent.insert(member.name.clone(), now);
@@ -41,7 +41,7 @@ impl Reminders {
         shared.send_parts(to, &[encode_message(&message)], member.reads_checksums());
     }
 
-    /// A member announced itself with a higher incarnation.
+    /// Forgets a member that has announced a higher incarnation.
     pub(super) fn forget(&mut self, name: &NodeName) {
         self.sent.remove(name);
     }

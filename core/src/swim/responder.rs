@@ -1,11 +1,11 @@
-//! What the probes of others ask of this node: to answer pings, and to ping somebody on their behalf.
+//! Responds to pings, and relays indirect pings for other members.
 //!
-//! Nobody can use either to make this node send to a third party: answers go to the sender or to a member, and only
-//! members are pinged for others.
+//! Neither can be abused to send traffic to a third party: responses go only to the sender or a member, and only
+//! members are pinged on request.
 //!
-//! Sources: SWIM §3.1; memberlist v0.6.0, net.go, `handlePing` and `handleIndirectPing`. memberlist sends its nack when
-//! the whole probe timeout is over, which is after the requester's probe has ended. Ours comes before, as Lifeguard
-//! asks for ("LHA-Probe").
+//! Sources: SWIM §3.1; memberlist v0.6.0, net.go, `handlePing` and `handleIndirectPing`. memberlist sends its nack
+//! after the full probe timeout, when the requester's probe has already ended. Annulus sends it earlier, as Lifeguard
+//! specifies ("LHA-Probe").
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,36 +18,37 @@ use super::timers::Timer;
 use crate::wire::message::{Ack, IndirectPing, Message, Nack, Ping, Source, StreamMessage};
 use crate::wire::{Label, encode_reply};
 
-/// The most pings relayed for others at a time; more are ignored and counted.
+/// Maximum number of concurrent relayed pings. Further requests are ignored and counted.
 const MAX_RELAYS: usize = 1024;
 
-/// The pings on behalf of others that wait for their ack, by our number.
+/// The relayed pings that await an ack, by local sequence number.
 #[derive(Debug, Default)]
 pub(super) struct Responder {
     relays: BTreeMap<u32, RelayedPing>,
 }
 
-/// A ping for somebody else.
+/// A ping sent on behalf of another member.
 #[derive(Debug)]
 struct RelayedPing {
     requester: SocketAddr,
-    /// The number that the requester gave it.
+    /// The requester's sequence number.
     seq_no: u32,
 }
 
 impl Responder {
-    /// A ping arrived.
+    /// Responds to a ping.
     pub(super) fn ping(&self, from: SocketAddr, ping: &Ping, shared: &mut Shared) {
         if !ping.node.is_empty() && !shared.is_self(&ping.node) {
             return shared.effects.stats.refuse_message("ping_for_another");
         }
-        // Nobody sends that, but one in some hundred packets that are encrypted with a key that we lack looks like it.
+        // No real peer sends an empty ping, but one in a few hundred packets encrypted with an unknown key decodes as
+        // one.
         if ping.node.is_empty() && ping.source.is_none() && ping.seq_no == 0 {
             return shared.effects.stats.refuse_message("ping_says_nothing");
         }
         let to = reply_address(from, ping.source.as_ref(), shared);
         let ack = Message::Ack(Ack { seq_no: ping.seq_no, payload: Bytes::new() });
-        // Broadcasts only for members: a forged ping must not use up their transmissions.
+        // Piggyback broadcasts only for members, so that forged pings cannot use up their transmissions.
         let member = ping.source.as_ref().and_then(|source| shared.members.get(&source.node));
         match member.filter(|member| member.socket_addr() == Some(to)).cloned() {
             Some(member) => shared.with_piggyback(to, &member, &ack),
@@ -55,7 +56,7 @@ impl Responder {
         }
     }
 
-    /// A ping arrived on a stream. Returns the answer.
+    /// Returns the response to a ping received on a stream.
     pub(super) fn stream_ping(&self, ping: &Ping, label: &Label, shared: &mut Shared) -> Option<Bytes> {
         if !ping.node.is_empty() && !shared.is_self(&ping.node) {
             shared.effects.stats.refuse_message("ping_for_another");
@@ -65,7 +66,7 @@ impl Responder {
         Some(encode_reply(&ack, &shared.config.packet, label, &mut shared.effects.nonces))
     }
 
-    /// Somebody asks us to ping a member.
+    /// Handles a request to ping a member.
     pub(super) fn indirect_ping(
         &mut self,
         now: Instant,
@@ -81,7 +82,7 @@ impl Responder {
         let requester = reply_address(from, request.source.as_ref(), shared);
         if shared.members.get(&request.node).and_then(|member| member.socket_addr()) != Some(target) {
             shared.effects.stats.refuse_message("indirect_ping_to_stranger");
-            // Said at once: to a member that asked, silence would mean that we ourselves are slow.
+            // Send the nack immediately. Without it, the requester would conclude that it is slow itself.
             if request.nack {
                 shared.send(requester, &Message::Nack(Nack { seq_no: request.seq_no }));
             }
@@ -101,30 +102,30 @@ impl Responder {
         shared.send(target, &Message::Ping(ping));
     }
 
-    /// An ack arrived. False when it belongs to something else.
+    /// Relays an ack to the requester. Returns `false` if it does not belong to a relayed ping.
     pub(super) fn ack(&mut self, seq_no: u32, shared: &mut Shared) -> bool {
         let Some(relay) = self.relays.remove(&seq_no) else { return false };
-        // The payload is for whoever sent the ping, so it is not passed on.
+        // The payload is meant for the direct sender of the ping, so it is not relayed.
         shared.send(relay.requester, &Message::Ack(Ack { seq_no: relay.seq_no, payload: Bytes::new() }));
         true
     }
 
-    /// [`Timer::RelayNack`]: the requester is sent a nack: the member does not answer. The relay stays: an ack that is
-    /// late but in time is still passed on.
+    /// Handles [`Timer::RelayNack`] by sending the requester a nack. An ack that arrives before the timeout is still
+    /// relayed.
     pub(super) fn nack_due(&self, seq_no: u32, shared: &mut Shared) {
         if let Some(relay) = self.relays.get(&seq_no) {
             shared.send(relay.requester, &Message::Nack(Nack { seq_no: relay.seq_no }));
         }
     }
 
-    /// [`Timer::RelayEnd`]: no ack came.
+    /// Handles [`Timer::RelayEnd`] by forgetting the relayed ping.
     pub(super) fn end_due(&mut self, seq_no: u32) {
         self.relays.remove(&seq_no);
     }
 }
 
-/// Where the answer to a ping goes: to the address that it names, if that is one of its sender's, or that of the member
-/// whose name it gives; otherwise to the sender.
+/// Returns the address to reply to. The ping's own reply address is used only if it has the sender's IP or belongs to
+/// the member that the ping names as its source. Otherwise the reply goes to the sender.
 fn reply_address(from: SocketAddr, source: Option<&Source>, shared: &Shared) -> SocketAddr {
     let Some((source, named)) = source.and_then(|source| Some((source, source.socket_addr()?))) else {
         return from;

@@ -1,8 +1,8 @@
-//! What alive, suspect and dead messages do to the table.
+//! Applies alive, suspect and dead messages to the member table.
 //!
-//! The rules work because a member's incarnation is raised by that member only. An announcement needs a higher
-//! incarnation than what is known; an accusation needs one at least as high. So an accused member that lives always has
-//! the last word, by announcing itself with a higher incarnation than that of the accusation.
+//! Only a member increases its own incarnation. An alive message needs a higher incarnation than the known one, while
+//! an accusation (suspect or dead) needs one at least as high. A live member can therefore always override an
+//! accusation by announcing a higher incarnation.
 //!
 //! Sources: SWIM §4.2 (which message overrides which); memberlist v0.6.0, state.go, `aliveNode`, `suspectNode` and
 //! `deadNode`.
@@ -19,35 +19,35 @@ use super::suspicions::Suspicions;
 use super::trailer::application;
 use crate::wire::message::{Alive, Dead, MemberState, Message, NodeName, Suspect, Vsn};
 
-/// An incarnation that grows by more than this at once is counted: incarnations count refutations, so a real member
-/// does not get there, and somebody who forges them may be pushing them to the end of their range.
+/// Incarnation increases larger than this are counted as suspicious. Real members increase theirs in small steps, so a
+/// large jump suggests a forgery that tries to exhaust the range.
 pub const INCARNATION_JUMP: u32 = 1 << 16;
 
-/// What somebody says about a member.
+/// A membership message.
 #[derive(Clone, Debug)]
 pub(super) enum MemberMessage {
-    /// It is alive: it announces itself. How that came here decides whether it is taken.
+    /// The member is alive. Admission depends on how the message arrived.
     Alive(Alive, Via),
-    /// Somebody could not reach it.
+    /// A peer could not reach the member.
     Suspect(Suspect),
-    /// It is dead, or says goodbye.
+    /// The member is dead or is leaving.
     Dead(Dead),
 }
 
-/// What a message changed, as far as other machines must know.
+/// A membership change that other state machines need to know about.
 #[derive(Clone, Debug)]
 pub(super) enum MemberChange {
     /// A member that was unknown is alive.
     New(NodeName),
-    /// A known member announced itself again, perhaps from the dead.
+    /// A known member, possibly a dead one, announced itself again.
     Renewed(NodeName),
     /// A member is dead.
     Failed(Arc<Member>),
-    /// A member said goodbye; perhaps this node.
+    /// A member left. It may be this node.
     Left(Arc<Member>),
 }
 
-/// Applies what is said about members, and remembers what that takes.
+/// Applies membership messages, and holds the state needed to do so.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     announcements: Announcements,
@@ -56,7 +56,7 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    /// Applies a message. What is taken for true is passed on to others.
+    /// Applies a message, and rebroadcasts it if it is accepted.
     pub(super) fn apply(&mut self, now: Instant, message: MemberMessage, shared: &mut Shared) -> Option<MemberChange> {
         match message {
             MemberMessage::Alive(alive, via) => self.alive(now, alive, via, shared),
@@ -68,13 +68,13 @@ impl Rules {
         }
     }
 
-    /// [`Timer::Suspicion`](super::timers::Timer::Suspicion): a suspect has run out of time, and is dead.
+    /// Handles [`Timer::Suspicion`](super::timers::Timer::Suspicion) by declaring the suspect dead.
     pub(super) fn suspicion_due(&mut self, now: Instant, name: NodeName, shared: &mut Shared) -> Option<MemberChange> {
         let verdict = self.suspicions.due(name, shared)?;
         self.dead(now, verdict, shared)
     }
 
-    /// A core that takes over gives those who were suspects their whole time again.
+    /// Restarts the full suspicion timeout of a suspect after the core is resumed.
     pub(super) fn resume_suspicion(&mut self, now: Instant, name: NodeName, shared: &mut Shared) {
         self.suspicions.start(now, name, shared.local.name.clone(), shared);
     }
@@ -94,7 +94,7 @@ impl Rules {
             }
             return None;
         }
-        // Whoever may take the name over with another address may begin at any incarnation.
+        // A node that may reuse the name with a different address can start at any incarnation.
         if alive.incarnation <= known.incarnation && known.has_address(alive.addr, alive.port) {
             if known.state != MemberState::Alive {
                 self.reminders.remind(now, &known, shared);
@@ -115,8 +115,8 @@ impl Rules {
         match member.state {
             MemberState::Alive if shared.is_self(&suspect.node) => shared.refute(suspect.incarnation),
             MemberState::Alive => self.begin_to_suspect(now, suspect, shared),
-            // A higher incarnation confirms too, and changes nothing else, as in memberlist: whoever could restart the
-            // time of a suspicion by raising it could keep a dead member in the cluster.
+            // As in memberlist, a higher incarnation is only another confirmation. If it restarted the timeout, a peer
+            // could keep a dead member in the cluster.
             MemberState::Suspect => {
                 if self.suspicions.confirm(&suspect.node, &suspect.from, shared) {
                     shared.broadcast_member(suspect.node.clone(), &Message::Suspect(suspect));
@@ -148,8 +148,8 @@ impl Rules {
             return None;
         }
         if !member.is_live() {
-            // Old news, but perhaps higher evidence: without keeping it, an announcement between the two incarnations
-            // would revive the dead.
+            // The member is already gone, but keep the higher incarnation. Otherwise an announcement with an
+            // incarnation between the two would revive it.
             if dead.incarnation > member.incarnation {
                 shared.members.change(&dead.node, |member| member.incarnation = dead.incarnation);
                 shared.broadcast_member(dead.node.clone(), &Message::Dead(dead));
@@ -160,7 +160,7 @@ impl Rules {
             shared.refute(dead.incarnation);
             return None;
         }
-        // Who declares itself dead has left.
+        // A dead message from the member itself is a leave message.
         let is_leave = dead.node == dead.from;
         let member = shared.members.change(&dead.node, |member| {
             member.incarnation = dead.incarnation;
@@ -199,7 +199,7 @@ fn add(now: Instant, alive: Alive, vsn: Vsn, via: Via, shared: &mut Shared) -> M
     MemberChange::New(name)
 }
 
-/// Takes over what a known member says about itself.
+/// Applies the announcement of a known member.
 fn renew(now: Instant, alive: Alive, vsn: Vsn, known: &Member, shared: &mut Shared) -> MemberChange {
     count_jump(&alive.node, alive.incarnation, shared);
     shared.effects.stats.alive_accepted += 1;
@@ -230,7 +230,7 @@ fn renew(now: Instant, alive: Alive, vsn: Vsn, known: &Member, shared: &mut Shar
     MemberChange::Renewed(name)
 }
 
-/// Counts an incarnation that grew as no member's does.
+/// Counts an implausibly large increase of an incarnation.
 fn count_jump(name: &NodeName, incarnation: u32, shared: &mut Shared) {
     let Some(member) = shared.members.get(name) else { return };
     if incarnation.saturating_sub(member.incarnation) > INCARNATION_JUMP {

@@ -1,8 +1,8 @@
-//! What [`Swim`](super::Swim) lends to its machines: who this node is, whom it knows, what waits to be broadcast, and
-//! the way out.
+//! The state that [`Swim`](super::Swim) shares with its state machines: the local identity, the member table, the
+//! broadcast queues and the pending effects.
 //!
-//! Each machine owns what only it needs, and is called with the time and with this. So one of them can be read, and
-//! tested, without the others.
+//! Each machine owns its private state and is called with the time and this struct, so it can be read and tested on its
+//! own.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -26,22 +26,22 @@ use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message, encode_packets
 pub(super) struct Shared {
     pub(super) config: SwimConfig,
     pub(super) local: LocalNode,
-    /// Whether this node said goodbye, or is about to. There is no way back.
+    /// Whether this node is leaving or has left. Never reset.
     pub(super) is_leaving: bool,
     pub(super) members: MemberTable,
     pub(super) zones: Zones,
-    /// When another node was last heard of under our name. What others send to that name does not come to us.
+    /// When another node last announced this node's name. Messages addressed to that name may go to the other node.
     pub(super) name_taken: Option<Instant>,
-    /// How much this node trusts its own judgement.
+    /// The local health score.
     pub(super) awareness: Awareness,
     pub(super) broadcasts: Broadcasts,
     pub(super) effects: Effects,
-    /// Who there was to be told something, at this count of changes of the table.
+    /// The cached audience, with the table's change count at which it was computed.
     audience: (u64, Audience),
 }
 
 impl Shared {
-    /// Of a node that knows nobody, not even itself.
+    /// Creates the state with an empty member table, which does not yet contain this node.
     pub(super) fn new(config: SwimConfig, local: LocalNode, rng: SmallRng, mut nonces: StdRng) -> Self {
         Self {
             awareness: Awareness::new(config.awareness_max),
@@ -61,12 +61,12 @@ impl Shared {
         *name == self.local.name
     }
 
-    /// Whether some other member is alive or suspect.
+    /// Returns whether any other member is alive or suspect.
     pub(super) fn has_company(&self) -> bool {
         self.members.iter().any(|member| member.is_live() && member.name != self.local.name)
     }
 
-    /// Who there is to be told something.
+    /// Returns the kinds of live peers in the cluster.
     pub(super) fn audience(&mut self) -> Audience {
         let changes = self.members.changes();
         if self.audience.0 != changes {
@@ -81,19 +81,19 @@ impl Shared {
         self.audience.1
     }
 
-    /// Queues a broadcast of the application.
+    /// Queues a user broadcast.
     pub(super) fn broadcast_user(&mut self, broadcast: UserBroadcast) {
         let audience = self.audience();
         self.effects.stats.broadcasts_dropped += self.broadcasts.push_user(broadcast, audience) as u64;
     }
 
-    /// Who pings, and where to answer.
+    /// Returns the reply address for outgoing pings.
     pub(super) fn source(&self) -> Option<Source> {
         let addr = self.local.addr;
         Some(Source { addr: WireIp::from(addr.ip()), port: addr.port(), node: self.local.name.clone() })
     }
 
-    /// What a single message may take, so that its packet keeps within the budget.
+    /// Returns the maximum size of a message whose packet stays within `packet_budget`.
     pub(super) fn message_budget(&self) -> usize {
         self.config.packet_budget.saturating_sub(packet_overhead(&self.config.packet))
     }
@@ -102,7 +102,7 @@ impl Shared {
         retransmit_limit(self.config.retransmit_mult, self.members.len(), self.config.gossip_nodes)
     }
 
-    /// The limits for what is said of members, and for what the application says.
+    /// Returns the transmit limits for membership messages and for user broadcasts.
     pub(super) fn retransmit_limits(&self) -> [u32; 2] {
         let limit = self.retransmit_limit();
         [limit, limit.max(LEAST_TRANSMITS)]
@@ -113,18 +113,18 @@ impl Shared {
         self.send_parts(to, &[encode_message(message)], false);
     }
 
-    /// Sends encoded messages as they are.
+    /// Sends encoded messages without adding broadcasts.
     pub(super) fn send_parts(&mut self, to: SocketAddr, parts: &[Bytes], crc: bool) {
         let packets = self.packets(parts, crc);
         self.send_packets(to, &packets);
     }
 
-    /// Encoded messages as packets.
+    /// Builds packets from encoded messages.
     pub(super) fn packets(&mut self, parts: &[Bytes], crc: bool) -> Vec<Bytes> {
         encode_packets(parts, &self.config.packet, crc, &mut self.effects.nonces)
     }
 
-    /// Sends packets to a member. The same ones may go to others, too.
+    /// Sends packets that are already built, so that they can be reused for several members.
     pub(super) fn send_packets(&mut self, to: SocketAddr, packets: &[Bytes]) {
         for bytes in packets {
             self.effects.stats.packets_sent += 1;
@@ -132,9 +132,10 @@ impl Shared {
         }
     }
 
-    /// Sends a member a message together with as many queued broadcasts as fit. One without any carries no checksum, as
-    /// with memberlist: there is nothing in a ping or an ack that would be believed for long. What the application says
-    /// does not go to another zone in this way: everybody probes everybody.
+    /// Sends a member a message together with as many queued broadcasts as fit.
+    ///
+    /// Without broadcasts the packet has no checksum, as in memberlist, because a damaged ping or ack has no lasting
+    /// effect. User broadcasts are not piggybacked to other zones, because probes cross zones all the time.
     ///
     /// Sources: SWIM §4.1; memberlist v0.6.0, net.go, `sendMsg`.
     pub(super) fn with_piggyback(&mut self, to: SocketAddr, member: &Member, message: &Message) {
@@ -142,7 +143,7 @@ impl Shared {
         let room = self.message_budget().saturating_sub(COMPOUND_HEADER + COMPOUND_PART + first.len());
         let limits = self.retransmit_limits();
         let mut parts = vec![first];
-        // What only ours are told goes with the rounds.
+        // Annulus-only value types are sent only in gossip rounds.
         parts.extend(match self.zones.are_apart(member) {
             true => self.broadcasts.members.fetch(room, COMPOUND_PART, limits[0]),
             false => self.broadcasts.fetch(room, limits, false),
@@ -150,7 +151,7 @@ impl Shared {
         self.send_parts(to, &parts, member.reads_checksums() && parts.len() > 1);
     }
 
-    /// Sends one message of the application over a stream of its own.
+    /// Sends one user message over its own stream.
     pub(super) fn stream_user(&mut self, to: SocketAddr, bytes: Bytes) {
         let exchange = self.effects.next_exchange();
         let bytes = encode_request(&StreamMessage::User(bytes), &self.config.packet, &mut self.effects.nonces);
@@ -158,11 +159,11 @@ impl Shared {
         self.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: false, timeout });
     }
 
-    /// Queues what is known of a member now, for everyone.
+    /// Queues a membership message about the member `name`.
     pub(super) fn broadcast_member(&mut self, name: NodeName, message: &Message) {
         let message = encode_message(message);
         if message.len() + COMPOUND_PART + COMPOUND_HEADER > self.message_budget() {
-            // Push/pull carries it.
+            // Too large for a packet. Push/pull delivers it instead.
             self.effects.stats.broadcasts_dropped += 1;
             return;
         }

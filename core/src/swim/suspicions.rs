@@ -1,7 +1,7 @@
-//! How long a suspect has to prove that it is alive.
+//! Suspicion timeouts: how long a suspect has to refute.
 //!
-//! A lone accuser may be wrong, or slow itself, so its suspicion runs long. Each further member that comes to the same
-//! conclusion shortens it, down to a minimum that leaves time for a refutation to travel.
+//! A single accuser may be wrong or slow itself, so the timeout starts long. Each confirmation from another member
+//! shortens it, down to a minimum that leaves time for a refutation to spread.
 //!
 //! Sources: SWIM §4.2; Lifeguard, "LHA-Suspicion"; memberlist v0.6.0, suspicion.go, `newSuspicion`, `Confirm` and
 //! `remainingSuspicionTime`.
@@ -13,14 +13,14 @@ use super::shared::Shared;
 use super::timers::{Timer, TimerId, Timers};
 use crate::wire::message::{Dead, NodeName};
 
-/// Who is suspected, by name.
+/// The active suspicions, by the suspect's name.
 #[derive(Debug, Default)]
 pub(super) struct Suspicions {
     running: BTreeMap<NodeName, Suspicion>,
 }
 
 impl Suspicions {
-    /// Begins to suspect a member, or begins anew.
+    /// Starts or restarts a suspicion.
     pub(super) fn start(&mut self, now: Instant, name: NodeName, from: NodeName, shared: &mut Shared) {
         let (config, members) = (&shared.config, shared.members.len());
         // A node that never probes still gives suspects time to refute.
@@ -33,21 +33,20 @@ impl Suspicions {
         self.running.insert(name, suspicion);
     }
 
-    /// Counts one more accuser. True when that is news for others.
+    /// Records a confirmation. Returns `true` if it counts and should be rebroadcast.
     pub(super) fn confirm(&mut self, name: &NodeName, from: &NodeName, shared: &mut Shared) -> bool {
         let suspicion = self.running.get_mut(name);
         suspicion.is_some_and(|suspicion| suspicion.confirm(from, &mut shared.effects.timers, name))
     }
 
-    /// A suspect has proved that it lives, or is dead.
+    /// Ends the suspicion of a member that has refuted or is dead.
     pub(super) fn end(&mut self, name: &NodeName, shared: &mut Shared) {
         if let Some(suspicion) = self.running.remove(name) {
             shared.effects.timers.cancel(suspicion.timer);
         }
     }
 
-    /// [`Timer::Suspicion`]: a suspect has run out of time. Returns the verdict, which [ends](Self::end) the suspicion
-    /// when it is carried out.
+    /// Handles [`Timer::Suspicion`]. Returns a dead message, which [ends](Self::end) the suspicion when it is applied.
     pub(super) fn due(&self, name: NodeName, shared: &mut Shared) -> Option<Dead> {
         let suspicion = self.running.get(&name)?;
         shared.effects.stats.suspicions_unconfirmed += u64::from(suspicion.is_unconfirmed());
@@ -56,7 +55,7 @@ impl Suspicions {
     }
 }
 
-/// One running suspicion, and the one timer that ends it. Its bounds are fixed when it starts.
+/// One active suspicion and its timer. The bounds of the timeout are fixed when it starts.
 #[derive(Debug)]
 struct Suspicion {
     start: Instant,
@@ -64,14 +63,14 @@ struct Suspicion {
     max: Duration,
     /// Confirmations that bring the timeout down to `min`.
     needed: u32,
-    /// The first accuser, then those who confirmed.
+    /// The first accuser, followed by the confirming members.
     accusers: Vec<NodeName>,
-    /// To be cancelled when it ends before its time.
+    /// Cancelled if the suspicion ends early.
     timer: TimerId,
 }
 
 impl Suspicion {
-    /// Begins to suspect `name`. `bounds` are [`confirmations_needed`], the shortest time and the longest.
+    /// Starts suspecting `name`. `bounds` holds [`confirmations_needed`] and the minimum and maximum timeouts.
     fn new(
         start: Instant,
         from: NodeName,
@@ -84,8 +83,8 @@ impl Suspicion {
         Self { start, min, max, needed, accusers: vec![from], timer }
     }
 
-    /// Counts an accuser of `name`, and ends sooner. False when it said so before or no more are needed: then it is no
-    /// news for others either.
+    /// Records a confirmation and shortens the timeout. Returns `false` if `from` has already confirmed or no more
+    /// confirmations are needed.
     fn confirm(&mut self, from: &NodeName, timers: &mut Timers, name: &NodeName) -> bool {
         if self.confirmations() >= self.needed || self.accusers.contains(from) {
             return false;
@@ -100,18 +99,18 @@ impl Suspicion {
         self.start + timeout(self.confirmations(), self.needed, self.min, self.max)
     }
 
-    /// Whether it ended with fewer confirmations than were asked for.
+    /// Returns whether it has fewer confirmations than expected.
     fn is_unconfirmed(&self) -> bool {
         self.confirmations() < self.needed
     }
 
     fn confirmations(&self) -> u32 {
-        // The first accuser is no confirmation.
+        // The first accuser does not count as a confirmation.
         u32::try_from(self.accusers.len()).unwrap_or(u32::MAX).saturating_sub(1)
     }
 }
 
-/// How many confirmations to ask for: `suspicion_mult − 2`, but none where there are not that many other members.
+/// Returns the expected number of confirmations: `suspicion_mult − 2`, or 0 if there are too few other members.
 ///
 /// Source: memberlist v0.6.0, state.go, `suspectNode`.
 fn confirmations_needed(suspicion_mult: u32, members: usize) -> u32 {
@@ -120,7 +119,8 @@ fn confirmations_needed(suspicion_mult: u32, members: usize) -> u32 {
     if others < wanted { 0 } else { wanted }
 }
 
-/// The shortest suspicion: `mult × max(1, log10(members)) × probe_interval`, the logarithm cut to three digits.
+/// Returns the minimum timeout, `mult × max(1, log10(members)) × probe_interval`. The logarithm is truncated to three
+/// decimal places.
 ///
 /// Source: memberlist v0.6.0, util.go, `suspicionTimeout`.
 fn min_timeout(mult: u32, members: usize, probe_interval: Duration) -> Duration {
@@ -130,7 +130,7 @@ fn min_timeout(mult: u32, members: usize, probe_interval: Duration) -> Duration 
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// The timeout after `confirmed` of `needed` confirmations, falling from `max` to `min` with their logarithm.
+/// Returns the timeout after `confirmed` of `needed` confirmations. It falls logarithmically from `max` to `min`.
 ///
 /// Source: memberlist v0.6.0, suspicion.go, `remainingSuspicionTime`.
 fn timeout(confirmed: u32, needed: u32, min: Duration, max: Duration) -> Duration {

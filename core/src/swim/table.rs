@@ -1,4 +1,4 @@
-//! All members that this node has heard of.
+//! The table of all known members.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,13 +11,14 @@ use super::member::Member;
 use crate::hash::{HashKeys, Map};
 use crate::wire::message::NodeName;
 
-/// The most members that a table takes: as many as one push/pull. Beyond it new names take the places of the dead, or
-/// are refused and counted, so that forged announcements cannot use up the memory.
+/// Maximum size of the member table, the same as the limit of a push/pull. Beyond it, new members replace dead ones or
+/// are rejected and counted, so that forged announcements cannot exhaust memory.
 pub const MAX_MEMBERS: usize = crate::wire::stream::MAX_PUSH_NODES;
 
 /// All members in a random order, which is also the order in which they are probed.
 ///
-/// Each is shared with those to whom the table was shown: in a process with many nodes that is half of their memory.
+/// Members are shared with snapshots of the table through `Arc`, which saves half the memory of a process that runs
+/// many nodes.
 #[derive(Clone, Debug)]
 pub(super) struct MemberTable {
     members: Vec<Arc<Member>>,
@@ -30,12 +31,12 @@ impl MemberTable {
         Self { members: Vec::new(), index: Map::with_hasher(HashKeys::draw(rng)), changes: 0 }
     }
 
-    /// A number that grows with every change of a member or of who they are, but not of their order.
+    /// Returns a counter that increases when a member is added, changed or removed. Reordering does not count.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Keeps these, in this order, and returns the others, which are `gone`.
+    /// Replaces the table with `members`, rebuilds the index, and returns `gone`.
     fn keep(&mut self, members: Vec<Arc<Member>>, gone: Vec<Arc<Member>>) -> Vec<Arc<Member>> {
         self.changes += u64::from(!gone.is_empty());
         self.index.clear();
@@ -44,7 +45,7 @@ impl MemberTable {
         gone
     }
 
-    /// Everyone, the dead and those who left included: the size that the protocol's formulas use.
+    /// Returns the number of members, including dead and left ones. The protocol's formulas use this size.
     pub(super) fn len(&self) -> usize {
         self.members.len()
     }
@@ -61,7 +62,7 @@ impl MemberTable {
         self.members.get(*self.index.get(name)?)
     }
 
-    /// Changes a member, and returns it as it is then. What was shown of it before stays as it was.
+    /// Modifies a member and returns its new value. Earlier snapshots are not affected.
     pub(super) fn change(&mut self, name: &NodeName, change: impl FnOnce(&mut Member)) -> Option<Arc<Member>> {
         let member = self.members.get_mut(*self.index.get(name)?)?;
         change(Arc::make_mut(member));
@@ -69,7 +70,7 @@ impl MemberTable {
         Some(Arc::clone(member))
     }
 
-    /// Adds a member at a random place, so that two nodes never probe in the same order. The name must be new.
+    /// Inserts a member at a random position, so that nodes probe in different orders. The name must be new.
     ///
     /// Sources: SWIM §4.3; memberlist v0.6.0, state.go, `aliveNode`.
     pub(super) fn insert(&mut self, member: Arc<Member>, rng: &mut SmallRng) {
@@ -83,8 +84,7 @@ impl MemberTable {
         }
     }
 
-    /// Forgets members that have been dead or left for longer than `after` (never `keep`), and shuffles the rest.
-    /// Returns the forgotten.
+    /// Removes and returns the members, except `keep`, that died or left more than `after` ago. Shuffles the rest.
     pub(super) fn reap(
         &mut self,
         keep: &NodeName,
@@ -98,8 +98,7 @@ impl MemberTable {
         self.keep(kept, gone)
     }
 
-    /// Forgets the half of the dead and the left (never `keep`) that has been so for longest, rounded up. Returns the
-    /// forgotten.
+    /// Removes and returns the older half, rounded up, of the dead and left members other than `keep`.
     pub(super) fn forget_older_half_of_the_dead(&mut self, keep: &NodeName) -> Vec<Arc<Member>> {
         let mut ages: Vec<_> =
             self.members.iter().filter(|m| m.name != *keep && !m.is_live()).map(|m| m.since).collect();
@@ -114,7 +113,8 @@ impl MemberTable {
         self.keep(kept, gone)
     }
 
-    /// Up to `count` different random members that satisfy `wanted` (memberlist v0.6.0, util.go, `kRandomNodes`).
+    /// Returns up to `count` distinct random members that satisfy `wanted` (memberlist v0.6.0, util.go,
+    /// `kRandomNodes`).
     pub(super) fn random(
         &self,
         count: usize,
@@ -126,13 +126,13 @@ impl MemberTable {
     }
 }
 
-/// Up to `count` different random numbers below `len` that are wanted.
+/// Returns up to `count` distinct random indexes below `len` that satisfy `wanted`.
 pub(super) fn draw(count: usize, len: usize, rng: &mut SmallRng, wanted: impl Fn(usize) -> bool) -> Vec<usize> {
     if count == 0 || len == 0 {
         return Vec::new();
     }
-    // Walking once from a random place would favour neighbours of the unwanted; a partial shuffle does not. Of many a
-    // bounded number of draws finds enough without touching all.
+    // A linear scan from a random start would favor the neighbors of unwanted indexes. Shuffle small ranges instead. In
+    // large ranges, a bounded number of random draws finds enough without visiting every index.
     if len < 3 * count.max(16) {
         let mut order: Vec<usize> = (0..len).collect();
         order.shuffle(rng);

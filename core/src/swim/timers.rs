@@ -1,9 +1,9 @@
-//! Everything that happens later, in the order in which it is due.
+//! The core's timers, ordered by due time.
 //!
-//! A timer that is no longer wanted may stay in the list; what it refers to is gone or has moved, and whoever handles
-//! it looks before acting. Two kinds are cancelled: those of probes, of which nearly all are answered in time, as they
-//! would wake an idle node as often as all else together; and those of suspicions, which anybody can start and end as
-//! often as packets arrive, and which are due only after minutes.
+//! Most obsolete timers stay in the list, and their handlers check whether they still apply. Two kinds are cancelled:
+//!
+//! * Probe timers. Nearly all probes succeed, and their timers would double the wakeups of an idle node.
+//! * Suspicion timers. They can run for minutes, and any peer can start and end a suspicion with every packet.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,42 +12,42 @@ use std::time::{Duration, Instant};
 use super::api::ExchangeId;
 use crate::wire::message::NodeName;
 
-/// What falls due.
+/// The action of a timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Timer {
     /// Start the next probe.
     Probe,
-    /// The pinged member had its time: ask others, and try a stream.
+    /// The direct ping timed out: try the helpers and a stream.
     ProbeTimeout(u32),
     /// The probe is over.
     ProbeEnd(u32),
-    /// Send a nack to the member that asked us to ping another one, which does not answer.
+    /// Send a nack to the requester of a relayed ping that has no ack yet.
     RelayNack(u32),
-    /// Stop waiting for the answer to a relayed ping.
+    /// Stop waiting for the ack of a relayed ping.
     RelayEnd(u32),
     /// Send gossip.
     Gossip,
-    /// Send gossip before it is time for the next round.
+    /// Run an early gossip round.
     GossipSoon,
-    /// Exchange the full state with someone.
+    /// Start the periodic push/pull.
     PushPull,
-    /// Look for seeds and failed members that we are not connected to.
+    /// Contact missing seeds and failed members.
     Rejoin,
-    /// Ask again who else joined.
+    /// Repeat the push/pull after a join.
     CatchUp,
-    /// For this join: ask a seed again that had too many guests.
+    /// Retry a busy seed for the join with this ID.
     JoinAgain(u64, SocketAddr),
-    /// A suspect may have run out of time.
+    /// A suspicion may have expired.
     Suspicion(NodeName),
-    /// A stream's answer, or the user state for one, never came.
+    /// An exchange timed out waiting for the peer's response or the application's state.
     Exchange(ExchangeId),
-    /// Ping again those who did not answer under a label, or give them up.
+    /// Repeat the pings of a label check, or end it.
     LabelCheck(u64),
-    /// The leave message has had its time.
+    /// The leave timed out.
     Leave,
 }
 
-/// One scheduled timer: when it is due, and its number.
+/// Identifies a scheduled timer by its due time and a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TimerId(Instant, u64);
 
@@ -72,19 +72,19 @@ impl Timers {
         self.schedule(if next > now { next } else { now + interval }, timer);
     }
 
-    /// Takes a timer out, if it is still there.
+    /// Removes a timer if it is still pending.
     pub(super) fn cancel(&mut self, id: TimerId) {
         self.due.remove(&id);
     }
 
-    /// Takes the oldest timer that is due, with the time at which it was due.
+    /// Removes and returns the earliest timer that is due, with its due time.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<(Instant, Timer)> {
         let entry = self.due.first_entry()?;
         let at = entry.key().0;
         (at <= now).then(|| (at, entry.remove()))
     }
 
-    /// How many suspicions will end.
+    /// Returns the number of pending suspicion timers.
     #[cfg(test)]
     pub(super) fn suspicions(&self) -> usize {
         self.due.values().filter(|timer| matches!(timer, Timer::Suspicion(_))).count()

@@ -1,58 +1,57 @@
-//! What Annulus says of a node, behind what its application says.
+//! The trailer that Annulus appends to a member's metadata to advertise its capabilities.
 //!
-//! A member's metadata belong to its application. A node of ours adds to their end: entries (number, length, value),
-//! the length of all entries, and four bytes by which the end is known. Whoever does not know that reads on as before:
-//! Serf's metadata begin with 255 and say themselves how long they are, dskit's begin with 1. No entry has one of these
-//! numbers, so a trailer that stands alone passes for neither.
+//! A member's metadata belongs to its application. Annulus appends a list of entries (type, length, value), their total
+//! length, and a four-byte marker. Other implementations are unaffected: Serf's metadata starts with 255 and is
+//! self-delimiting, and dskit's starts with 1. No entry type has either value, so a lone trailer is mistaken for
+//! neither.
 //!
-//! What dskit announces, its [`Place`], only a node with zone-aware routing has, and at the very beginning. One entry
-//! says how long that is, so that it is told from what the application says behind it.
+//! A node with zone-aware routing also puts dskit's [`Place`] at the very start of the metadata. A trailer entry
+//! records its length, to separate it from the application's metadata.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::place::{MAX_PLACE, Place};
 use crate::wire::MAX_META;
 
-/// Most bytes that an application may announce: there must be room for what nodes of ours have to know of each other
-/// behind it, and for its zone before it.
+/// Maximum length of the application's metadata, in bytes. It leaves space for the zone prefix and for the trailer
+/// entries that Annulus nodes depend on.
 pub const MAX_APPLICATION_META: usize = MAX_META - END - 4 - MAX_PLACE - 3;
 
-/// The end of all metadata that have a trailer.
+/// The marker that ends a trailer.
 const MARK: [u8; 4] = *b"ann\xb5";
 
-/// Length of all entries, and the mark.
+/// Size of the total-length byte and the marker.
 const END: usize = 1 + MARK.len();
 
-/// The entry that says where the node's HTTP API is.
+/// The entry type for the address of the node's HTTP API.
 const API: u8 = 2;
 
-/// The entry that says that it understands [few bytes](crate::wire::compact). Nothing is in it.
+/// The entry type for support of the [compact encoding](crate::wire::compact). It has no value.
 const COMPACT: u8 = 3;
 
-/// The entry that says that it knows values that only Annulus has. Nothing is in it.
+/// The entry type for support of Annulus-only value types. It has no value.
 const OWN_TYPES: u8 = 4;
 
-/// The entry that says how many bytes stand in front of what the application says.
+/// The entry type for the length of the prefix before the application's metadata.
 const FRONT: u8 = 5;
 
-/// What Annulus says of a node. Entries that a later version adds are passed over.
+/// The Annulus-specific part of a member's metadata. Unknown entries from later versions are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trailer {
-    /// Where others reach the node's HTTP API: a URL; or `:8080` for a port at the address of the member, and
-    /// `https:8443` where TLS is spoken.
+    /// The address of the node's HTTP API: a URL, or a port on the member's IP address, such as `:8080` for HTTP or
+    /// `https:8443` for HTTPS.
     pub api: Option<String>,
-    /// Whether it understands [few bytes](crate::wire::compact).
+    /// Whether the node supports the [compact encoding](crate::wire::compact).
     pub compact: bool,
-    /// Whether it knows values that only Annulus has: see
+    /// Whether the node supports Annulus-only value types. See
     /// [`Codec::is_known_to_others`](crate::kv::Codec::is_known_to_others).
     pub own_types: bool,
-    /// What stands in front of the application's metadata, for members of dskit: [`Place::encode`]. Empty where zones
-    /// do not count.
+    /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
 }
 
 impl Trailer {
-    /// What a member's metadata have around those of its application.
+    /// Parses the trailer of a member's metadata. Returns `None` if there is none.
     #[must_use]
     pub fn of(meta: &[u8]) -> Option<Self> {
         let begin = begin(meta)?;
@@ -69,8 +68,8 @@ impl Trailer {
         Some(trailer)
     }
 
-    /// The metadata of an application with this around them, as much of it as there is room for. As they are when there
-    /// is nothing to say.
+    /// Returns the application's metadata with the prefix and the trailer added. Entries that do not fit are omitted,
+    /// and the metadata is returned unchanged if none remain.
     #[must_use]
     pub fn around(&self, application: &Bytes) -> Bytes {
         let room = MAX_META.saturating_sub(application.len() + END);
@@ -104,29 +103,30 @@ impl Trailer {
     }
 }
 
-/// What the application says, of all that a member announced.
+/// Returns the application's part of the announced metadata.
 pub(super) fn application(meta: &Bytes) -> Bytes {
     begin(meta).map_or_else(|| meta.clone(), |begin| meta.slice(front(meta, begin)..begin))
 }
 
 impl<'a> Place<'a> {
-    /// Where a member is, of all that it announced; `None` for one without zone-aware routing.
+    /// Extracts the place from a member's complete announced metadata. Returns `None` if the member does not use
+    /// zone-aware routing.
     #[must_use]
     pub fn of(announced: &'a [u8]) -> Option<Self> {
-        // Members of dskit announce nothing else. What an application of ours says may begin alike, so there the
-        // trailer has to say that it is a place.
+        // A dskit member's metadata is only the place. On an Annulus node the application's metadata could start with
+        // the same bytes, so the trailer must mark the prefix.
         let len = begin(announced).map_or(announced.len(), |begin| front(announced, begin));
         Self::read(&announced[..len]).filter(|(_, read)| *read == len).map(|(place, _)| place)
     }
 }
 
-/// How much stands in front of what the application says, where the trailer begins here.
+/// Returns the length of the prefix before the application's metadata. `begin` is the offset of the trailer.
 fn front(meta: &[u8], begin: usize) -> usize {
     let said = entries(meta, begin).find_map(|(number, value)| (number == FRONT).then(|| value.first())?);
     said.map(|len| usize::from(*len)).filter(|len| *len <= begin).unwrap_or_default()
 }
 
-/// Number and value of each entry of a trailer that begins here.
+/// Iterates over the type and value of each entry in the trailer at offset `begin`.
 fn entries(meta: &[u8], begin: usize) -> impl Iterator<Item = (u8, &[u8])> {
     let mut rest = meta.get(begin..meta.len() - END).unwrap_or_default();
     std::iter::from_fn(move || {
@@ -137,12 +137,12 @@ fn entries(meta: &[u8], begin: usize) -> impl Iterator<Item = (u8, &[u8])> {
     })
 }
 
-/// Where the trailer begins, if there is one.
+/// Returns the offset of the trailer, if there is one.
 fn begin(meta: &[u8]) -> Option<usize> {
     let before = meta.strip_suffix(&MARK)?;
     let (len, before) = before.split_last()?;
     let begin = before.len().checked_sub(usize::from(*len))?;
-    // Whole entries, or it is something else that ends alike.
+    // Require complete entries, in case other metadata happens to end with the marker.
     let mut rest = &before[begin..];
     while let [_, len, more @ ..] = rest {
         rest = more.get(usize::from(*len)..)?;
@@ -187,7 +187,7 @@ mod tests {
             assert!(Trailer::of(&all).unwrap().compact);
         }
         assert_eq!(Trailer::of(&said.around(&Bytes::new())), Some(said));
-        // One of dskit's, and what only looks like it.
+        // Real dskit metadata, then metadata that only resembles it.
         assert_eq!(Place::of(b"\x01\x02\x06zone-a"), Some(place));
         let alike = Bytes::from_static(b"\x01\x02\x06zone-a");
         assert_eq!((Place::of(&api(":1").around(&alike)), Place::of(b"\x01\x02\x01ab")), (None, None));
@@ -200,7 +200,7 @@ mod tests {
             assert_eq!(api(&url).around(&application), application);
         }
         assert_eq!(Trailer::default().around(&Bytes::from_static(b"a")), "a");
-        // What others rely on comes before what people look at.
+        // Capability flags take priority over the API address.
         let both = Trailer { compact: true, ..api("http://ring.example.com") };
         let all = both.around(&Bytes::from(vec![7; MAX_META - END - 10]));
         assert_eq!(Trailer::of(&all), Some(Trailer { compact: true, ..Trailer::default() }));

@@ -1,7 +1,7 @@
 //! A queue whose entries are each sent a limited number of times.
 //!
-//! It hands out the least often sent first, among those the largest that fits, among those the newest. A broadcast is
-//! dropped as soon as newer ones say all that it says.
+//! Broadcasts are selected by fewest transmissions, then largest size that fits, then newest. A broadcast is dropped as
+//! soon as newer ones cover all of its content.
 //!
 //! Source: memberlist v0.6.0, queue.go, `GetBroadcasts` and `queueBroadcast`, where one broadcast replaces another by
 //! its name alone.
@@ -11,50 +11,50 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-/// What the name of one entry of a broadcast takes in memory, about.
+/// Approximate memory used by the name of one part of a broadcast, in bytes.
 const NAME_COST: usize = 64;
 
-/// Something that every member is to hear.
+/// A message to be gossiped to all members.
 pub(super) trait Broadcast {
-    /// What a broadcast can be about.
+    /// Identifies one item of content, such as a member or an entry of a value.
     type Part: Ord + Clone;
-    /// What it is about; not empty.
+    /// Returns the parts that this broadcast covers. Never empty.
     fn parts(&self) -> &[Self::Part];
-    /// What it makes superfluous besides.
+    /// Returns an additional part that this broadcast supersedes.
     fn also_replaces(&self) -> Option<Self::Part>;
-    /// Of two that are about the same, the one with the lower version says nothing new.
+    /// Returns the version. A broadcast never supersedes one with a higher version.
     fn version(&self) -> u64;
-    /// The encoded message.
+    /// Returns the encoded message.
     fn message(&self) -> &Bytes;
 }
 
-/// The order in which broadcasts are taken: transmits, then larger, then newer.
+/// Send order: fewest transmissions first, then largest, then newest.
 type Rank = (u32, Reverse<usize>, Reverse<u64>);
 
-/// A broadcast that waits.
+/// A queued broadcast.
 #[derive(Debug)]
 struct Slot<T> {
     rank: Rank,
     item: T,
-    /// Of how many of its parts no newer broadcast came. Without any it is superfluous.
+    /// The number of its parts that have not been superseded. The broadcast is dropped when this reaches zero.
     latest: usize,
 }
 
 /// A transmit-limited queue.
 ///
-/// A broadcast goes as soon as each of its parts is in a newer one. Which is the newest for a part is kept up by name,
-/// so a broadcast costs time in proportion to its own parts, however many wait and however much those have inside.
+/// A broadcast is dropped once all of its parts are superseded. An index of the newest broadcast per part makes the
+/// cost of a push proportional to its own parts, regardless of the number and size of the queued broadcasts.
 #[derive(Debug)]
 pub(super) struct TransmitQueue<T: Broadcast> {
     order: BTreeSet<Rank>,
-    /// By the number in the rank.
+    /// Keyed by the ID in the rank.
     slots: BTreeMap<u64, Slot<T>>,
-    /// The newest that waits, by part.
+    /// The ID of the newest queued broadcast for each part.
     newest: BTreeMap<T::Part, u64>,
     next_id: u64,
     /// Sum of the lengths of all messages, in bytes.
     pub(super) waiting: usize,
-    /// What all of it takes in memory, in bytes, about.
+    /// Approximate memory use, in bytes.
     pub(super) memory: usize,
 }
 
@@ -74,7 +74,7 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.slots.len()
     }
 
-    /// Whether a broadcast about this waits.
+    /// Returns whether a queued broadcast covers `part`.
     pub(super) fn has(&self, part: &T::Part) -> bool {
         self.newest.contains_key(part)
     }
@@ -99,7 +99,7 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.slots.insert(id, Slot { rank, item, latest });
     }
 
-    /// Takes a part away from the broadcast that had the newest of it; false if that is newer than `item`.
+    /// Supersedes `part` in the broadcast that holds it. Returns `false` if that one has a higher version than `item`.
     fn replace(&mut self, part: &T::Part, item: &T) -> bool {
         let Some(id) = self.newest.get(part).copied() else { return true };
         let Some(older) = self.slots.get_mut(&id) else { return true };
@@ -122,9 +122,9 @@ impl<T: Broadcast> TransmitQueue<T> {
         }
     }
 
-    /// Drops the largest, of several that are as large the one that was sent most.
+    /// Drops the largest broadcast. Ties go to the most transmitted one.
     pub(super) fn drop_largest(&mut self) {
-        // In each tier the first is the largest.
+        // A tier holds the broadcasts with the same transmit count, largest first.
         let mut largest: Option<Rank> = None;
         let mut tier = Some(0);
         while let Some(at) = tier {
@@ -181,7 +181,7 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.return_sent(taken, limit)
     }
 
-    /// The largest message of up to `room` bytes among those sent `tier` times.
+    /// Returns the largest message of up to `room` bytes among those sent `tier` times.
     fn next_in_tier(&self, tier: u32, room: usize) -> Option<Rank> {
         let from = (tier, Reverse(room), Reverse(u64::MAX));
         let to = (tier, Reverse(0), Reverse(0));
@@ -193,8 +193,8 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.order.range(from..).next().map(|rank| rank.0)
     }
 
-    /// Puts what was taken back into the order, unless that was its last time. Only now, so that no message is taken
-    /// twice.
+    /// Requeues the selected broadcasts that are still below `limit`, and returns all their messages. This runs after
+    /// the selection, so that no message is selected twice.
     fn return_sent(&mut self, taken: Vec<Rank>, limit: u32) -> Vec<Bytes> {
         let mut messages = Vec::with_capacity(taken.len());
         for (transmits, len, id) in taken {
@@ -226,7 +226,7 @@ impl<T: Broadcast> TransmitQueue<T> {
     }
 }
 
-/// What a broadcast takes in memory, about.
+/// Estimates the memory used by a broadcast.
 fn memory(item: &impl Broadcast) -> usize {
     item.message().len() + NAME_COST * item.parts().len()
 }

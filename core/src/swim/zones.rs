@@ -1,23 +1,23 @@
-//! Zones: traffic between them costs money, so only a few members of each talk to the others.
+//! Zone-aware routing, which reduces costly cross-zone traffic by sending it through a few members per zone.
 //!
-//! This is dskit's zone-aware routing. It is on where this node announces a [`Place`](super::Place). A plain member
-//! gossips, compares and exchanges state within its zone; a **bridge** does so, too, and each time also with one bridge
-//! of another zone, each zone in turn. Probes go to everybody, as a member's death must not be a matter of zones.
+//! It is compatible with dskit's, and is enabled when this node announces a [`Place`](super::Place). A plain member
+//! gossips, compares and exchanges state within its zone. A **bridge** also includes one bridge of another zone each
+//! time, rotating through the zones. Probes ignore zones, so that failure detection does not depend on them.
 //!
-//! Nothing depends on a bridge that is not there:
+//! These rules keep the zones connected when bridges fail:
 //!
-//! * Only bridges that are alive are chosen. In a zone without any, every live member **stands in** for one, in both
-//!   directions; a suspected bridge is enough for that. What was told while nobody knew comes by three exchanges of
-//!   state that members of that zone begin at once.
-//! * A bridge whose packets reach nobody outside of its zone says that it is a plain member until they do: to everybody
-//!   in its own zone it looks well.
-//! * Now and then a plain member compares or exchanges state with anybody elsewhere, so rarely that its zone does it
-//!   once where each member does it once within. So however wrong everybody is about the bridges, nothing stays in a
-//!   zone for good.
-//! * Whoever does not say where it is, is told by everybody.
+//! * Only alive bridges are chosen. If a zone has none, even because its bridge is only suspected, every live member
+//!   there acts as a bridge in both directions. Three of its members immediately start state exchanges, to recover the
+//!   updates lost before the failure was detected.
+//! * A bridge whose packets do not reach other zones announces itself as a plain member until they do. It would
+//!   otherwise look healthy to its own zone.
+//! * A plain member occasionally compares or exchanges state with a member of another zone. The whole zone does this
+//!   about as often as each member does so within the zone. Updates therefore leave a zone eventually, even if all
+//!   information about bridges is wrong.
+//! * Members that announce no zone receive gossip from all zones.
 //!
-//! Source: dskit, kv/memberlist/node_zone_aware_routing.go, `SelectNodes`. There a bridge may choose one that is dead,
-//! and all members talk to all while any zone lacks one.
+//! Source: dskit, kv/memberlist/node_zone_aware_routing.go, `SelectNodes`. In dskit, a bridge may choose a dead bridge,
+//! and all members talk to all others while any zone lacks a bridge.
 
 mod choice;
 
@@ -33,32 +33,32 @@ use super::place::{NodeRole, Place, with_role};
 use super::table::{MemberTable, draw};
 use crate::wire::message::{MemberState, NodeName};
 
-/// Most zones that are told apart. Members of further ones, the smallest, are told by everybody: names of zones are
-/// easily made up.
+/// Maximum number of zones tracked, because zone names are easy to forge. Beyond it, members of the smallest zones are
+/// treated as having no zone.
 pub const MAX_ZONES: usize = 16;
 
-/// So many members of other zones in a row must have answered probes by a detour only before a bridge takes itself for
-/// cut off: any packet may get lost.
+/// Number of consecutive cross-zone probes that must need a fallback before a bridge considers itself cut off. It is
+/// more than one because any single packet may be lost.
 const CUT_OFF: u32 = 4;
 
-/// How many members of a zone that lost its last bridge exchange state with others at once.
+/// Number of members that immediately start state exchanges when their zone loses its last bridge.
 const RESCUERS: usize = 3;
 
-/// What members are chosen for. Who can do it differs, and each kind goes around the zones by itself.
+/// The purpose for which targets are chosen. Each has its own eligible members and its own rotation through the zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Errand {
-    /// To be told what waits.
+    /// Sending queued broadcasts.
     Gossip,
-    /// To be told what only members of ours know.
+    /// Sending broadcasts of Annulus-only value types.
     OwnTypes,
-    /// To compare what both hold, in few bytes.
+    /// Comparing state in the compact encoding.
     Comparison,
-    /// To exchange everything.
+    /// Exchanging the full state.
     State,
 }
 
 impl Errand {
-    /// Whether a member can do it.
+    /// Returns whether a member is eligible.
     fn suits(self, member: &Member) -> bool {
         match self {
             Self::Gossip | Self::State => true,
@@ -67,13 +67,13 @@ impl Errand {
         }
     }
 
-    /// Whether it finds out what gossip missed.
+    /// Returns whether this errand repairs updates that gossip missed.
     fn repairs(self) -> bool {
         matches!(self, Self::Comparison | Self::State)
     }
 }
 
-/// Where this node is, as it was configured.
+/// The configured zone and role of this node.
 #[derive(Debug, PartialEq, Eq)]
 struct Home {
     zone: Arc<str>,
@@ -85,43 +85,43 @@ impl Home {
         Place::of(meta).map(|place| Self { zone: place.zone.into(), role: place.role })
     }
 
-    /// Whether a member is known to be in another zone.
+    /// Returns whether a member is known to be in another zone.
     fn is_apart(&self, member: &Member) -> bool {
         member.place().is_some_and(|place| place.zone != &*self.zone)
     }
 }
 
-/// What this node knows of zones.
+/// The state of zone-aware routing.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
-    /// `None` where zones do not count.
+    /// `None` if zone-aware routing is disabled.
     home: Option<Home>,
-    /// How many members of other zones in a row answered by a detour only.
+    /// The number of consecutive cross-zone probes that succeeded only through a fallback.
     detours: u32,
     crossings: [Crossing; 4],
-    /// The last bridge of our zone is gone, and it falls to this node to ask others at once.
+    /// Set when the local zone has lost its last bridge and this node must start the recovery exchanges.
     pub(super) must_ask: bool,
 }
 
 impl Zones {
-    /// Of a node that announces this.
+    /// Creates the state for a node that announces `meta`.
     pub(super) fn of(meta: &[u8]) -> Self {
         Self { home: Home::of(meta), ..Self::default() }
     }
 
-    /// What this node announces has changed.
+    /// Resets the state if new metadata changes this node's zone or role.
     pub(super) fn follow(&mut self, meta: &[u8]) {
         if Home::of(meta) != self.home {
             *self = Self::of(meta);
         }
     }
 
-    /// Whether a member is known to be in another zone than this node.
+    /// Returns whether a member is known to be in a different zone than this node.
     pub(super) fn are_apart(&self, member: &Member) -> bool {
         self.home.as_ref().is_some_and(|home| home.is_apart(member))
     }
 
-    /// What is announced of a node whose application says this: a bridge that is cut off is none.
+    /// Returns `meta` with the role to announce: a bridge that is cut off becomes a plain member.
     pub(super) fn with_present_role(&self, meta: Bytes) -> Bytes {
         let Some(home) = &self.home else { return meta };
         let role = if self.detours < CUT_OFF { home.role } else { NodeRole::Member };
@@ -129,24 +129,24 @@ impl Zones {
     }
 }
 
-/// Who is chosen for an errand, as the members are.
+/// The cached candidates for one errand.
 #[derive(Debug, Default)]
 struct Crossing {
-    /// The count of changes of the table when this was made.
+    /// The table's change count when the cache was built.
     made: Option<u64>,
-    /// Those in our zone, and those of whom no zone is known. Not this node.
+    /// The members in the local zone or without a known zone, excluding this node.
     near: Vec<NodeName>,
-    /// Of each other zone those that talk to us.
+    /// For each other zone, the members that handle its cross-zone traffic.
     far: Vec<Vec<NodeName>>,
-    /// Whether this node talks to them.
+    /// Whether this node acts as a bridge.
     is_bridge: bool,
-    /// How many live members our zone has, this node included.
+    /// The number of live members in the local zone, including this node.
     mates: usize,
-    /// Whether our zone has a live bridge.
+    /// Whether the local zone has a live bridge.
     has_bridge: bool,
-    /// Whether some zone has none.
+    /// Whether any zone lacks a live bridge.
     has_gap: bool,
-    /// How often somebody was chosen, and which zone comes next.
+    /// The number of selections made, and the index of the next zone.
     turns: [usize; 2],
 }
 
@@ -163,8 +163,8 @@ impl<'a> Zone<'a> {
         self.live.into_iter().chain(self.lost)
     }
 
-    /// Who talks to other zones: live bridges, or whoever is alive. If nobody is, they may only be cut off: they are
-    /// told for as long as the dead are.
+    /// Returns the members that handle cross-zone traffic: the live bridges, or else all live members. If there are
+    /// none, the zone may only be partitioned, so returns its suspect and dead members.
     fn speakers(self) -> Vec<NodeName> {
         let first = [self.bridges, self.live, self.lost].into_iter().find(|names| !names.is_empty());
         first.into_iter().flatten().cloned().collect()
@@ -172,8 +172,8 @@ impl<'a> Zone<'a> {
 }
 
 impl Crossing {
-    /// Looks at the members, if they changed. Returns whether our zone has just lost its last bridge, and this node is
-    /// among the first of those that are left.
+    /// Rebuilds the cache if the table changed. Returns whether the local zone has just lost its last bridge and this
+    /// node is among the first [`RESCUERS`] live members by name.
     fn look(&mut self, errand: Errand, home: &Home, own: &NodeName, members: &MemberTable) -> bool {
         if self.made == Some(members.changes()) {
             return false;
@@ -216,7 +216,7 @@ impl Crossing {
         was_bridged && !self.has_bridge && has_company && rank < RESCUERS
     }
 
-    /// Somebody who talks to us in the zone whose turn it is, or in the next one where there is.
+    /// Picks a cross-zone target from the next zone in the rotation that has one.
     fn next_zone(
         &mut self,
         members: &MemberTable,
@@ -235,7 +235,7 @@ impl Crossing {
     }
 }
 
-/// Up to `count` random ones of these that are wanted.
+/// Returns up to `count` random members from `names` that satisfy `wanted`.
 fn some_of(
     names: &[NodeName],
     count: usize,

@@ -1,10 +1,10 @@
-//! The msgpack body of each message, one encoder and one decoder a message.
+//! Encoders and decoders for the msgpack body of each message.
 //!
 //! Source of the names, their types and their order: memberlist v0.6.0, net.go, `ping` to `pushNodeState`.
 //!
-//! Decoders list the fields in the order in which Go declares them (a peer may send a struct as an array); encoders
-//! write them in ASCII order of their names, because Go sorts keys. Byte strings are copied: a member's meta is kept
-//! for as long as the member, and must not keep the packet or stream that it came with.
+//! Decoders list the fields in Go's declaration order, because a peer may send a struct as an array. Encoders write
+//! them in ASCII order, because Go sorts keys. Byte strings are copied, so that long-lived data such as a member's
+//! metadata does not keep the whole packet or stream alive.
 
 use bytes::Bytes;
 
@@ -18,11 +18,11 @@ use super::message::{
 use super::msgpack::Reader;
 use super::msgpack_write::Writer;
 
-/// The longest meta of a member, in bytes.
+/// Maximum length of a member's metadata, in bytes.
 pub const MAX_META: usize = 512;
-/// The longest payload of an ack, and the longest error text, in bytes.
+/// Maximum length of an ack payload or an error text, in bytes.
 pub(super) const MAX_TEXT: usize = 64 << 10;
-/// Versions are six bytes; more are cut off, and this is where a decoder stops to listen.
+/// Maximum accepted length of a version array. Only its first six bytes are used.
 const MAX_VSN: usize = 255;
 
 /// The fields of a suspect and of a dead message.
@@ -32,7 +32,7 @@ fn nobody() -> NodeName {
     NodeName::from("")
 }
 
-/// `Source*` of a ping: three fields, each left out when it is zero.
+/// The three `Source*` fields of a ping. Each is omitted when it is zero.
 #[derive(Default)]
 struct SourceFields {
     addr: WireIp,
@@ -168,7 +168,7 @@ pub(super) fn write_nack(nack: &Nack) -> Vec<u8> {
     writer.into_bytes()
 }
 
-/// What a suspect and a dead message have in common, which is everything but the type: incarnation, node, from.
+/// Reads the body shared by suspect and dead messages: incarnation, node and sender.
 fn read_accusation(
     bytes: &[u8],
     budget: &mut Budget,
@@ -243,7 +243,7 @@ pub(super) fn write_alive(alive: &Alive) -> Vec<u8> {
     writer.into_bytes()
 }
 
-/// Six bytes or more give versions, an empty string none, and whoever acts on the message must not trust it.
+/// Reads a version array of at least six bytes. An empty one gives `None`, and the message must then not be trusted.
 fn read_vsn(reader: &mut Reader<'_, '_>) -> Result<Option<Vsn>, WireError> {
     let bytes = reader.byte_string(MAX_VSN)?;
     let vsn = bytes.first_chunk().copied();
@@ -253,7 +253,7 @@ fn read_vsn(reader: &mut Reader<'_, '_>) -> Result<Option<Vsn>, WireError> {
     }
 }
 
-/// What precedes the members in a push/pull.
+/// The header that precedes the members in a push/pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PushPullHeader {
     pub(super) join: bool,
@@ -338,7 +338,7 @@ fn number_of(state: Option<MemberState>) -> usize {
         Some(MemberState::Suspect) => 1,
         Some(MemberState::Dead) => 2,
         Some(MemberState::Left) => 3,
-        // The first number without a meaning: every receiver ignores it, as we did.
+        // The lowest undefined state. Every receiver ignores it, as this node did.
         None => 4,
     }
 }

@@ -1,69 +1,69 @@
-//! What one packet, or one stream, may cost.
+//! Limits on the cost of decoding one packet or stream.
 //!
-//! Every layer takes from the same [`Budget`], so that no combination of layers multiplies what each of them allows
-//! alone. Bytes are charged when a decoder *makes* bytes (a copied name, and decompressed data); a slice of what
-//! arrived is free. The budget of a packet is made before its first layer is taken off, and the same is passed to every
-//! layer and to every part of a compound; a stream has one for all of its layers and members. Depth is limited by
-//! itself ([`MAX_DEPTH`]), because layers do not nest. Time is the transport's to limit: this room has no clock. Items
-//! are charged for each msgpack value and each part of a compound.
+//! All layers, compound parts and push/pull members share one [`Budget`], so that combining layers cannot multiply
+//! their individual limits. Bytes are charged when a decoder *allocates* them, for example for a copied name or
+//! decompressed data. Slices of the input are free. An item is charged for each msgpack value and each compound part.
+//!
+//! Layers do not nest, so depth needs only the fixed limit [`MAX_DEPTH`]. Timeouts are left to the transport, because
+//! this module has no clock.
 
 use super::error::WireError;
 
-/// Most levels of nested msgpack containers. The protocol itself needs two.
+/// Maximum nesting depth of msgpack containers. The protocol needs two levels.
 pub(super) const MAX_DEPTH: usize = 8;
 
-/// From one datagram.
+/// Default allocation limit for one datagram.
 pub(super) const PACKET_BYTES: usize = 512 << 10;
-/// 255 parts of the largest message are about 4 000 values.
+/// For comparison, 255 parts of the largest message contain about 4,000 values.
 const PACKET_ITEMS: usize = 1 << 14;
 const STREAM_BYTES: usize = 64 << 20;
-/// 65 536 members are about a million values, and a stream looks at each twice: to find its end, then to read it.
+/// 65,536 members are about a million values. A stream visits each twice: to find its end, then to read it.
 const STREAM_ITEMS: usize = 1 << 22;
 
-/// What may still be spent.
+/// The remaining decoding allowance.
 #[derive(Debug)]
 pub(super) struct Budget {
     bytes: usize,
     items: usize,
-    /// Where the reader of msgpack stood when it refused something: an explanation for people.
+    /// The offset at which the msgpack reader failed, for diagnostics.
     pub(super) stopped_at: usize,
 }
 
 impl Budget {
-    /// For one datagram.
+    /// Creates the budget for one datagram.
     #[cfg(test)]
     pub(super) fn packet() -> Self {
         Self::packet_of(PACKET_BYTES)
     }
 
-    /// For one packet, from which this many bytes may be made.
+    /// Creates the budget for one packet that may allocate up to `bytes` bytes.
     pub(super) fn packet_of(bytes: usize) -> Self {
         Self { bytes, items: PACKET_ITEMS, stopped_at: 0 }
     }
 
-    /// For one direction of one stream.
+    /// Creates the budget for one direction of a stream.
     pub(super) fn stream() -> Self {
         Self { bytes: STREAM_BYTES, items: STREAM_ITEMS, stopped_at: 0 }
     }
 
-    /// Pays for `len` bytes that are about to be made.
+    /// Charges `len` bytes that are about to be allocated.
     pub(super) fn bytes(&mut self, len: usize) -> Result<(), WireError> {
         self.bytes = self.bytes.checked_sub(len).ok_or(WireError::OverBudget { what: "bytes" })?;
         Ok(())
     }
 
-    /// How many bytes may still be made.
+    /// Returns how many bytes may still be allocated.
     pub(super) fn bytes_left(&self) -> usize {
         self.bytes
     }
 
-    /// Notes where something was refused.
+    /// Records the offset of an error and returns the error.
     pub(super) fn stopped<E>(&mut self, at: usize, error: E) -> E {
         self.stopped_at = at;
         error
     }
 
-    /// Pays for one value.
+    /// Charges one value.
     pub(super) fn item(&mut self) -> Result<(), WireError> {
         self.items = self.items.checked_sub(1).ok_or(WireError::OverBudget { what: "items" })?;
         Ok(())

@@ -1,8 +1,8 @@
 //! Compounds: several messages in one packet.
 //!
-//! `07 ‖ count ‖ count × length (u16, big-endian) ‖ bodies`. Every body begins with its own type byte and must be a
-//! plain message. Go also takes compounds and compressed data inside a compound, though no Go sender writes them; here
-//! such a part is refused by itself, because nesting is how a small packet becomes a large amount of work.
+//! `07 ‖ count ‖ count × length (u16, big-endian) ‖ bodies`. Every body starts with its own type byte and must be a
+//! plain message. Go also accepts compounds and compressed data inside a compound, although it never sends them.
+//! Annulus rejects such parts individually, because nesting lets a small packet cause a large amount of work.
 //!
 //! Sources: memberlist v0.6.0, util.go, `makeCompoundMessage` and `decodeCompoundMessage`.
 
@@ -13,30 +13,30 @@ use bytes::{BufMut, Bytes};
 use super::error::WireError;
 use super::kind;
 
-/// Bytes of a compound before its parts.
+/// Length of the compound header, in bytes.
 pub const COMPOUND_HEADER: usize = 2;
-/// Bytes that each part of a compound adds to its own.
+/// Overhead per part, in bytes.
 pub const COMPOUND_PART: usize = 2;
-/// Most parts of one compound: their number is one byte.
+/// Maximum number of parts in a compound. The count is encoded in one byte.
 pub const COMPOUND_MAX_PARTS: usize = 255;
-/// The longest part of a compound: its length is two bytes. A longer message travels alone.
+/// Maximum length of a part, which is encoded in two bytes. A longer message is sent in its own packet.
 pub const COMPOUND_MAX_PART: usize = u16::MAX as usize;
 
-/// The whole parts of a compound, each as the range of its bytes; ends at the first that is not all there.
+/// An iterator over the byte ranges of a compound's parts. It ends at the first incomplete part.
 #[derive(Debug)]
 pub(super) struct Parts<'a> {
     lengths: &'a [u8],
-    /// Where the next part begins, and where the compound ends.
+    /// From the start of the next part to the end of the compound.
     rest: Range<usize>,
 }
 
 impl Parts<'_> {
-    /// How many parts were announced and have not been given: after the last one, how many are lost.
+    /// Returns the number of declared parts not yet yielded. After iteration, this is the number of lost parts.
     pub(super) fn left(&self) -> usize {
         self.lengths.len() / COMPOUND_PART
     }
 
-    /// How many parts can still come: each announced, and no more than there are bytes.
+    /// Returns a capacity hint: the number of remaining declared parts, capped by the remaining bytes.
     pub(super) fn at_most(&self) -> usize {
         self.left().min(self.rest.len())
     }
@@ -62,7 +62,7 @@ impl Iterator for Parts<'_> {
 ///
 /// # Errors
 ///
-/// [`WireError::Truncated`] when the number or the lengths of the parts are not all there.
+/// Returns [`WireError::Truncated`] if the part count or the table of lengths is incomplete.
 pub(super) fn split(bytes: &[u8]) -> Result<Parts<'_>, WireError> {
     let (&[_, count], rest) = bytes.split_first_chunk::<COMPOUND_HEADER>().ok_or(WireError::Truncated)?;
     let table = usize::from(count) * COMPOUND_PART;
@@ -70,7 +70,7 @@ pub(super) fn split(bytes: &[u8]) -> Result<Parts<'_>, WireError> {
     Ok(Parts { lengths, rest: COMPOUND_HEADER + table..bytes.len() })
 }
 
-/// Writes a compound of 1 to 255 parts of at most 65 535 bytes each; the caller sees to both.
+/// Writes a compound. The caller must pass 1 to 255 parts of at most 65,535 bytes each.
 pub(super) fn write(out: &mut Vec<u8>, parts: &[Bytes]) {
     assert!(parts.len() <= COMPOUND_MAX_PARTS, "the caller splits into compounds");
     out.put_u8(kind::COMPOUND);
@@ -83,7 +83,7 @@ pub(super) fn write(out: &mut Vec<u8>, parts: &[Bytes]) {
     }
 }
 
-/// How long a compound of these parts is.
+/// Returns the encoded length of a compound of these parts.
 pub(super) fn encoded_len(parts: &[Bytes]) -> usize {
     COMPOUND_HEADER + parts.iter().map(|part| COMPOUND_PART + part.len()).sum::<usize>()
 }

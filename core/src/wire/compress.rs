@@ -1,8 +1,8 @@
 //! The compression layer: `09 ‖ {Algo, Buf}`.
 //!
-//! Algorithm 0 is LZW as Go's `compress/lzw` has it (least significant bit first, 8 bits a literal), 1 is a snappy
-//! block, which only the Grafana fork of memberlist knows. Compressed data is how a small message becomes a large one,
-//! so a decoder stops at a limit, and makes no more than what the bytes that arrived can justify.
+//! Algorithm 0 is LZW as in Go's `compress/lzw` (least significant bit first, 8-bit literals). Algorithm 1 is a Snappy
+//! block, which only Grafana's fork of memberlist supports. To guard against decompression bombs, the output is bounded
+//! both by a fixed limit and by the algorithm's best possible ratio.
 //!
 //! Sources: memberlist v0.6.0, util.go, `compressPayload` and `decompressBuffer`.
 
@@ -17,39 +17,39 @@ use super::lzw;
 use super::msgpack::Reader;
 use super::msgpack_write::Writer;
 
-/// Most bytes that the compressed data of one datagram may become.
+/// Maximum decompressed size of a datagram.
 #[cfg(test)]
 pub(super) const MAX_PACKET: usize = 512 << 10;
-/// Most bytes that the compressed data of one stream may become.
+/// Maximum decompressed size of a stream.
 ///
 /// Source: memberlist 1b4c746, net.go, `maxDecompressedBytes`.
 pub(super) const MAX_STREAM: usize = 40 << 20;
 
-/// LZW cannot do better: the longest string has 3 838 bytes, its code 12 bits.
+/// LZW's best possible ratio: the longest string has 3,838 bytes, and its code has 12 bits.
 const LZW_RATIO: usize = 2_600;
-/// Snappy cannot do better: a copy of 64 bytes takes 3.
+/// Snappy's best possible ratio: a copy of 64 bytes is encoded in 3.
 const SNAPPY_RATIO: usize = 22;
-/// What snappy may say beyond that: the last copy of few bytes.
+/// Extra bytes allowed beyond that ratio, for a short final copy.
 const SNAPPY_SLACK: usize = 16;
-/// How far the output of LZW is made ahead of what was decoded.
+/// Minimum growth of the LZW output buffer.
 const LZW_CHUNK: usize = 4 << 10;
 
-/// How what is sent is compressed. All of them are read, whatever this says.
+/// The compression algorithm for outgoing gossip. All algorithms are accepted on input, regardless of this setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, strum::VariantNames)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
-    /// LZW, which every member of every memberlist reads.
+    /// LZW, which every memberlist version supports.
     Lzw,
-    /// Snappy, which only Annulus and the Grafana fork of memberlist read; faster than LZW.
+    /// Snappy, which is faster than LZW. Only Annulus and Grafana's fork of memberlist support it.
     Snappy,
 }
 
-/// Compresses a message, type byte included; `None` when that does not make it shorter.
+/// Compresses a message, including its type byte. Returns `None` if the result would not be shorter.
 pub(super) fn encode(plain: &[u8], compression: Compression) -> Option<Vec<u8>> {
     let (algorithm, packed) = match compression {
         Compression::None => return None,
@@ -68,12 +68,12 @@ fn write(algorithm: u32, packed: &[u8]) -> Vec<u8> {
     writer.into_bytes()
 }
 
-/// Decompresses what follows the type byte, to at most `max` bytes.
+/// Decompresses the bytes after the type byte to at most `max` bytes.
 ///
 /// # Errors
 ///
-/// [`WireError::UnknownCompression`], [`WireError::NotDecompressed`], [`WireError::TooLong`] beyond `max` or beyond
-/// what the algorithm can reach, [`WireError::Empty`] when nothing comes out, and those of msgpack.
+/// Returns [`WireError::UnknownCompression`], [`WireError::NotDecompressed`], a msgpack error, [`WireError::Empty`] if
+/// the output is empty, or [`WireError::TooLong`] if it exceeds `max` or the algorithm's best ratio.
 pub(super) fn decode(body: &[u8], max: usize, budget: &mut Budget) -> Result<(Bytes, Unpacked), WireError> {
     let (mut algorithm, mut packed): (u64, &[u8]) = (0, &[]);
     let (mut algorithm_at, mut start) = (0, 0);
@@ -111,7 +111,7 @@ fn too_long(len: u64, max: usize) -> WireError {
     WireError::TooLong { field: "decompressed", len, max: max as u64 }
 }
 
-/// What is left in `packed` after an error says how far it came.
+/// Decompresses LZW. After an error, `packed` holds the unconsumed input, which locates the error.
 fn decode_lzw(packed: &mut &[u8], max: usize) -> Result<Vec<u8>, WireError> {
     let max = max.min(packed.len().saturating_mul(LZW_RATIO));
     let mut decoder = decode::Decoder::new(BitOrder::Lsb, 8);
@@ -121,10 +121,10 @@ fn decode_lzw(packed: &mut &[u8], max: usize) -> Result<Vec<u8>, WireError> {
             return Err(too_long(len as u64, max));
         }
         if len == plain.len() {
-            // In the end one more than allowed, to see whether there is more.
+            // The last step allows one byte over the limit, to detect oversized output.
             let twice = len + len.max(LZW_CHUNK);
             let longer = if twice < max { twice } else { max + 1 };
-            // Exactly: a vector that grows by itself takes up to twice the limit.
+            // Reserve exactly: amortized growth could allocate up to twice the limit.
             plain.reserve_exact(longer - len);
             plain.resize(longer, 0);
         }
@@ -134,7 +134,7 @@ fn decode_lzw(packed: &mut &[u8], max: usize) -> Result<Vec<u8>, WireError> {
         match step.status {
             Ok(LzwStatus::Done) => break,
             Ok(LzwStatus::Ok) => {}
-            // Room for more, and nothing came: the data ends without its end code.
+            // No progress despite free output space: the end code is missing.
             Ok(LzwStatus::NoProgress) if len < plain.len() => return Err(WireError::NotDecompressed),
             Ok(LzwStatus::NoProgress) => {}
             Err(_) => return Err(WireError::NotDecompressed),
@@ -149,7 +149,7 @@ fn decode_lzw(packed: &mut &[u8], max: usize) -> Result<Vec<u8>, WireError> {
 
 fn decode_snappy(packed: &[u8], max: usize) -> Result<Vec<u8>, WireError> {
     let max = max.min(packed.len().saturating_mul(SNAPPY_RATIO).saturating_add(SNAPPY_SLACK));
-    // The length is the first thing that the data claims, and what a decoder would believe and reserve.
+    // Check the declared length first, because the decoder allocates that much up front.
     let claimed = snap::raw::decompress_len(packed).map_err(|_| WireError::NotDecompressed)?;
     if claimed > max {
         return Err(too_long(claimed as u64, max));

@@ -1,7 +1,7 @@
 //! The checksum layer: `0c ‖ CRC-32/IEEE, big-endian ‖ rest`.
 //!
-//! It covers everything after its five bytes, is computed after compression and before encryption, and is optional on
-//! every packet: the same peer sends some packets with it and some without.
+//! The checksum covers everything after its five-byte header. It is computed after compression and before encryption.
+//! It is optional on every packet, and the same peer may send packets with and without it.
 //!
 //! Sources: memberlist v0.6.0, net.go, `rawSendMsgPacket` and `ingestPacket`; the polynomial is that of RFC 1952 §8.
 
@@ -11,7 +11,7 @@ use super::decode_trace::{DecodeTrace, Stage};
 use super::error::WireError;
 use super::kind;
 
-/// How many bytes the checksum takes in front of a packet.
+/// Length of the checksum header, in bytes.
 pub const CRC_HEADER: usize = 5;
 
 /// Writes the header for `rest`.
@@ -20,7 +20,7 @@ pub(super) fn write(out: &mut Vec<u8>, rest: &[u8]) {
     out.put_u32(crc32fast::hash(rest));
 }
 
-/// Checks and strips the layer; bytes that do not begin with it pass unchanged.
+/// Verifies and removes the checksum. Input without a checksum header is returned unchanged.
 pub(super) fn strip(bytes: Bytes, trace: &mut DecodeTrace) -> Result<Bytes, WireError> {
     if bytes.first() != Some(&kind::CRC) {
         return Ok(bytes);

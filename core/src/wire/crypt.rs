@@ -1,22 +1,23 @@
 //! The encryption layer: AES-GCM over everything inside the label.
 //!
-//! `version ‖ nonce (12) ‖ ciphertext ‖ tag (16)`. Version 0, which members of protocol version 1 write, pads the
-//! plaintext to whole blocks first (PKCS#7); version 1 does not. A packet is such a blob as it is, with no type byte in
-//! front; a stream carries it in a frame (see [`stream`](super::stream)). The label, and the header of the frame, are
-//! authenticated with it, so what was sealed for one cluster or one transport is not taken by another.
+//! `version ‖ nonce (12) ‖ ciphertext ‖ tag (16)`. Version 0, sent by members with protocol version 1, first pads the
+//! plaintext to whole blocks (PKCS#7). Version 1 does not pad. A packet consists of this blob with no type byte, while
+//! a stream wraps it in a frame (see [`stream`](super::stream)). The label and the frame header are authenticated, so a
+//! message cannot be replayed in another cluster or over another transport.
 //!
 //! Sources: memberlist v0.6.0, security.go, `encryptPayload` and `decryptPayload`; the padding is that of RFC 5652
 //! §6.3.
 //!
 //! # Nonces
 //!
-//! Two messages under one key and one nonce would give both away, and the means to forge more. Every member of a
-//! cluster uses the same key without asking the others, so nonces are drawn at random, from a generator that the caller
-//! passes in: this room has no randomness of its own. The bound [`CryptoRng`] keeps a fast generator such as `SmallRng`
-//! out, whose state is small enough to come twice and whose output tells its state. Whoever runs the core seeds one
-//! `StdRng` (ChaCha12) from the operating system, anew whenever the core is made again: a copy of a generator would
-//! repeat its nonces. With 96 random bits, the chance of a repetition stays below 2⁻³² for some four billion messages
-//! under a key (NIST SP 800-38D); change the key before that.
+//! Reusing a nonce with the same key exposes both messages and allows forgery. All members share one key without
+//! coordinating, so nonces are random. The caller supplies the generator, because this module has no source of
+//! randomness. The [`CryptoRng`] bound excludes fast generators such as `SmallRng`, whose state is small enough to
+//! repeat and can be recovered from its output.
+//!
+//! The caller must seed a new `StdRng` (ChaCha12) from the operating system every time it creates the core, because a
+//! copied generator would repeat its nonces. With 96 random bits, the probability of a repeat stays below 2⁻³² for
+//! about four billion messages per key (NIST SP 800-38D). Rotate the key before then.
 
 use bytes::{Buf, BytesMut};
 use rand::CryptoRng;
@@ -27,21 +28,21 @@ use super::keyring::{Key, Keyring, NONCE, TAG};
 
 /// Bytes before the ciphertext.
 const HEADER: usize = 1 + NONCE;
-/// Block of the padding.
+/// Block size of the padding.
 const BLOCK: usize = 16;
 
-/// How outgoing messages are encrypted. Both are read, whatever this says.
+/// The encryption format of outgoing messages. Both formats are accepted on input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EncryptionVersion {
-    /// With padding, as members of memberlist's protocol version 1 write.
+    /// With padding, as sent by members with memberlist protocol version 1.
     V0,
-    /// Without padding, as all others do.
+    /// Without padding, as sent by all other members.
     #[default]
     V1,
 }
 
 impl EncryptionVersion {
-    /// Most bytes that encryption adds: 45 and 29.
+    /// Returns the maximum number of bytes that encryption adds: 45 for `V0` and 29 for `V1`.
     #[must_use]
     pub const fn overhead(self) -> usize {
         match self {
@@ -50,7 +51,7 @@ impl EncryptionVersion {
         }
     }
 
-    /// How many bytes a plaintext of `len` bytes becomes.
+    /// Returns the encrypted length of a plaintext of `len` bytes.
     pub(super) const fn sealed_len(self, len: usize) -> usize {
         match self {
             Self::V0 => HEADER + len + padding(len) + TAG,
@@ -66,19 +67,19 @@ impl EncryptionVersion {
     }
 }
 
-/// Draws a nonce.
+/// Generates a random nonce.
 pub(super) fn nonce(rng: &mut impl CryptoRng) -> [u8; NONCE] {
     let mut nonce = [0; NONCE];
     rng.fill_bytes(&mut nonce);
     nonce
 }
 
-/// How many bytes the padding of a plaintext of `len` bytes takes: 1 to 16.
+/// Returns the padding length, 1 to 16 bytes, for a plaintext of `len` bytes.
 const fn padding(len: usize) -> usize {
     BLOCK - len % BLOCK
 }
 
-/// Appends `plain` sealed.
+/// Encrypts `plain` and appends the blob to `out`.
 pub(super) fn seal(
     out: &mut Vec<u8>,
     plain: &[u8],
@@ -98,17 +99,17 @@ pub(super) fn seal(
     }
     match key.encrypt(&nonce, aad, out.get_mut(start..).unwrap_or_default()) {
         Some(tag) => out.extend_from_slice(&tag),
-        // Longer than AES-GCM can encrypt. What nobody can read is better than what everybody can.
+        // Too long for AES-GCM. Send an unreadable blob rather than plaintext.
         None => out.truncate(start),
     }
 }
 
-/// Opens a blob in place with whichever key fits, and says which.
+/// Decrypts a blob in place, trying each key in order. The result records which key worked.
 ///
 /// # Errors
 ///
-/// [`WireError::NotEncrypted`] when the first byte is no version of encryption, and [`WireError::NotDecrypted`] for
-/// everything else, so that nobody learns from the answer how far it came.
+/// Returns [`WireError::NotEncrypted`] if the first byte is not an encryption version. All decryption failures return
+/// [`WireError::NotDecrypted`], so that the error does not reveal which check failed.
 pub(super) fn open(mut blob: BytesMut, keys: &Keyring, aad: &[u8]) -> Result<(BytesMut, Opened), WireError> {
     let version = match blob.first() {
         None => return Err(WireError::Empty),
@@ -126,7 +127,7 @@ pub(super) fn open(mut blob: BytesMut, keys: &Keyring, aad: &[u8]) -> Result<(By
     };
     let fits = keys.iter().position(|key| key.decrypt(&nonce, aad, text, tag));
     let Some((key, plain)) = fits.and_then(|key| Some((key, plain_len(text, version)?))) else {
-        // Nothing of it may be used; and after a wrong padding it is plaintext.
+        // Wipe the buffer: after a padding error it contains plaintext.
         blob.fill(0);
         return Err(WireError::NotDecrypted);
     };
@@ -136,8 +137,8 @@ pub(super) fn open(mut blob: BytesMut, keys: &Keyring, aad: &[u8]) -> Result<(By
     Ok((blob, opened))
 }
 
-/// How much of a decrypted text is message; `None` when its padding is not in order, which only a holder of the key can
-/// bring about (and what makes memberlist panic).
+/// Returns the length of the message without its padding, or `None` if the padding is invalid. Only a holder of the key
+/// can produce invalid padding, which makes memberlist panic.
 fn plain_len(text: &[u8], version: EncryptionVersion) -> Option<usize> {
     match version {
         EncryptionVersion::V1 => Some(text.len()),

@@ -1,9 +1,9 @@
-//! What a decoder notes while it takes the layers off: which there were, and where it stopped.
+//! A record of the layers that a decoder processed and the position where it stopped.
 //!
-//! A few numbers, written for every packet and stream whether or not anybody reads them; they are what
-//! [`inspect`](super::inspect) explains a packet from, so that the explanation and the decoder cannot disagree.
+//! These few numbers are recorded for every packet and stream. [`inspect`](super::inspect) builds its report from them,
+//! so the report cannot disagree with the decoder.
 
-/// A layer of a packet or a stream, or what lies in all of them.
+/// A decoding stage: a layer of a packet or stream, or the innermost message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Stage {
@@ -25,7 +25,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// The name in JSON.
+    /// Returns the name used in JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -40,35 +40,35 @@ impl Stage {
     }
 }
 
-/// An encryption layer that was opened.
+/// Details of a decrypted layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Opened {
     /// Its version byte.
     pub(super) version: u8,
-    /// Which key of the keyring fitted.
+    /// The index of the key that decrypted it.
     pub(super) key: usize,
-    /// Bytes of the blob.
+    /// Encrypted length, in bytes.
     pub(super) sealed: usize,
-    /// Bytes that were in it.
+    /// Plaintext length, in bytes.
     pub(super) plain: usize,
 }
 
-/// A compression layer that was taken off.
+/// Details of a decompressed layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unpacked {
     /// The number of the algorithm.
     pub(super) algorithm: u8,
-    /// Bytes of the compressed data.
+    /// Compressed length, in bytes.
     pub(super) packed: usize,
-    /// Bytes that it became.
+    /// Decompressed length, in bytes.
     pub(super) plain: usize,
 }
 
-/// Which layers were taken off, and which is being read.
+/// The layers decoded so far, and the current stage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DecodeTrace {
     pub(super) stage: Stage,
-    /// Where in that layer the decoder stopped: bytes from its first.
+    /// The byte offset in the current layer at which the decoder stopped.
     pub(super) offset: usize,
     pub(super) opened: Option<Opened>,
     pub(super) crc: Option<u32>,
@@ -76,13 +76,13 @@ pub(super) struct DecodeTrace {
 }
 
 impl DecodeTrace {
-    /// The next layer begins.
+    /// Starts the next stage.
     pub(super) fn enter(&mut self, stage: Stage) {
         self.stage = stage;
         self.offset = 0;
     }
 
-    /// The layer says something wrong here.
+    /// Records the offset of an error in the current layer and returns the error.
     pub(super) fn stop<E>(&mut self, offset: usize, error: E) -> E {
         self.offset = offset;
         error

@@ -1,11 +1,11 @@
 //! The framing of dskit's TCP transport, which Grafana's databases gossip over instead of UDP.
 //!
-//! A connection carries either one packet, `01 ‖ length of the address ‖ address ‖ packet ‖ MD5 of the packet`, and
-//! ends with it; or `02` and then a stream as over any other transport (see [`stream`](super::stream)). The address is
-//! what the sender says of itself: nobody proves it. What is inside the framing is an ordinary packet or stream.
+//! A connection carries either one packet, `01 ‖ address length ‖ address ‖ packet ‖ MD5 of the packet`, or `02`
+//! followed by a [`stream`](super::stream). The address is the sender's advertised address and is not authenticated.
+//! The packet or stream inside is the same as on any other transport.
 //!
-//! The packet has no length: it ends where the connection ends. So a [`FrameDecoder`] keeps what arrives, up to a
-//! limit, and looks at it when told that nothing more comes. How long that may take is the transport's business.
+//! A packet has no length field and ends when the connection closes. A [`FrameDecoder`] therefore buffers the input, up
+//! to a limit, and decodes it at EOF. Timeouts are left to the transport.
 //!
 //! Source: dskit 0682988, kv/memberlist/tcp_transport.go, `handleConnection` and `writeTo`.
 //!
@@ -27,20 +27,19 @@ use md5::{Digest, Md5};
 
 use super::error::WireError;
 
-/// Most bytes of one packet: what dskit lets its members gossip at once, which is 10 MiB, and room for the layers
-/// around it.
+/// Maximum packet size, in bytes: dskit's gossip limit of 10 MiB plus space for the outer layers.
 pub const MAX_PACKET: usize = (10 << 20) + (1 << 10);
 
 /// First byte of a connection that carries a packet.
 const PACKET: u8 = 1;
 /// First byte of a connection that carries a stream.
 const STREAM: u8 = 2;
-/// Bytes of an MD5.
+/// Length of an MD5 digest.
 const DIGEST: usize = 16;
-/// Most bytes around a packet.
+/// Maximum framing overhead of a packet, in bytes.
 const OVERHEAD: usize = 2 + u8::MAX as usize + DIGEST;
 
-/// What a connection carries.
+/// The type of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connection {
     /// One packet, for a [`FrameDecoder`].
@@ -50,11 +49,11 @@ pub enum Connection {
 }
 
 impl Connection {
-    /// Tells by its first byte what a connection carries.
+    /// Returns the type of a connection that starts with the byte `first`.
     ///
     /// # Errors
     ///
-    /// [`WireError::UnknownConnection`]: the connection should be closed.
+    /// Returns [`WireError::UnknownConnection`] for an unknown byte. The connection should then be closed.
     pub fn by(first: u8) -> Result<Self, WireError> {
         match first {
             PACKET => Ok(Self::Packet),
@@ -63,7 +62,7 @@ impl Connection {
         }
     }
 
-    /// The first byte of such a connection.
+    /// Returns the first byte of a connection of this type.
     #[must_use]
     pub const fn byte(self) -> u8 {
         match self {
@@ -76,7 +75,7 @@ impl Connection {
 /// A packet that came over a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Where the sender says that it can be reached: `ip:port`, IPv6 in brackets. Unproven.
+    /// The sender's advertised address as `ip:port`, with IPv6 in brackets. Not authenticated.
     pub from: String,
     /// The packet, for [`decode_packet`](super::decode_packet).
     pub packet: Bytes,
@@ -91,18 +90,18 @@ pub struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// For packets of at most `max_packet` bytes.
+    /// Creates a decoder for packets of at most `max_packet` bytes.
     #[must_use]
     pub fn new(max_packet: usize) -> Self {
         Self { buffer: BytesMut::new(), max_packet, failed: None }
     }
 
-    /// Takes bytes that arrived. No more than what may still be right is kept.
+    /// Appends received bytes. The buffer never grows beyond the longest valid frame.
     ///
     /// # Errors
     ///
-    /// [`WireError::UnknownConnection`], [`WireError::Misplaced`] for a stream, and [`WireError::TooLong`] as soon as
-    /// the packet is longer than it may be. Any error is final.
+    /// Returns [`WireError::UnknownConnection`], [`WireError::Misplaced`] for a stream, or [`WireError::TooLong`] as
+    /// soon as the packet exceeds the limit. Every error is final.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), WireError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -132,13 +131,15 @@ impl FrameDecoder {
         Ok(())
     }
 
-    /// Says that the connection ended: the packet and who sent it.
+    /// Decodes the packet and the sender's address. Call this when the connection has closed.
     ///
     /// # Errors
     ///
-    /// [`WireError::Truncated`] when there is less than framing, [`WireError::Empty`] without a packet in it,
-    /// [`WireError::NotUtf8`] and [`WireError::NotPrintable`] for an address that is no text, and
-    /// [`WireError::DigestMismatch`]. Also whatever [`feed`](Self::feed) found before.
+    /// - [`WireError::Truncated`] if the framing is incomplete.
+    /// - [`WireError::Empty`] if the packet is empty.
+    /// - [`WireError::NotUtf8`] or [`WireError::NotPrintable`] if the address is not printable text.
+    /// - [`WireError::DigestMismatch`] if the packet does not match its digest.
+    /// - Any earlier error from [`feed`](Self::feed).
     pub fn finish(self) -> Result<Frame, WireError> {
         match self.failed {
             Some(error) => Err(error),
@@ -147,12 +148,12 @@ impl FrameDecoder {
     }
 }
 
-/// Reads all bytes of a connection that carries a packet, its first byte included. The packet is a slice of them; how
-/// many there may be is the caller's business.
+/// Decodes the complete contents of a packet connection, including its first byte. The returned packet is a slice of
+/// the input. The caller must enforce a size limit.
 ///
 /// # Errors
 ///
-/// Those of [`FrameDecoder::finish`].
+/// The same as for [`FrameDecoder::finish`].
 pub fn decode_packet(connection: Bytes) -> Result<Frame, WireError> {
     let mut rest = connection;
     if rest.first() == Some(&STREAM) {
@@ -178,17 +179,17 @@ pub fn decode_packet(connection: Bytes) -> Result<Frame, WireError> {
     Ok(Frame { from, packet })
 }
 
-/// Bytes of a connection that carries a packet of this size, at most.
+/// Returns the maximum framed length of a packet of `packet` bytes.
 #[must_use]
 pub const fn frame_len(packet: usize) -> usize {
     OVERHEAD.saturating_add(packet)
 }
 
-/// Writes a packet as one connection carries it; `from` is where we can be reached.
+/// Frames a packet for one connection. `from` is the local advertised address.
 ///
 /// # Errors
 ///
-/// [`WireError::TooLong`] for an address of more than 255 bytes.
+/// Returns [`WireError::TooLong`] if the address is longer than 255 bytes.
 pub fn encode_packet(from: &str, packet: &[u8]) -> Result<Vec<u8>, WireError> {
     let max = u64::from(u8::MAX);
     let len = u8::try_from(from.len());
@@ -206,7 +207,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// As dskit writes them: a packet of four letters, and one with a label and a checksum.
+    /// Frames written by dskit: a four-letter packet, and one with a label and a checksum.
     const GO: [(&str, &str, &str); 2] = [
         ("010e3132372e302e302e313a3739343674657374098f6bcd4621d373cade4e832627b4f6", "127.0.0.1:7946", "74657374"),
         (

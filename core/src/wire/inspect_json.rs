@@ -1,4 +1,4 @@
-//! An [`Inspection`] as JSON: fields by their names on the wire, bytes as hex.
+//! JSON output for an [`Inspection`].
 
 use std::fmt::Write as _;
 
@@ -9,12 +9,12 @@ use super::inspect::{Inspected, Inspection, Layer, Part, Stop};
 use super::message::{Message, PushNode, PushPull, Source, StreamMessage, Vsn, WireIp};
 
 impl Inspection {
-    /// As one JSON object: `{"ok", "layers": [{"layer", …}], "messages": [{"type", …}], "error": {"layer", "offset",
-    /// "reason"}}`.
+    /// Returns the inspection as a JSON object:
+    /// `{"ok", "layers": [{"layer", …}], "messages": [{"type", …}], "error": {"layer", "offset", "reason"}}`.
     ///
-    /// The fields of a message have their names on the wire (`Node`, `Addr`, …) and byte strings are hex. Names in
-    /// lower case are not on the wire: `type`; `address`, which is `Addr` and `Port` to read; the `nodes` and the
-    /// `user_state` of a push/pull; the `payload` of a user message.
+    /// Message fields use their names on the wire (`Node`, `Addr`, …), and byte strings are hexadecimal. Lowercase
+    /// names are additions: `type`, `address` (`Addr` and `Port` in readable form), the `nodes` and `user_state` of a
+    /// push/pull, and the `payload` of a user message.
     #[must_use]
     pub fn to_json(&self) -> Value {
         json!({

@@ -1,7 +1,7 @@
 //! Labels: the byte string that keeps the packets of two clusters apart.
 //!
-//! On the wire: `f4 ‖ length (1..=255) ‖ label`, in front of a packet or at the start of a dialed stream. An empty
-//! label is no header at all.
+//! On the wire: `f4 ‖ length (1..=255) ‖ label`, at the start of a packet or of a dialed stream. An empty label is
+//! encoded by omitting the header.
 //!
 //! Sources: memberlist v0.6.0, label.go, `makeLabelHeader`, `RemoveLabelHeaderFromPacket` and
 //! `RemoveLabelHeaderFromStream`.
@@ -14,10 +14,10 @@ use bytes::{BufMut, Bytes};
 use super::error::WireError;
 use super::kind;
 
-/// The longest label, in bytes: its length is one byte on the wire.
+/// Maximum label length, in bytes. The length is encoded in one byte.
 pub const MAX_LABEL: usize = 255;
 
-/// The label of a cluster: 0 to 255 bytes, of any value. Cheap to clone.
+/// A cluster label: up to 255 arbitrary bytes that keep the gossip of different clusters apart. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Label(Bytes);
 
@@ -25,11 +25,11 @@ impl Label {
     /// No label: packets carry no label header.
     pub const NONE: Self = Self(Bytes::new());
 
-    /// Makes a label.
+    /// Creates a label.
     ///
     /// # Errors
     ///
-    /// [`WireError::TooLong`] above [`MAX_LABEL`] bytes.
+    /// Returns [`WireError::TooLong`] if `label` is longer than 255 bytes.
     pub fn new(label: impl AsRef<[u8]>) -> Result<Self, WireError> {
         let label = label.as_ref();
         if label.len() > MAX_LABEL {
@@ -38,30 +38,30 @@ impl Label {
         Ok(Self(Bytes::copy_from_slice(label)))
     }
 
-    /// A copy of the bytes of a header: what keeps a label must not keep the packet that it came with.
+    /// Copies a received label, so that storing it does not keep the whole packet alive.
     pub(super) fn received(label: &[u8]) -> Self {
         Self(Bytes::copy_from_slice(label))
     }
 
-    /// The bytes of the label.
+    /// Returns the bytes of the label.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Whether there is no label.
+    /// Returns `true` if this is [`Label::NONE`].
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many bytes the header takes in front of a packet or a stream: 0 without a label.
+    /// Returns the length in bytes of the label header on the wire, which is 0 for an empty label.
     #[must_use]
     pub const fn header_len(&self) -> usize {
         if self.0.is_empty() { 0 } else { 2 + self.0.len() }
     }
 
-    /// Writes the header; nothing without a label.
+    /// Writes the header, unless the label is empty.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         if !self.is_empty() {
             out.put_u8(kind::LABEL);
@@ -88,7 +88,7 @@ impl TryFrom<&str> for Label {
 }
 
 impl fmt::Display for Label {
-    /// Quoted and escaped: a label comes from the network, and must not write control characters to a log.
+    /// Writes the label quoted and escaped, so that a label from the network cannot put control characters in a log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.0.escape_ascii())
     }
@@ -100,9 +100,8 @@ impl fmt::Debug for Label {
     }
 }
 
-/// Splits the label header off the front: the label (empty when there is no header) and how many bytes it took.
-///
-/// `None` when the header is not complete yet.
+/// Parses the label header at the start of `bytes`. Returns the label (empty if there is no header) and the header's
+/// length, or `None` if the header is incomplete.
 pub(super) fn split(bytes: &[u8]) -> Result<Option<(&[u8], usize)>, WireError> {
     match *bytes {
         [] | [kind::LABEL] => Ok(None),

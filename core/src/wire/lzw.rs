@@ -1,34 +1,35 @@
-//! LZW, the writing half: 8 bits a literal, least significant bit first, codes of 9 to 12 bits, as Go's `compress/lzw`
-//! has it.
+//! An LZW encoder compatible with Go's `compress/lzw`: 8-bit literals, least significant bit first, 9- to 12-bit codes.
 //!
-//! What reads it is a library. What writes is our own, because every packet begins with an empty dictionary, and in a
-//! ring of 300 instances the library's encoder, made for pictures, took a third of a node's time. The bytes are the
-//! same, which the tests compare.
+//! Decoding uses a library. The encoder is custom because every packet starts with an empty dictionary, and the
+//! library's encoder, designed for images, took a third of a node's time in a ring of 300 instances. Tests check that
+//! both produce the same bytes.
 //!
 //! Source: T. A. Welch, "A Technique for High-Performance Data Compression", Computer 17(6), 1984.
 
-/// Says that the dictionary is empty from here on.
+/// The code that resets the dictionary.
 const CLEAR: u32 = 256;
 const END: u32 = 257;
-/// No string has this code: where it would be next, the dictionary is cleared.
+/// The dictionary is cleared instead of assigning this code.
 const FULL: u32 = 4095;
 
-/// Places in the dictionary: at most half of them are taken.
+/// Number of slots in the dictionary's hash table. At most half are used.
 const PLACES: usize = 1 << 13;
 
-/// Nothing is given up for taking too many bytes before so many were read: in the beginning hardly any string is known.
+/// Output bytes allowed before the encoder may give up, because compression is poor while the dictionary is small.
 const TRIAL: usize = 4096;
 
-/// Compresses, as long as that saves anything: `None` when it takes more bytes than there are, in the end or at any
-/// place behind the first few thousand. The tokens of a ring are random numbers, and nearly all that is gossiped in a
-/// large one; to go on to their end would cost as much as everything else that a node does.
+/// Compresses `plain`. Returns `None` if the output is longer than the input, either at the end or at any point after
+/// the first few thousand bytes.
+///
+/// Giving up early matters: gossip in a large ring is mostly random tokens, and trying to compress all of them would
+/// cost as much as all of a node's other work.
 pub(super) fn encode(plain: &[u8]) -> Option<Vec<u8>> {
     let mut out = Output::new(plain.len());
     let saves = |read: usize, written: usize| written <= read.max(TRIAL).min(plain.len());
     write(plain, &mut out, saves).then(|| out.finish()).filter(|bytes| bytes.len() <= plain.len())
 }
 
-/// Compresses, unless it does not save enough. Returns whether it came to the end.
+/// Compresses while `saves(bytes_read, bytes_written)` holds. Returns whether it reached the end of the input.
 fn write(plain: &[u8], out: &mut Output, saves: impl Fn(usize, usize) -> bool) -> bool {
     out.write(CLEAR);
     if let Some((first, rest)) = plain.split_first() {
@@ -59,7 +60,7 @@ fn write(plain: &[u8], out: &mut Output, saves: impl Fn(usize, usize) -> bool) -
     true
 }
 
-/// Compresses whatever comes of it.
+/// Compresses even if the output is longer than the input.
 #[cfg(test)]
 pub(super) fn encode_anyway(plain: &[u8]) -> Vec<u8> {
     let mut out = Output::new(plain.len());
@@ -67,12 +68,12 @@ pub(super) fn encode_anyway(plain: &[u8]) -> Vec<u8> {
     out.finish()
 }
 
-/// The strings that have a code. Each is one that has a code and a byte: so many bits of a place are these two, and the
-/// last twelve the code. A place with a zero is free.
+/// The dictionary, as an open-addressing hash table. A slot's upper 20 bits are the key (the prefix's code and the next
+/// byte), and its lower 12 bits are the string's code. A free slot is zero.
 struct Strings([u32; PLACES]);
 
 impl Strings {
-    /// The code of a string, or the place that it belongs into.
+    /// Returns the code of a string, or the free slot in which to insert it.
     #[inline]
     fn find(&self, key: u32) -> Result<u32, usize> {
         // Fibonacci hashing: the upper bits of the product depend on all of the key.
@@ -87,15 +88,15 @@ impl Strings {
     }
 }
 
-/// Codes on their way into bytes.
+/// Packs codes into bytes.
 struct Output {
     bytes: Vec<u8>,
-    /// Bits that are no whole word yet, and how many.
+    /// Pending bits that do not fill a 32-bit word yet. `count` is their number.
     bits: u64,
     count: u32,
-    /// Bits of a code.
+    /// The current code width, in bits.
     width: u32,
-    /// The last code that a string has.
+    /// The most recently assigned code.
     last: u32,
 }
 
@@ -115,7 +116,7 @@ impl Output {
         }
     }
 
-    /// Gives the next string a code. `false` when there are no more: then all are forgotten.
+    /// Assigns the next code. Returns `false` if the codes are used up, and the caller must then clear the dictionary.
     #[inline]
     fn grow(&mut self) -> bool {
         self.last += 1;

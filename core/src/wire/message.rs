@@ -1,7 +1,6 @@
 //! The messages of the protocol, as plain data.
 //!
-//! Names follow memberlist (v0.6.0, net.go), so that a reader of its sources and of packet captures finds the same
-//! words.
+//! The names follow memberlist (v0.6.0, net.go), so they match its source code and packet captures.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -13,18 +12,18 @@ use super::label::Label;
 
 /// The name of a member, unique in its cluster.
 ///
-/// Cheap to clone. Go peers do not check names for UTF-8; Annulus refuses a message whose names are not UTF-8.
+/// Cheap to clone. Unlike Go peers, Annulus rejects messages with names that are not UTF-8.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName(Arc<str>);
 
 impl NodeName {
-    /// The name as text.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether the name is empty (a ping to "whoever you are").
+    /// Returns `true` if the name is empty. A ping with an empty name addresses any receiver.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -45,7 +44,7 @@ impl From<String> for NodeName {
 
 impl fmt::Display for NodeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Names come from the network: control characters never reach a terminal or a log.
+        // Names come from the network, so escape control characters before they reach a terminal or a log.
         write!(f, "{}", self.0.escape_debug())
     }
 }
@@ -56,10 +55,10 @@ impl fmt::Debug for NodeName {
     }
 }
 
-/// An IP address exactly as it stood on the wire: 4 bytes, 16 bytes, or absent.
+/// An IP address in its original wire form: 4 bytes, 16 bytes, or absent.
 ///
-/// Go announces an IPv4 address either as 4 bytes or as 16 (`::ffff:a.b.c.d`), and peers compare the raw bytes, so
-/// Annulus keeps and passes on what it was given and canonicalises only to dial ([`WireIp::to_ip`]).
+/// Go announces an IPv4 address as either 4 or 16 bytes (`::ffff:a.b.c.d`), and peers compare the raw bytes. Annulus
+/// therefore stores and forwards the original form, and canonicalizes it only to connect ([`WireIp::to_ip`]).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct WireIp {
     bytes: [u8; 16],
@@ -70,7 +69,7 @@ impl WireIp {
     /// No address.
     pub const NONE: Self = Self { bytes: [0; 16], len: 0 };
 
-    /// Takes 0, 4 or 16 bytes; anything else is not an address.
+    /// Creates an address from 0, 4 or 16 bytes. Returns `None` for any other length.
     #[must_use]
     pub fn from_slice(raw: &[u8]) -> Option<Self> {
         if !matches!(raw.len(), 0 | 4 | 16) {
@@ -81,13 +80,13 @@ impl WireIp {
         Some(Self { bytes, len: raw.len() as u8 })
     }
 
-    /// The bytes as they stood on the wire.
+    /// Returns the original bytes.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
 
-    /// The address to dial: an IPv4-mapped form becomes IPv4. `None` when absent.
+    /// Returns the address to connect to, or `None` if it is absent. An IPv4-mapped address is converted to IPv4.
     #[must_use]
     pub fn to_ip(&self) -> Option<IpAddr> {
         match self.len {
@@ -97,7 +96,7 @@ impl WireIp {
         }
     }
 
-    /// Whether no address was given.
+    /// Returns `true` if the address is absent.
     #[must_use]
     pub fn is_none(&self) -> bool {
         self.len == 0
@@ -105,7 +104,7 @@ impl WireIp {
 }
 
 impl From<IpAddr> for WireIp {
-    /// The one form in which Annulus announces itself: 4 bytes for IPv4, 16 for IPv6.
+    /// Uses the form in which Annulus announces itself: 4 bytes for IPv4, 16 for IPv6.
     fn from(ip: IpAddr) -> Self {
         let mut bytes = [0; 16];
         match ip {
@@ -130,110 +129,110 @@ impl fmt::Debug for WireIp {
 /// The six version bytes of a member: protocol min, max, current; delegate min, max, current.
 pub type Vsn = [u8; 6];
 
-/// What Annulus speaks: protocol 1 to 5, 2 spoken; delegate 0.
+/// The default versions of Annulus: it supports protocols 1 to 5, uses protocol 2, and has delegate version 0.
 ///
 /// Source: memberlist v0.6.0, memberlist.go, `BuildVsnArray`; net.go, `ProtocolVersionMin` and `ProtocolVersionMax`.
 pub const VSN: Vsn = [1, 5, 2, 0, 0, 0];
 
-/// Where an answer to a ping should go; absent in pings from old peers.
+/// The reply address of a ping. Old peers omit it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
-    /// Address of the asking node.
+    /// The requester's IP address.
     pub addr: WireIp,
-    /// Its port.
+    /// The requester's port.
     pub port: u16,
-    /// Its name.
+    /// The requester's name.
     pub node: NodeName,
 }
 
 impl Source {
-    /// The socket address to answer to, when address and port are both present.
+    /// Returns the socket address to reply to, if both the address and the port are present.
     #[must_use]
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         (self.port != 0).then(|| self.addr.to_ip().map(|ip| SocketAddr::new(ip, self.port))).flatten()
     }
 }
 
-/// "Are you there?" (type 0).
+/// A liveness probe (type 0).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ping {
-    /// Chosen by the asking node; the ack carries it back.
+    /// A sequence number chosen by the requester and repeated in the ack.
     pub seq_no: u32,
-    /// Who should answer; empty means whoever receives it.
+    /// The intended receiver. If empty, any receiver responds.
     pub node: NodeName,
-    /// Where to answer; `None` means to the sender's socket address.
+    /// The reply address. If `None`, the reply goes to the sender's socket address.
     pub source: Option<Source>,
 }
 
-/// "Ask that one for me" (type 1).
+/// A request to ping another member on the sender's behalf (type 1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndirectPing {
     /// The requester's sequence number.
     pub seq_no: u32,
     /// Address of the node to ping.
     pub target: WireIp,
-    /// Its port; 0 means the relay's own.
+    /// The target's port. 0 means the same port as the relaying node.
     pub port: u16,
-    /// Its name.
+    /// The target's name.
     pub node: NodeName,
-    /// Whether the requester wants a nack when the target stays silent.
+    /// Whether the requester wants a nack if the target does not respond.
     pub nack: bool,
     /// Where the relayed ack should go.
     pub source: Option<Source>,
 }
 
-/// The answer to a ping (type 2).
+/// The response to a ping (type 2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ack {
     /// The sequence number of the ping.
     pub seq_no: u32,
-    /// What the answering application adds; empty for Annulus.
+    /// Application data from the responder. Annulus sends none.
     pub payload: Bytes,
 }
 
-/// "I could not reach it either" (type 11).
+/// A report that the target of an indirect ping did not respond (type 11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Nack {
     /// The sequence number of the indirect ping.
     pub seq_no: u32,
 }
 
-/// "I think this member is dead" (type 3).
+/// A report that a member may have failed (type 3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suspect {
     /// The incarnation of the member that is suspected.
     pub incarnation: u32,
-    /// Who is suspected.
+    /// The suspected member.
     pub node: NodeName,
-    /// Who suspects.
+    /// The member that raised the suspicion.
     pub from: NodeName,
 }
 
-/// "This member is alive" (type 4): how members announce themselves and are gossiped about.
+/// An announcement that a member is alive (type 4). It originates at the member and spreads by gossip.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alive {
-    /// The member's own counter; only it raises it.
+    /// The member's incarnation number, which only the member itself increases.
     pub incarnation: u32,
-    /// Who.
+    /// The member's name.
     pub node: NodeName,
-    /// Its address, verbatim.
+    /// The member's address, in its original wire form.
     pub addr: WireIp,
-    /// Its port.
+    /// The member's port.
     pub port: u16,
-    /// What the application says about the member, at most 512 bytes.
+    /// The member's metadata, at most 512 bytes.
     pub meta: Bytes,
-    /// Its versions; `None` when it sent none or too few, and then the message is not to be trusted.
+    /// The member's protocol versions. If `None`, the message must not be trusted.
     pub vsn: Option<Vsn>,
 }
 
-/// "This member is dead", or, when `node == from`, "I am leaving" (type 5).
+/// A report that a member is dead, or a leave message if `node == from` (type 5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dead {
     /// The incarnation that is declared dead.
     pub incarnation: u32,
-    /// Who is dead.
+    /// The member that is dead or leaving.
     pub node: NodeName,
-    /// Who says so.
+    /// The member that made the report.
     pub from: NodeName,
 }
 
@@ -252,56 +251,56 @@ pub enum Message {
     Alive(Alive),
     /// Type 5.
     Dead(Dead),
-    /// Type 8: bytes for the application, here the key-value store.
+    /// Type 8: an application message. In Annulus the application is the key-value store.
     User(Bytes),
     /// Type 11.
     Nack(Nack),
 }
 
-/// A message of the application for every member, and what the queue must know to drop older ones that it covers.
+/// An application message for all members, with the information needed to drop the broadcasts that it supersedes.
 ///
-/// Newer broadcasts replace a queued older one when they make it superfluous: same `key`, together all of its
-/// `content`, and no lower `version`.
+/// A queued broadcast is dropped when newer ones with the same `key` and at least the same `version` together cover all
+/// of its `content`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserBroadcast {
-    /// What it is about.
+    /// The key that changed.
     pub key: Arc<str>,
-    /// Names of the entries in the key's value that it carries.
+    /// The names of the entries of the key's value that the message contains.
     pub content: Vec<String>,
-    /// Version of the value at this node, which grows with each change.
+    /// The local version of the value, which increases with each change.
     pub version: u64,
-    /// Whether it is this node's own change. Those go before changes that are only passed on, and a leaving node waits
-    /// until they are out.
+    /// Whether the change originated on this node. Local changes are sent before relayed ones, and a leaving node waits
+    /// until they have been sent.
     pub local: bool,
-    /// Whether only members of ours know what it is about: others are not told.
+    /// Whether the value has an Annulus-only type. If so, it is not sent to other members.
     pub only_ours: bool,
-    /// The message. Empty when nobody wants it but those who understand `beats`.
+    /// The encoded message. Empty if only `beats` needs to be sent.
     pub payload: Bytes,
-    /// All that it says, when that is only that these entries are still there; see [`compact`](super::compact).
+    /// The same change in the [`compact`](super::compact) encoding, if it consists only of heartbeats.
     pub beats: Vec<Beat>,
-    /// Entries that are something else from now on: what was said of them is void.
+    /// The former fingerprints of entries that changed. Queued heartbeats for them are obsolete.
     pub retires: Vec<u64>,
 }
 
-/// The state of a member as push/pull carries it.
+/// The state of a gossip member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// 0: answers probes.
+    /// The member responds to probes. Encoded as 0.
     Alive,
-    /// 1: did not answer; has time to refute.
+    /// The member failed a probe, and still has time to refute the suspicion. Encoded as 1.
     Suspect,
-    /// 2: failed.
+    /// The member has failed. Encoded as 2.
     Dead,
-    /// 3: said goodbye.
+    /// The member left the cluster gracefully. Encoded as 3.
     Left,
 }
 
 impl MemberState {
-    /// All of them, in the order of their numbers.
+    /// All states, in the order of their wire encoding.
     pub const ALL: [Self; 4] = [Self::Alive, Self::Suspect, Self::Dead, Self::Left];
 
-    /// The name in status pages and metrics.
+    /// Returns the name used in status pages and metrics.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -316,19 +315,19 @@ impl MemberState {
 /// One member in a push/pull exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PushNode {
-    /// Who.
+    /// The member's name.
     pub name: NodeName,
-    /// Its address, verbatim.
+    /// The member's address, in its original wire form.
     pub addr: WireIp,
-    /// Its port.
+    /// The member's port.
     pub port: u16,
-    /// Its meta.
+    /// The member's metadata.
     pub meta: Bytes,
-    /// Its incarnation as the sender knows it.
+    /// The member's incarnation, as known to the sender.
     pub incarnation: u32,
-    /// Its state as the sender sees it; `None` for a number we do not know, which a merge ignores.
+    /// The member's state, as known to the sender. `None` for an unknown state, which a merge ignores.
     pub state: Option<MemberState>,
-    /// Its versions.
+    /// The member's protocol versions.
     pub vsn: Option<Vsn>,
 }
 
@@ -337,13 +336,13 @@ pub struct PushNode {
 pub struct PushPull {
     /// Whether the initiator is joining.
     pub join: bool,
-    /// In an answer: the label of the node that answers, where it is not the one that the dialer sent. An answer has no
-    /// label header, so nothing else tells the dialer that it reached another cluster, one that accepts any label. Go
-    /// skips this field, and does not write it: its silence, like that of a node with the dialer's label, is `None`.
+    /// In a response, the responder's label if it differs from the dialer's. A response has no label header, so this is
+    /// how a dialer detects that it reached another cluster that accepts any label. Go ignores this field and never
+    /// sends it, so it is `None` from Go peers.
     pub label: Option<Label>,
     /// Every member the sender knows, itself and the dead included.
     pub nodes: Vec<PushNode>,
-    /// The application's state: here the key-value store. Empty when there is none.
+    /// The application's state, which in Annulus is the key-value store. May be empty.
     pub user_state: Bytes,
 }
 
@@ -352,21 +351,21 @@ pub struct PushPull {
 pub enum StreamMessage {
     /// Type 0, the TCP fallback of a probe.
     Ping(Ping),
-    /// Type 2, its answer.
+    /// Type 2, the response to a ping.
     Ack(Ack),
     /// Type 6, both directions.
     PushPull(PushPull),
     /// Type 8: bytes for the application.
     User(Bytes),
-    /// Type 13: why the peer refused.
+    /// Type 13: the reason why the peer rejected the request.
     Error(String),
 }
 
-/// An entry that is still there: its print, and its date in seconds since the Unix epoch.
+/// A heartbeat: a new timestamp for an otherwise unchanged entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Beat {
-    /// Which entry, and what is in it.
+    /// The entry's fingerprint, which identifies both the entry and its content.
     pub print: u64,
-    /// When it was written last.
+    /// The entry's timestamp, in seconds since the Unix epoch.
     pub date: i64,
 }

@@ -1,31 +1,32 @@
-//! Bytes to messages and back, as memberlist writes them.
+//! Encoding and decoding of memberlist's wire format.
 //!
-//! The only place that knows the wire format. A packet goes through [`decode_packet`] and comes out as
-//! [`message::Message`]s; a stream is fed to a [`StreamDecoder`] and comes out as a [`message::StreamMessage`]. What
-//! this node says goes through [`encode_message`] and [`encode_packets`], or [`encode_request`] and [`encode_reply`],
-//! and is what the current Go memberlist would have written.
+//! [`decode_packet`] decodes a packet into [`message::Message`]s, and a [`StreamDecoder`] decodes a stream into a
+//! [`message::StreamMessage`]. [`encode_message`] and [`encode_packets`] encode packets, and [`encode_request`] and
+//! [`encode_reply`] encode streams. Their output matches that of the current Go memberlist. No other module depends on
+//! the details of the format.
 //!
-//! Bytes from the network are hostile. Every decoder has explicit limits, takes from one budget however many layers
-//! there are, makes no more memory than arrived bytes justify, returns a [`WireError`] and never panics.
+//! Network input is untrusted. Every decoder has explicit limits, shares one budget across all layers, and allocates
+//! only in proportion to the bytes received. Invalid input returns a [`WireError`] and never causes a panic.
 //!
 //! # Sources
 //!
-//! Each file names what it follows: programs by version, file and function, RFCs by number. Where a limit is newer than
-//! memberlist v0.6.0, it is cited by its commit, `1b4c746`.
+//! Each file cites its sources: programs by version, file and function, and RFCs by number. Limits that are newer than
+//! memberlist v0.6.0 are cited by commit, `1b4c746`.
 //!
 //! # Layout
 //!
 //! * [`message`]: the messages, as plain data.
-//! * [`packet`]: packets and their layers; [`stream`]: streams, decoded as they arrive; `stream_out`: streams,
-//!   as they are sent.
-//! * [`label`], [`crypt`], [`crc`], [`compress`], [`compound`]: one layer each; [`keyring`]: the keys; `lzw`: what
-//!   [`compress`] writes.
-//! * [`grafana`]: the framing of dskit's TCP transport, around packets and streams.
-//! * [`inspect`]: the same decoders, to explain bytes to people; `decode_trace`: what decoders note for it.
-//! * `body`: the msgpack body of each message; `msgpack`, `msgpack_scan`, `msgpack_write`: reading a value, finding its
-//!   end, writing it.
-//! * [`compact`]: what nodes of ours say among themselves.
-//! * `budget`: what one packet or stream may cost; [`error`]: why bytes were refused.
+//! * [`packet`]: packets and their layers.
+//! * [`stream`], `stream_layer`, `stream_out`: incremental decoding of streams, and their encoding.
+//! * [`label`], [`crypt`], [`crc`], [`compress`], [`compound`]: one layer each.
+//! * [`keyring`]: encryption keys.
+//! * `lzw`: the LZW encoder.
+//! * [`grafana`]: the framing of dskit's TCP transport.
+//! * [`inspect`], `decode_trace`: human-readable descriptions of packets and streams.
+//! * `body`: the msgpack body of each message.
+//! * `msgpack`, `msgpack_scan`, `msgpack_write`: reading, delimiting and writing msgpack values.
+//! * [`compact`]: Annulus-only messages.
+//! * `budget`, [`error`]: decoding limits and errors.
 
 pub mod compact;
 pub mod compound;

@@ -1,14 +1,17 @@
-//! The msgpack of memberlist: a small reader that fills fixed structs. [`msgpack_write`](super::msgpack_write) gives
-//! the bytes that Go gives.
+//! A small msgpack reader for memberlist's fixed structs. The writer is in [`msgpack_write`](super::msgpack_write).
 //!
-//! Go peers write the *old* msgpack: strings and byte strings are the same "raw" type, there is no str8 and no bin, map
-//! keys are the Go field names in ASCII order. The writer does exactly that. The reader also takes what other encoders
-//! write: str8, bin, any integer form, maps in any order and with unknown keys, a struct as an array of its fields in
-//! the order in which Go declares them, a byte string as an array of numbers, and nil for any zero value.
+//! Go peers write the *old* msgpack format: strings and byte strings share the "raw" type, there is no str8 or bin, and
+//! map keys are the Go field names in ASCII order. The writer does the same. The reader also accepts:
+//!
+//! * str8, bin and any integer encoding
+//! * maps in any order and with unknown keys
+//! * a struct as an array of its fields, in Go's declaration order
+//! * a byte string as an array of numbers
+//! * nil for any zero value
 //!
 //! Sources: msgpack, spec-old.md; memberlist v0.6.0, util.go, `encode` and `decode`, over hashicorp/go-msgpack v2.1.5.
 //!
-//! There is no generic value tree: [`Reader::structure`] names each field to the caller, who takes it or skips it.
+//! There is no generic value tree. [`Reader::structure`] passes each field name to the caller, which reads the value.
 
 use std::borrow::Cow;
 
@@ -17,43 +20,43 @@ use super::error::WireError;
 use super::message::{NodeName, WireIp};
 use super::msgpack_scan::{Head, Scanner, head};
 
-/// Most keys of one map that is a message. The largest message has eight.
+/// Maximum number of fields in a message. The largest real message has eight.
 const MAX_FIELDS: u64 = 16;
-/// Longest key. The longest of the protocol has twelve bytes.
+/// Maximum key length. The protocol's longest key has twelve bytes.
 const MAX_KEY: usize = 255;
-/// Longest address that is looked at: long enough to say how long the wrong one is.
+/// Maximum length read for an address. Larger than any valid one, so that the error can report the actual length.
 const MAX_ADDRESS: usize = 255;
 /// Longest node name, in bytes.
 pub(super) const MAX_NAME: usize = 255;
 
-/// Reads one msgpack value after another from bytes that are all there.
+/// Reads consecutive msgpack values from a complete buffer.
 #[derive(Debug)]
 pub(super) struct Reader<'a, 'b> {
     rest: &'a [u8],
     budget: &'b mut Budget,
     /// The field that is being read, for errors.
     field: &'static str,
-    /// How many bytes there were.
+    /// The total length of the input.
     len: usize,
     /// Where the value that is being read begins, for errors.
     value_at: usize,
 }
 
 impl<'a, 'b> Reader<'a, 'b> {
-    /// Starts at the first byte. `what` names the message until the first field has been found.
+    /// Creates a reader. `what` names the message in errors that concern no particular field.
     pub(super) fn new(bytes: &'a [u8], budget: &'b mut Budget, what: &'static str) -> Self {
         Self { rest: bytes, budget, field: what, len: bytes.len(), value_at: 0 }
     }
 
-    /// How many bytes have been read.
+    /// Returns the number of bytes read.
     pub(super) fn position(&self) -> usize {
         self.len - self.rest.len()
     }
 
-    /// Reads a message: calls `visit` with the name of each field that is there, which must read one value.
+    /// Reads a struct. Calls `visit` with the name of each field present, and `visit` must read exactly one value.
     ///
-    /// `fields` are the names in the order in which Go declares them, for peers that send an array. Unknown keys are
-    /// skipped; of a key that comes twice the last wins, because `visit` is called twice.
+    /// `fields` lists the names in Go's declaration order, for peers that send an array. Unknown keys are skipped. If a
+    /// key is repeated, `visit` is called again, so the last value wins.
     pub(super) fn structure(
         &mut self,
         fields: &[&'static str],
@@ -98,7 +101,7 @@ impl<'a, 'b> Reader<'a, 'b> {
         Ok(())
     }
 
-    /// Reads past one value inside a message.
+    /// Skips one value inside a message.
     pub(super) fn skip(&mut self) -> Result<(), WireError> {
         self.value_at = self.position();
         let len = Scanner::new(usize::MAX, 1).scan(self.rest, self.budget)?.ok_or(WireError::Truncated)?;
@@ -106,7 +109,7 @@ impl<'a, 'b> Reader<'a, 'b> {
         Ok(())
     }
 
-    /// A number from 0 to `max`.
+    /// Reads an integer from 0 to `max`.
     pub(super) fn uint(&mut self, max: u64) -> Result<u64, WireError> {
         match self.head()? {
             Head::Nil => Ok(0),
@@ -116,17 +119,17 @@ impl<'a, 'b> Reader<'a, 'b> {
         }
     }
 
-    /// A number of 16 bits.
+    /// Reads a `u16`.
     pub(super) fn uint16(&mut self) -> Result<u16, WireError> {
         Ok(self.uint(u16::MAX.into())? as u16)
     }
 
-    /// A number of 32 bits.
+    /// Reads a `u32`.
     pub(super) fn uint32(&mut self) -> Result<u32, WireError> {
         Ok(self.uint(u32::MAX.into())? as u32)
     }
 
-    /// Any whole number; `None` for a negative one.
+    /// Reads any integer. Returns `None` if it is negative.
     pub(super) fn integer(&mut self) -> Result<Option<u64>, WireError> {
         match self.head()? {
             Head::Nil => Ok(Some(0)),
@@ -136,7 +139,7 @@ impl<'a, 'b> Reader<'a, 'b> {
         }
     }
 
-    /// The length of something that follows: not more than `max`, and the error says by how much it is.
+    /// Reads a length of at most `max`. Unlike with `uint`, the error reports the excessive value.
     pub(super) fn length(&mut self, max: usize) -> Result<usize, WireError> {
         let len = self.uint(i64::MAX as u64)?;
         match usize::try_from(len) {
@@ -145,7 +148,7 @@ impl<'a, 'b> Reader<'a, 'b> {
         }
     }
 
-    /// A truth value; Go also takes 0 and 1.
+    /// Reads a boolean. Like Go, also accepts 0 and 1.
     pub(super) fn boolean(&mut self) -> Result<bool, WireError> {
         match self.head()? {
             Head::Nil => Ok(false),
@@ -155,7 +158,7 @@ impl<'a, 'b> Reader<'a, 'b> {
         }
     }
 
-    /// A copy of a byte string of at most `max` bytes, in any of its forms.
+    /// Reads and copies a byte string of at most `max` bytes, in any of its encodings.
     pub(super) fn bytes(&mut self, max: usize) -> Result<Vec<u8>, WireError> {
         match self.byte_string(max)? {
             Cow::Borrowed(bytes) => {
@@ -166,7 +169,7 @@ impl<'a, 'b> Reader<'a, 'b> {
         }
     }
 
-    /// A byte string of at most `max` bytes, where it stands if it stands in one piece.
+    /// Reads a byte string of at most `max` bytes, borrowing it if it is contiguous.
     pub(super) fn byte_string(&mut self, max: usize) -> Result<Cow<'a, [u8]>, WireError> {
         match self.head()? {
             Head::Nil => Ok(Cow::Borrowed(&[])),
@@ -175,7 +178,7 @@ impl<'a, 'b> Reader<'a, 'b> {
                 if count > max as u64 {
                     return Err(WireError::TooLong { field: self.field, len: count, max: max as u64 });
                 }
-                // Not reserved ahead: the count is only a claim until the numbers are there.
+                // Do not preallocate: the count is untrusted.
                 let mut bytes = Vec::new();
                 for _ in 0..count {
                     self.budget.bytes(1)?;
@@ -187,12 +190,12 @@ impl<'a, 'b> Reader<'a, 'b> {
         }
     }
 
-    /// A byte string of any length where it stands, raw or bin: nothing is copied, so its length needs no limit.
+    /// Borrows a raw or bin string. It is not copied, so its length needs no limit.
     pub(super) fn borrowed(&mut self) -> Result<&'a [u8], WireError> {
         self.text(usize::MAX)
     }
 
-    /// A node name. It is printed and compared wherever there are members, so it has no control characters.
+    /// Reads a node name. Control characters are rejected, because names are printed in many places.
     pub(super) fn name(&mut self) -> Result<NodeName, WireError> {
         let name = self.string(MAX_NAME)?;
         if name.chars().any(char::is_control) {
@@ -201,8 +204,8 @@ impl<'a, 'b> Reader<'a, 'b> {
         Ok(NodeName::from(name))
     }
 
-    /// The name of whoever says something, where the message is about another. Go takes names that [`Self::name`]
-    /// refuses, and what a member of such a name says is true all the same: here it has none.
+    /// Reads the name of a message's sender. Go accepts names that [`Self::name`] rejects, and reports from such
+    /// members are still valid, so an invalid name is replaced with the empty one.
     pub(super) fn speaker(&mut self) -> Result<NodeName, WireError> {
         let name = std::str::from_utf8(self.borrowed()?).unwrap_or_default();
         let name = if name.len() > MAX_NAME || name.chars().any(char::is_control) { "" } else { name };
@@ -210,14 +213,14 @@ impl<'a, 'b> Reader<'a, 'b> {
         Ok(NodeName::from(name))
     }
 
-    /// UTF-8 text of at most `max` bytes.
+    /// Reads UTF-8 text of at most `max` bytes.
     pub(super) fn string(&mut self, max: usize) -> Result<&'a str, WireError> {
         let text = std::str::from_utf8(self.text(max)?).map_err(|_| WireError::NotUtf8 { field: self.field })?;
         self.budget.bytes(text.len())?;
         Ok(text)
     }
 
-    /// An IP address of 0, 4 or 16 bytes, kept as it is.
+    /// Reads an IP address of 0, 4 or 16 bytes without canonicalizing it.
     pub(super) fn address(&mut self) -> Result<WireIp, WireError> {
         let bytes = self.byte_string(MAX_ADDRESS)?;
         WireIp::from_slice(&bytes).ok_or(WireError::BadAddress { field: self.field, len: bytes.len() })

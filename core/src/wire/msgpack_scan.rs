@@ -1,11 +1,11 @@
-//! What a msgpack value is, and where it ends, before anybody looks at what it means.
+//! Finds the type and length of a msgpack value without interpreting it.
 
 use rmp::Marker;
 
 use super::budget::{Budget, MAX_DEPTH};
 use super::error::WireError;
 
-/// One value's head: what it is, and how much follows.
+/// The header of a value: its type, and its length or numeric value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Head {
     Nil,
@@ -20,9 +20,9 @@ pub(super) enum Head {
     Map(u64),
 }
 
-/// Parses the head of the value that starts `bytes`, and how many bytes the head takes.
+/// Parses the header at the start of `bytes`. Returns it with its length, or `None` if more bytes are needed.
 ///
-/// `None` when more bytes are needed. A number belongs to the head; the bytes of a string do not.
+/// A number's value is part of its header, but a string's bytes are not.
 pub(super) fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, WireError> {
     let Some((&first, rest)) = bytes.split_first() else { return Ok(None) };
     let marker = Marker::from_u8(first);
@@ -69,21 +69,21 @@ pub(super) fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, WireError> {
     Ok(Some((head, 1 + width)))
 }
 
-/// Finds where a value ends, without looking at what it means, and without starting over when more bytes arrive.
+/// Incrementally finds the end of a value.
 ///
-/// Each byte of a value is looked at once however it is cut into pieces, so a peer that sends one byte at a time costs
-/// no more than one that sends all at once.
+/// Scanning resumes where it stopped when more input arrives, so a peer that sends one byte at a time costs no more
+/// than one that sends everything at once.
 #[derive(Debug)]
 pub(super) struct Scanner {
     at: usize,
     max: usize,
-    /// How many values are still missing at each level; the first is the value itself.
+    /// The number of values still expected at each nesting level. The starting level holds the value itself.
     open: [u64; MAX_DEPTH + 1],
     level: usize,
 }
 
 impl Scanner {
-    /// For a value of at most `max` bytes that stands `depth` containers deep.
+    /// Creates a scanner for a value of at most `max` bytes that is nested `depth` containers deep.
     pub(super) fn new(max: usize, depth: usize) -> Self {
         let mut open = [0; MAX_DEPTH + 1];
         let level = depth.min(MAX_DEPTH);
@@ -91,17 +91,17 @@ impl Scanner {
         Self { at: 0, max, open, level }
     }
 
-    /// How far it has come.
+    /// Returns the number of bytes scanned.
     pub(super) fn position(&self) -> usize {
         self.at
     }
 
-    /// Looks at `bytes`, which begin with the value and continue what was passed before: the length of the value, or
-    /// `None` when more bytes are needed.
+    /// Returns the length of the value, or `None` if more bytes are needed. `bytes` must start at the value and extend
+    /// the input of earlier calls.
     pub(super) fn scan(&mut self, bytes: &[u8], budget: &mut Budget) -> Result<Option<usize>, WireError> {
         while let Some(missing) = self.open.get_mut(self.level) {
             if *missing == 0 {
-                // Levels above the first value's are zero from the start, so this ends there.
+                // The levels outside the starting level are always zero, so the loop ends after passing them.
                 let Some(outer) = self.level.checked_sub(1) else { break };
                 self.level = outer;
                 continue;
@@ -116,7 +116,7 @@ impl Scanner {
                 Head::Map(count) => (0, Some(count * 2)),
                 Head::Nil | Head::Bool(_) | Head::Uint(_) | Head::Negative | Head::Float => (0, None),
             };
-            // Each inner value takes a byte at least: a count that cannot fit is refused before anything waits for it.
+            // Each inner value takes at least one byte, so an impossible count is rejected without waiting for data.
             let least = (self.at as u64).saturating_add(body as u64).saturating_add(inner.unwrap_or(0));
             if least > self.max as u64 {
                 return Err(WireError::TooLong { field: "value", len: least, max: self.max as u64 });
@@ -127,7 +127,7 @@ impl Scanner {
                 *self.open.get_mut(self.level).ok_or(WireError::TooDeep)? = count;
             }
         }
-        // The last string may reach past what is there.
+        // The last string may extend past the available input.
         Ok((self.at <= bytes.len()).then_some(self.at))
     }
 }

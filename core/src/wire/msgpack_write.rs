@@ -1,4 +1,4 @@
-//! Msgpack that is, byte for byte, what Go peers write. See [`msgpack`](super::msgpack).
+//! A msgpack writer whose output is byte-identical to that of Go peers. See [`msgpack`](super::msgpack).
 
 use rmp::Marker;
 
@@ -15,13 +15,13 @@ impl Writer {
         Self(bytes)
     }
 
-    /// Starts a message behind bytes that are already there.
+    /// Starts a message after existing bytes.
     pub(super) fn after(mut bytes: Vec<u8>, kind: u8) -> Self {
         bytes.push(kind);
         Self(bytes)
     }
 
-    /// The bytes so far.
+    /// Returns the bytes written.
     pub(super) fn into_bytes(self) -> Vec<u8> {
         self.0
     }
@@ -31,18 +31,18 @@ impl Writer {
         self.0.push(Marker::FixMap(fields).to_u8());
     }
 
-    /// The key of the next value. Keys must be written in ASCII order.
+    /// Writes the key of the next value. Keys must be written in ASCII order.
     pub(super) fn key(&mut self, name: &str) -> &mut Self {
         self.text(name)
     }
 
-    /// A string, of any length: never nil.
+    /// Writes a string. An empty one is not encoded as nil.
     pub(super) fn text(&mut self, text: &str) -> &mut Self {
         self.raw(text.as_bytes());
         self
     }
 
-    /// A byte string; an empty one is nil, as a Go slice that was never set.
+    /// Writes a byte string. An empty one is encoded as nil, like an unset Go slice.
     pub(super) fn bytes(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
             self.0.push(Marker::Null.to_u8());
@@ -51,7 +51,7 @@ impl Writer {
         }
     }
 
-    /// A field that is unsigned in Go: the shortest form.
+    /// Writes a Go unsigned integer in its shortest encoding.
     pub(super) fn uint(&mut self, value: u32) {
         match value {
             0..=0x7f => self.0.push(value as u8),
@@ -61,7 +61,7 @@ impl Writer {
         }
     }
 
-    /// A field that is a signed `int` in Go, where it is never negative: above 127 a *signed* 16, 32 or 64 bit form.
+    /// Writes a non-negative Go `int`. Values above 127 use a *signed* 16-, 32- or 64-bit encoding.
     pub(super) fn int(&mut self, value: usize) {
         let value = i64::try_from(value).unwrap_or(i64::MAX);
         if let Ok(small @ 0..=0x7f) = u8::try_from(value) {
@@ -75,12 +75,12 @@ impl Writer {
         }
     }
 
-    /// A truth value.
+    /// Writes a boolean.
     pub(super) fn boolean(&mut self, value: bool) {
         self.0.push(if value { Marker::True } else { Marker::False }.to_u8());
     }
 
-    /// Bytes that are not msgpack.
+    /// Appends bytes without msgpack encoding.
     pub(super) fn append(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
@@ -88,7 +88,7 @@ impl Writer {
     fn raw(&mut self, bytes: &[u8]) {
         match bytes.len() {
             len @ 0..=31 => self.0.push(Marker::FixStr(len as u8).to_u8()),
-            // Never str8: the old msgpack has no such thing.
+            // The old msgpack format has no str8.
             len @ 32..=0xffff => self.number(Marker::Str16, &(len as u16).to_be_bytes()),
             len => self.number(Marker::Str32, &u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes()),
         }

@@ -1,7 +1,7 @@
-//! Packets: what one UDP datagram, or one packet over another transport, carries.
+//! Encoding and decoding of packets, such as UDP datagrams.
 //!
-//! The layers, outermost first, are label, encryption, checksum, compression, compound, message. A decoder accepts each
-//! at most once and only in this order, which is the order in which every Go sender writes them.
+//! The layers, outermost first, are label, encryption, checksum, compression, compound and message. The decoder accepts
+//! each at most once and only in this order, which is the order that every Go sender uses.
 //!
 //! Sources: memberlist v0.6.0, net.go, `rawSendMsgPacket`, `ingestPacket` and `handleCommand`.
 
@@ -24,38 +24,40 @@ use super::label::{self, Label};
 use super::message::Message;
 use super::msgpack_write::Writer;
 
-/// How packets and streams are wrapped: label, encryption, compression.
+/// Label, encryption and compression settings for packets and streams.
 ///
-/// The default is no label, no key and no compression: whatever carries a label is refused, and what is compressed is
-/// read all the same.
+/// The default has no label, no key and no compression. It rejects labeled input and accepts compressed input.
 ///
-/// # From plaintext to encryption, node by node
+/// # Enabling encryption in a running cluster
 ///
-/// A running cluster moves in three rounds over its nodes: first every node gets the key, with both
-/// [`verify_incoming`](Self::verify_incoming) and [`verify_outgoing`](Self::verify_outgoing) off; then
-/// `verify_outgoing` is switched on, node by node; then `verify_incoming`.
+/// Complete each step on all nodes before starting the next:
+///
+/// 1. Install the key, with [`verify_incoming`](Self::verify_incoming) and
+///    [`verify_outgoing`](Self::verify_outgoing) off.
+/// 2. Turn on `verify_outgoing`.
+/// 3. Turn on `verify_incoming`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PacketOptions {
-    /// The label that this node sends, and accepts.
+    /// The label that this node sends and accepts.
     pub label: Label,
-    /// Whether a packet with another label, or without the label, is refused. `false` accepts anything, as the Grafana
-    /// fork of memberlist does when told to skip the check; meant for the time in which a cluster moves to a label.
+    /// Whether to reject packets with a different or missing label. `false` accepts any label, like the option to skip
+    /// the check in Grafana's fork of memberlist. Use it only while a cluster changes its label.
     pub verify_label: bool,
-    /// Labels that are accepted besides [`label`](Self::label): the narrow way to move from one label to another.
-    /// [`Label::NONE`] in this list accepts packets without a label.
+    /// Labels to accept in addition to [`label`](Self::label). This is safer for changing a label than disabling the
+    /// check. Include [`Label::NONE`] to accept unlabeled packets.
     pub accepted_labels: Vec<Label>,
     /// The keys. Empty, the default, means no encryption.
     pub keyring: Keyring,
-    /// Whether a node that has a key refuses what is not encrypted (true).
+    /// Whether a node that has a key rejects plaintext. Default true.
     pub verify_incoming: bool,
-    /// Whether a node that has a key encrypts what it sends (true).
+    /// Whether a node that has a key encrypts outgoing messages. Default true.
     pub verify_outgoing: bool,
-    /// How what is sent is encrypted (version 1).
+    /// The encryption format of outgoing messages. Default version 1.
     pub encryption_version: EncryptionVersion,
-    /// How what is sent is compressed, where that makes it shorter (not at all).
+    /// The compression of outgoing messages, applied only if it makes them shorter. Default none.
     pub compression: Compression,
-    /// Most bytes that a packet may become when it is decompressed (512 KiB, which is plenty for a datagram). Over a
-    /// transport whose packets are larger, as the Grafana databases use one, it must be more than those.
+    /// Maximum decompressed size of a packet, in bytes. The default of 512 KiB is ample for a datagram. On a transport
+    /// with larger packets, such as the TCP transport of Grafana's databases, it must exceed the packet size.
     pub max_unpacked: usize,
 }
 
@@ -76,7 +78,7 @@ impl Default for PacketOptions {
 }
 
 impl PacketOptions {
-    /// Whether a packet or an accepted stream with this label is for us.
+    /// Returns whether a packet or inbound stream with this label is accepted.
     #[must_use]
     pub fn accepts(&self, label: &Label) -> bool {
         self.accepts_bytes(label.as_bytes())
@@ -87,23 +89,22 @@ impl PacketOptions {
         !self.verify_label || ours(&self.label) || self.accepted_labels.iter().any(ours)
     }
 
-    /// The key that outgoing messages are encrypted with, if they are.
+    /// Returns the key for outgoing messages, or `None` if they are sent as plaintext.
     pub(super) fn sealing_key(&self) -> Option<&Key> {
         self.keyring.primary().filter(|_| self.verify_outgoing)
     }
 
-    /// Whether what is not encrypted is refused.
+    /// Returns whether plaintext is rejected.
     pub(super) fn requires_encryption(&self) -> bool {
         self.verify_incoming && !self.keyring.is_empty()
     }
 
-    /// A label that arrived. Our own, which is the usual one, costs no copy.
+    /// Converts a received label, without allocating in the common case that it equals the local one.
     pub(super) fn label_of(&self, label: &[u8]) -> Label {
         if label == self.label.as_bytes() { self.label.clone() } else { Label::received(label) }
     }
 
-    /// Splits off the label header and checks it: the label and how many bytes it took, or `None` when it is not
-    /// complete.
+    /// Parses and checks the label header. Returns the label and the header's length, or `None` if it is incomplete.
     pub(super) fn check_label<'a>(&self, bytes: &'a [u8]) -> Result<Option<(&'a [u8], usize)>, WireError> {
         let Some((label, len)) = label::split(bytes)? else { return Ok(None) };
         if !self.accepts_bytes(label) {
@@ -113,18 +114,18 @@ impl PacketOptions {
     }
 }
 
-/// What a packet said.
+/// A decoded packet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Packet {
-    /// The label that it carried.
+    /// The packet's label.
     pub label: Label,
     /// The messages, in the order in which they were sent.
     pub messages: Vec<Message>,
-    /// Why parts of a compound were refused: they do not spoil the others.
+    /// The errors of rejected compound parts. The other parts are still valid.
     pub refused: Vec<WireError>,
 }
 
-/// Reads a packet.
+/// Decodes a packet.
 ///
 /// ```
 /// use annulus_core::wire::{PacketOptions, decode_packet};
@@ -137,8 +138,8 @@ pub struct Packet {
 ///
 /// # Errors
 ///
-/// Any [`WireError`] of a layer, or of the message when the packet is not a compound: the packet should be dropped and
-/// counted by [`WireError::reason`].
+/// Returns a [`WireError`] if a layer is invalid, or if the only message of a non-compound packet is. The caller should
+/// drop the packet and count it by [`WireError::reason`].
 pub fn decode_packet(bytes: &Bytes, options: &PacketOptions) -> Result<Packet, WireError> {
     let (mut budget, mut trace) = (Budget::packet_of(options.max_unpacked), DecodeTrace::default());
     let Unsealed { label, bytes, doubtful } = unseal(bytes, options, &mut trace)?;
@@ -149,15 +150,16 @@ pub fn decode_packet(bytes: &Bytes, options: &PacketOptions) -> Result<Packet, W
     }
 }
 
-/// What lies inside label and encryption.
+/// A packet with its label and encryption removed.
 pub(super) struct Unsealed {
     pub(super) label: Label,
     pub(super) bytes: Bytes,
-    /// It looked encrypted and no key opened it, and a node that does not verify reads it as plaintext all the same.
+    /// The packet looked encrypted, but no key decrypted it. It is treated as plaintext because `verify_incoming` is
+    /// off.
     pub(super) doubtful: bool,
 }
 
-/// Takes off label and encryption.
+/// Removes the label and the encryption.
 pub(super) fn unseal(bytes: &Bytes, options: &PacketOptions, trace: &mut DecodeTrace) -> Result<Unsealed, WireError> {
     if bytes.is_empty() {
         return Err(WireError::Empty);
@@ -176,7 +178,7 @@ pub(super) fn unseal(bytes: &Bytes, options: &PacketOptions, trace: &mut DecodeT
         return Ok(Unsealed { label: options.label_of(label), bytes: sealed, doubtful: false });
     }
     trace.enter(Stage::Encryption);
-    // The label that came with it, which may be another than ours while a cluster changes its label.
+    // Authenticate the received label, which may differ from the local one while the cluster changes its label.
     match crypt::open(BytesMut::from(&sealed[..]), &options.keyring, label) {
         Ok((plain, opened)) => {
             trace.opened = Some(opened);
@@ -190,7 +192,7 @@ pub(super) fn unseal(bytes: &Bytes, options: &PacketOptions, trace: &mut DecodeT
     }
 }
 
-/// Takes off checksum and compression: what is left is a compound or a message.
+/// Removes the checksum and the compression, leaving a compound or a message.
 pub(super) fn unpack(bytes: Bytes, budget: &mut Budget, trace: &mut DecodeTrace) -> Result<Bytes, WireError> {
     let bytes = crc::strip(bytes, trace)?;
     trace.enter(Stage::Message);
@@ -206,7 +208,7 @@ pub(super) fn unpack(bytes: Bytes, budget: &mut Budget, trace: &mut DecodeTrace)
     Ok(plain)
 }
 
-/// Reads what lies inside label and encryption.
+/// Decodes a packet whose label and encryption have been removed.
 fn decode_plain(bytes: Bytes, budget: &mut Budget, trace: &mut DecodeTrace) -> Result<Packet, WireError> {
     let bytes = unpack(bytes, budget, trace)?;
     if bytes.first() == Some(&kind::COMPOUND) {
@@ -231,14 +233,14 @@ fn decode_compound(bytes: &Bytes, budget: &mut Budget) -> Result<Packet, WireErr
     Ok(packet)
 }
 
-/// Reads a part of a compound.
+/// Decodes one part of a compound.
 pub(super) fn decode_part(bytes: &Bytes, part: Range<usize>, budget: &mut Budget) -> Result<Message, WireError> {
     budget.stopped_at = 0;
     budget.item()?;
     decode_message(bytes, part, budget)
 }
 
-/// Reads the message that stands in this range of the bytes. The budget notes where it stops.
+/// Decodes the message in `bytes[range]`. On failure, `budget` records the offset of the error.
 pub(super) fn decode_message(bytes: &Bytes, range: Range<usize>, budget: &mut Budget) -> Result<Message, WireError> {
     let message = bytes.get(range.clone()).and_then(<[u8]>::split_first);
     let (&kind, body) = message.ok_or(WireError::Empty)?;
@@ -256,14 +258,14 @@ pub(super) fn decode_message(bytes: &Bytes, range: Range<usize>, budget: &mut Bu
         }
         _ => return Err(WireError::UnknownType(kind)),
     };
-    // The type byte stands before the body.
+    // Make the offset include the type byte.
     read.inspect_err(|_| budget.stopped_at += 1)
 }
 
-/// Writes a message: its type byte and its body, as the current Go memberlist writes it.
+/// Encodes a message's type byte and body as the current Go memberlist does.
 ///
-/// Limits are the caller's business: a meta of more than 512 bytes or a name of more than 255 is written, and refused
-/// by the decoder.
+/// The caller must enforce limits. Metadata over 512 bytes or a name over 255 bytes is encoded, but the decoder rejects
+/// it.
 #[must_use]
 pub fn encode_message(message: &Message) -> Bytes {
     match message {
@@ -283,27 +285,26 @@ pub fn encode_message(message: &Message) -> Bytes {
     .into()
 }
 
-/// How many bytes the label, the encryption and the checksum may add to a packet.
+/// Returns the maximum number of bytes that the label, the encryption and the checksum add to a packet.
 ///
-/// What remains of a datagram after this is for the message, or for [`COMPOUND_HEADER`](super::COMPOUND_HEADER) and
-/// [`COMPOUND_PART`](super::COMPOUND_PART) bytes more a part. The checksum is always counted: whether a packet gets one
-/// is decided later than what it carries. (Go does not count it, and its packets can be five bytes too long.)
+/// A compound also needs [`COMPOUND_HEADER`](super::COMPOUND_HEADER) bytes, plus
+/// [`COMPOUND_PART`](super::COMPOUND_PART) per part. The checksum is always included, because a packet is filled before
+/// it is known whether it gets one. Go omits it, so its packets can be five bytes too long.
 #[must_use]
 pub fn packet_overhead(options: &PacketOptions) -> usize {
     let encryption = options.sealing_key().map_or(0, |_| options.encryption_version.overhead());
     options.label.header_len() + encryption + CRC_HEADER
 }
 
-/// Writes encoded messages (see [`encode_message`]) as packets: compressed where that makes them shorter, with a
-/// checksum if `crc`, encrypted if there is a key, and with the label.
+/// Builds packets from encoded messages (see [`encode_message`]). Each packet is compressed if that makes it shorter,
+/// checksummed if `crc` is set, encrypted if there is a key, and labeled.
 ///
-/// One message goes as it is, several as compounds of at most 255 parts; a message of more than 65 535 bytes, which a
-/// compound cannot hold, goes alone. What is in a packet is not limited otherwise: the caller knows its transport, and
-/// chooses parts that fit.
+/// Multiple messages are combined into compounds of at most 255 parts. A message over 65,535 bytes does not fit in a
+/// compound and gets its own packet. Packet size is not otherwise limited, so the caller must choose parts that fit its
+/// transport.
 ///
-/// `nonces` is used when there is a key: each encrypted packet takes twelve bytes of it. It must be a cryptographic
-/// generator that was seeded from the operating system, and no copy of another; a repeated nonce breaks the encryption
-/// of the whole cluster.
+/// Each encrypted packet takes twelve bytes from `nonces`. It must be a cryptographic generator seeded from the
+/// operating system, and not a copy of another: a repeated nonce breaks the encryption of the whole cluster.
 #[must_use]
 pub fn encode_packets(parts: &[Bytes], options: &PacketOptions, crc: bool, nonces: &mut impl CryptoRng) -> Vec<Bytes> {
     let (small, large): (Vec<Bytes>, Vec<Bytes>) =
@@ -319,7 +320,7 @@ pub fn encode_packets(parts: &[Bytes], options: &PacketOptions, crc: bool, nonce
     compounds.chain(large).map(|packet| wrap(packet, options, crc, nonces)).collect()
 }
 
-/// Shorter packets, those of an idle cluster, are not worth the attempt: the layer alone takes some 16 bytes.
+/// Shorter packets, such as those of an idle cluster, are not compressed: the layer itself takes about 16 bytes.
 const COMPRESS_FROM: usize = 128;
 
 /// Adds the layers around the message or compound.

@@ -1,11 +1,11 @@
-//! Streams: one message each way over a connection.
+//! Decoding of streams, which carry one message in each direction of a connection.
 //!
-//! The layers, outermost first, are label (only what the dialer writes), encryption, compression, message. A stream has
-//! no checksum and no compounds. A [`StreamDecoder`] is fed bytes as they arrive, in pieces of any size, and looks at
-//! each of them once (and at what it decrypted and decompressed, once more each).
+//! The layers, outermost first, are label (sent only by the dialer), encryption, compression and message. Streams have
+//! no checksums or compounds. A [`StreamDecoder`] accepts input in chunks of any size and scans each byte once per
+//! layer.
 //!
-//! The encrypted frame is `0a ‖ length (u32, big-endian) ‖ blob` (see [`crypt`]), where these five bytes
-//! and the label are authenticated: the label that the dialer sent, in both directions. What is sent is written by
+//! The encrypted frame is `0a ‖ length (u32, big-endian) ‖ blob` (see [`crypt`]). Its five header bytes and the
+//! dialer's label are authenticated in both directions. Streams are encoded by
 //! [`encode_request`](super::encode_request) and [`encode_reply`](super::encode_reply).
 //!
 //! Sources: memberlist v0.6.0, net.go, `readStream`, `decryptRemoteState`, `readRemoteState` and `readUserMsg`.
@@ -25,7 +25,8 @@ pub use super::stream_layer::MAX_ENCRYPTED;
 use super::stream_layer::StreamLayer;
 use super::stream_out::frame_aad;
 
-/// Most members in one push/pull. (memberlist: a million; its largest known cluster has some ten thousand.)
+/// Maximum number of members in a push/pull. memberlist allows a million, but its largest known cluster has on the
+/// order of ten thousand.
 pub const MAX_PUSH_NODES: usize = 65_536;
 /// Longest user state of a push/pull, in bytes.
 ///
@@ -35,19 +36,19 @@ pub const MAX_USER_STATE: usize = 20 << 20;
 ///
 /// Source: memberlist 1b4c746, net.go, `maxUserMsgBytes`.
 pub const MAX_USER_MESSAGE: usize = 20 << 20;
-/// Most bytes of one direction of a stream.
+/// Maximum length of one direction of a stream, in bytes.
 pub const MAX_STREAM: usize = 64 << 20;
 
-/// Who opened the connection whose bytes are decoded.
+/// Which side opened the connection being decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamSide {
-    /// The peer did: its bytes begin with its label, which is checked.
+    /// The peer opened it. The input starts with the peer's label, which is checked.
     Accepted,
-    /// We did: the peer's answer carries no label.
+    /// This node opened it. The peer's response has no label.
     Dialed,
 }
 
-/// What the decoder waits for.
+/// The next item that the decoder expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Label,
@@ -67,26 +68,26 @@ enum Phase {
     Done,
 }
 
-/// Which layers of the stream have been taken off, and so what may still come.
+/// The layers removed so far, which determine the layers that may still follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Depth {
-    /// None: these are the bytes that arrive.
+    /// None: the decoder reads raw input.
     Arriving,
-    /// It was encrypted: all of the rest is there.
+    /// The input was decrypted, so the rest of the message is already buffered.
     Decrypted,
-    /// It was compressed: all of the rest is there.
+    /// The input was decompressed, so the rest of the message is already buffered.
     Decompressed,
 }
 
-/// What an object was.
+/// The result of decoding a msgpack object.
 enum Step {
-    /// All of the message.
+    /// A complete message.
     Message(StreamMessage),
-    /// Its header; the rest is still to come.
+    /// A header. Decoding continues with this phase.
     Wait(Phase),
 }
 
-/// Decodes the one message that a peer sends on a stream, while it arrives.
+/// Incrementally decodes the single message that a peer sends on a stream.
 ///
 /// ```
 /// use annulus_core::wire::message::StreamMessage;
@@ -111,13 +112,13 @@ pub struct StreamDecoder {
     decompressed: usize,
     push_pull: PushPull,
     refused: Vec<WireError>,
-    /// Where in the message the first refused member is wrong.
+    /// The offset in the message of the first rejected member's error.
     refused_at: usize,
     failed: Option<WireError>,
 }
 
 impl StreamDecoder {
-    /// A decoder for the bytes that the peer sends on one connection.
+    /// Creates a decoder for the input from one connection.
     #[must_use]
     pub fn new(options: &PacketOptions, side: StreamSide) -> Self {
         Self {
@@ -138,11 +139,11 @@ impl StreamDecoder {
         }
     }
 
-    /// Appends bytes that arrived. Bytes after the end of the message are ignored.
+    /// Appends received bytes. Bytes after the end of the message are ignored.
     ///
     /// # Errors
     ///
-    /// [`WireError::TooLong`] above [`MAX_STREAM`] bytes, and whatever [`poll`](Self::poll) found before.
+    /// Returns [`WireError::TooLong`] above [`MAX_STREAM`] bytes, or any earlier error from [`poll`](Self::poll).
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), WireError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -155,19 +156,18 @@ impl StreamDecoder {
             let error = WireError::TooLong { field: "stream", len: self.received as u64, max: MAX_STREAM as u64 };
             return Err(self.fail(error));
         }
-        // What follows an encrypted or compressed message is none of it.
+        // Input after an encrypted or compressed frame is not part of the message.
         if self.depth == Depth::Arriving {
             self.layer.buffer.extend_from_slice(bytes);
         }
         Ok(())
     }
 
-    /// Decodes as far as the bytes go: the message once it is complete, and `None` while it is not (and again after it
-    /// has been taken).
+    /// Decodes the buffered input. Returns the message once, when it is complete, and `None` before and after that.
     ///
     /// # Errors
     ///
-    /// The first [`WireError`], now and at every later call: nothing more can be read from this stream.
+    /// Every [`WireError`] is final, and later calls return it again.
     pub fn poll(&mut self) -> Result<Option<StreamMessage>, WireError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -178,7 +178,7 @@ impl StreamDecoder {
                 self.layer.buffer = BytesMut::new();
                 Ok(Some(message))
             }
-            // All of it is there, and it is not enough.
+            // The decrypted or decompressed data is complete, but the message in it is not.
             Ok(None) if self.depth > Depth::Arriving && self.phase != Phase::Done => {
                 self.layer.trace.offset = self.layer.arrived();
                 Err(self.fail(WireError::Truncated))
@@ -188,38 +188,38 @@ impl StreamDecoder {
         }
     }
 
-    /// The label of the stream: on an accepted stream the one that its dialer sent, once the message is there. The
-    /// answer goes back under it; see [`encode_reply`](super::encode_reply).
+    /// Returns the label of the stream. On an accepted stream this is the dialer's label, once its header has been
+    /// decoded. Pass it to [`encode_reply`](super::encode_reply).
     #[must_use]
     pub fn label(&self) -> &Label {
         &self.label
     }
 
-    /// Whether this is a stream of our own cluster: its label came, and is accepted. Always so where we dialed.
+    /// Returns whether the stream's label has been received and accepted. Always `true` for a dialed stream.
     #[must_use]
     pub fn is_admitted(&self) -> bool {
         self.phase != Phase::Label
     }
 
-    /// How many bytes compressed data has become: what the message takes beyond the bytes that were fed.
+    /// Returns the size of the decompressed data, which the message occupies in addition to the bytes fed.
     #[must_use]
     pub fn decompressed(&self) -> usize {
         self.decompressed
     }
 
-    /// Why members of a push/pull were left out of the message. A member that another node accepted and we do not (a
-    /// name that is not UTF-8, a meta that is too long) does not spoil the exchange.
+    /// Returns the errors of push/pull members that were skipped. An entry that another node accepted but this one
+    /// rejects, such as a non-UTF-8 name or oversized metadata, does not fail the exchange.
     #[must_use]
     pub fn refused(&self) -> &[WireError] {
         &self.refused
     }
 
-    /// Says that the peer closed its side.
+    /// Ends decoding. Call this when the peer has closed its side.
     ///
     /// # Errors
     ///
-    /// [`WireError::Truncated`] when the stream ended inside a message; a stream that ends before its first byte is no
-    /// error. Also whatever [`poll`](Self::poll) found before.
+    /// Returns [`WireError::Truncated`] if the stream ended inside a message, or any earlier error from
+    /// [`poll`](Self::poll). A stream that ends before its first byte is not an error.
     pub fn finish(self) -> Result<(), WireError> {
         match self.failed {
             Some(error) => Err(error),
@@ -228,14 +228,14 @@ impl StreamDecoder {
         }
     }
 
-    /// Which layers there were, and where the decoder stopped.
+    /// Returns the decoded layers and the position where the decoder stopped.
     pub(super) fn trace(&self) -> DecodeTrace {
         let trace = self.layer.trace;
         let offset = if self.failed.is_some() { trace.offset } else { self.layer.arrived() };
         DecodeTrace { offset, ..trace }
     }
 
-    /// Where in the message the first of the [`refused`](Self::refused) members is wrong.
+    /// Returns the offset in the message of the first error in [`refused`](Self::refused).
     pub(super) fn refused_at(&self) -> usize {
         self.refused_at
     }
@@ -297,7 +297,7 @@ impl StreamDecoder {
         }
     }
 
-    /// What follows this type byte.
+    /// Returns the phase that follows the type byte `kind`.
     fn after_kind(&mut self, kind: u8) -> Result<Phase, WireError> {
         let plain = self.depth == Depth::Arriving;
         match kind {
@@ -308,7 +308,7 @@ impl StreamDecoder {
                 return Err(WireError::NotEncrypted);
             }
             kind::COMPRESS if self.depth < Depth::Decompressed => {
-                // As long as what may arrive; it grows only while it does.
+                // The compressed object may be as long as the stream. The buffer grows only as data arrives.
                 self.layer.expect_object(MAX_STREAM);
             }
             kind::PING | kind::ACK | kind::PUSH_PULL | kind::USER | kind::ERROR => {}
@@ -327,11 +327,11 @@ impl StreamDecoder {
         Ok(Phase::Object(kind))
     }
 
-    /// Takes off the encryption.
+    /// Removes the encryption layer.
     fn decrypt(&mut self, blob: BytesMut, len: u32) -> Result<(), WireError> {
         let opened = crypt::open(blob, &self.options.keyring, &frame_aad(len, &self.label));
         let (plain, opened) = opened.map_err(|error| match error {
-            // It says that it is encrypted.
+            // The frame's type byte already marked it as encrypted.
             WireError::NotEncrypted | WireError::Empty => WireError::NotDecrypted,
             other => other,
         })?;
@@ -341,7 +341,7 @@ impl StreamDecoder {
         Ok(())
     }
 
-    /// Takes off the compression.
+    /// Removes the compression layer.
     fn decompress(&mut self, object: &[u8]) -> Result<Step, WireError> {
         let (plain, unpacked) = compress::decode(object, compress::MAX_STREAM, &mut self.layer.budget)?;
         self.layer.trace.unpacked = Some(unpacked);

@@ -1,6 +1,6 @@
-//! The layer of a stream that is being read: pieces are taken off its front, each once all of it has arrived.
+//! The buffer of the stream layer being decoded. Items are removed from its front once they are complete.
 //!
-//! It knows how far it has come, so that an error can be shown at its byte.
+//! It tracks its position, so that errors can report a byte offset.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -12,21 +12,21 @@ use super::error::WireError;
 use super::kind;
 use super::msgpack_scan::Scanner;
 
-/// Longest encrypted blob, in bytes: 20 MiB of message, as in memberlist, and what encryption adds.
+/// Maximum length of an encrypted blob, in bytes: a 20 MiB message, as in memberlist, plus the encryption overhead.
 pub const MAX_ENCRYPTED: usize = (20 << 20) + EncryptionVersion::V0.overhead();
 
-/// Longest msgpack object of a message: the longest error text, and room for the rest.
+/// Maximum length of a message's msgpack object: the longest error text plus space for the other fields.
 const MAX_OBJECT: usize = MAX_TEXT + (2 << 10);
 
-/// The bytes of one layer that have arrived and were not taken yet.
+/// The received but unconsumed bytes of one layer.
 #[derive(Debug)]
 pub(super) struct StreamLayer {
     pub(super) buffer: BytesMut,
-    /// How many bytes of this layer have been taken.
+    /// The number of bytes consumed from this layer.
     taken: usize,
-    /// Looks for the end of the next msgpack object, and at each byte once.
+    /// Finds the end of the next msgpack object.
     scanner: Scanner,
-    /// What all layers together may cost.
+    /// The budget shared by all layers.
     pub(super) budget: Budget,
     pub(super) trace: DecodeTrace,
 }
@@ -42,17 +42,17 @@ impl StreamLayer {
         }
     }
 
-    /// Goes on with what was in this layer.
+    /// Continues with the contents of the current layer.
     pub(super) fn open(&mut self, inner: BytesMut) {
         (self.buffer, self.taken) = (inner, 0);
     }
 
-    /// How many bytes of this layer have arrived so far.
+    /// Returns the number of bytes of this layer received so far.
     pub(super) fn arrived(&self) -> usize {
         self.taken + self.buffer.len()
     }
 
-    /// The type byte, with which every layer but the label begins.
+    /// Consumes the type byte, which starts every layer after the label.
     pub(super) fn take_kind(&mut self) -> Option<u8> {
         let kind = *self.buffer.first()?;
         self.trace.enter(match kind {
@@ -65,7 +65,7 @@ impl StreamLayer {
         Some(kind)
     }
 
-    /// The length of an encrypted blob.
+    /// Consumes the length of an encrypted blob.
     pub(super) fn take_frame_length(&mut self) -> Result<Option<u32>, WireError> {
         let Ok(len) = self.buffer.try_get_u32() else { return Ok(None) };
         self.trace.offset = self.taken;
@@ -76,7 +76,7 @@ impl StreamLayer {
         Ok(Some(len))
     }
 
-    /// An encrypted blob of this length. Should it not be decrypted, that is an error at its first byte.
+    /// Consumes an encrypted blob of `len` bytes. A decryption error is reported at its first byte.
     pub(super) fn take_frame(&mut self, len: usize) -> Option<BytesMut> {
         if len > self.buffer.len() {
             return None;
@@ -85,7 +85,7 @@ impl StreamLayer {
         Some(self.buffer.split_to(len))
     }
 
-    /// So many bytes.
+    /// Consumes `len` bytes.
     pub(super) fn take(&mut self, len: usize) -> Option<Bytes> {
         if len > self.buffer.len() {
             return None;
@@ -94,12 +94,12 @@ impl StreamLayer {
         Some(self.buffer.split_to(len).freeze())
     }
 
-    /// The next msgpack object may have this many bytes, instead of as many as one in a message.
+    /// Sets the size limit for the next msgpack object to `max` instead of `MAX_OBJECT`.
     pub(super) fn expect_object(&mut self, max: usize) {
         self.scanner = Scanner::new(max, 0);
     }
 
-    /// The next msgpack object.
+    /// Consumes the next msgpack object.
     pub(super) fn take_object(&mut self) -> Result<Option<Bytes>, WireError> {
         let scanned = self.scanner.scan(&self.buffer, &mut self.budget);
         let scanned = scanned.map_err(|error| self.trace.stop(self.taken + self.scanner.position(), error))?;
@@ -108,7 +108,7 @@ impl StreamLayer {
         Ok(self.take(len))
     }
 
-    /// Notes where in an object that was taken just now something is wrong.
+    /// Records the position of an error in the object that was just consumed.
     pub(super) fn stopped(&mut self, object: &[u8], error: WireError) -> WireError {
         self.trace.stop(self.taken - object.len() + self.budget.stopped_at, error)
     }

@@ -1,4 +1,4 @@
-//! Streams, the sending side: what a dialer says, and what it is answered.
+//! Encoding of stream requests and responses.
 //!
 //! Source: memberlist v0.7.0, net.go, `rawSendMsgStream` and `encryptLocalState`.
 
@@ -17,7 +17,7 @@ use super::packet::PacketOptions;
 /// The type byte and the length in front of an encrypted blob.
 const FRAME_HEADER: usize = 5;
 
-/// What is authenticated with an encrypted blob of `len` bytes.
+/// Returns the additional authenticated data for an encrypted blob of `len` bytes.
 pub(super) fn frame_aad(len: u32, label: &Label) -> Vec<u8> {
     let mut aad = Vec::with_capacity(FRAME_HEADER + label.as_bytes().len());
     aad.put_u8(kind::ENCRYPT);
@@ -26,11 +26,11 @@ pub(super) fn frame_aad(len: u32, label: &Label) -> Vec<u8> {
     aad
 }
 
-/// Writes what a dialer says on the stream that it opened: its label, then the message, compressed where that makes it
-/// shorter, and encrypted if there is a key.
+/// Encodes a stream request: the label, then the message. The message is compressed if that makes it shorter, and
+/// encrypted if there is a key.
 ///
-/// Limits are the caller's business: more than [`MAX_PUSH_NODES`](super::stream::MAX_PUSH_NODES) members or
-/// [`MAX_USER_STATE`](super::stream::MAX_USER_STATE) bytes are written, and refused by the decoder. For `nonces` see
+/// The caller must enforce limits. More than [`MAX_PUSH_NODES`](super::stream::MAX_PUSH_NODES) members or
+/// [`MAX_USER_STATE`](super::stream::MAX_USER_STATE) bytes are encoded, but the decoder rejects them. For `nonces`, see
 /// [`encode_packets`](super::encode_packets).
 #[must_use]
 pub fn encode_request(message: &StreamMessage, options: &PacketOptions, nonces: &mut impl CryptoRng) -> Bytes {
@@ -39,10 +39,10 @@ pub fn encode_request(message: &StreamMessage, options: &PacketOptions, nonces: 
     wrap(out, message, options, &options.label, nonces)
 }
 
-/// Writes the answer to what came on a stream with this label ([`StreamDecoder::label`](super::StreamDecoder::label)).
-/// An answer has no label header; where it is encrypted, the dialer's label is authenticated.
+/// Encodes the response to a request that had this `label` (see [`StreamDecoder::label`](super::StreamDecoder::label)).
+/// A response has no label header, but an encrypted one authenticates the dialer's label.
 ///
-/// Otherwise as [`encode_request`].
+/// Otherwise the same as [`encode_request`].
 #[must_use]
 pub fn encode_reply(
     message: &StreamMessage,
@@ -53,7 +53,7 @@ pub fn encode_reply(
     wrap(Vec::new(), message, options, label, nonces)
 }
 
-/// Appends the message in its layers.
+/// Appends the message, compressed and encrypted as configured.
 fn wrap(
     mut out: Vec<u8>,
     message: &StreamMessage,

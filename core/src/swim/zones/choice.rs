@@ -1,4 +1,4 @@
-//! Who is chosen for an errand, by what is known of zones.
+//! Zone-aware selection of targets.
 
 use std::sync::Arc;
 
@@ -12,9 +12,10 @@ use crate::swim::shared::Shared;
 use crate::wire::message::{MemberState, NodeName};
 
 impl Shared {
-    /// Up to `count` different random members for an errand, of those that are wanted; never this node. Where zones
-    /// count, a bridge gets somebody of another zone and the rest of its own; if it is to be one only, every other
-    /// time.
+    /// Returns up to `count` distinct random peers that are eligible for `errand` and satisfy `wanted`.
+    ///
+    /// With zone-aware routing, a bridge picks one target in another zone and the rest in its own. If `count` is 1, it
+    /// alternates between the two.
     pub(in crate::swim) fn choose(
         &mut self,
         errand: Errand,
@@ -45,7 +46,7 @@ impl Shared {
         let is_alone = inside.is_empty();
         chosen.extend(inside);
         if is_alone && crossing.is_bridge {
-            // There is nobody else in its zone, so it tells as many outside.
+            // A bridge that is alone in its zone picks all of its targets in other zones.
             let rest = |member: &Member| wanted(member) && chosen.iter().all(|one| one.name != member.name);
             let more = some_of(&crossing.far.concat(), count - chosen.len(), members, rng, &rest);
             chosen.extend(more);
@@ -53,9 +54,10 @@ impl Shared {
         chosen
     }
 
-    /// Whom to tell what only members of ours know, besides those who are told anyway: there may be none of ours among
-    /// them, or none in another zone although all bridges of ours are here. Few of ours among many others would hardly
-    /// ever be drawn.
+    /// Returns extra gossip targets for Annulus-only value types.
+    ///
+    /// The regular targets, `told`, may include no Annulus member in the local zone or none in another zone. A few
+    /// Annulus members in a large dskit cluster would rarely be picked at random.
     pub(in crate::swim) fn missing_ours(
         &mut self,
         told: &[Arc<Member>],
@@ -71,8 +73,8 @@ impl Shared {
         more
     }
 
-    /// Who is asked to ping a member that does not answer us. From a third zone the way is twice as far, so at most one
-    /// is from there: it may be the way between our zone and that one that is broken.
+    /// Picks the helpers for an indirect ping. The path through a third zone is twice as long, so at most one helper is
+    /// in a third zone. That one helps if the link between the local zone and the target's is broken.
     pub(in crate::swim) fn helpers(&mut self, target: &Member) -> Vec<Arc<Member>> {
         let Self { config, local, members, zones, effects, .. } = self;
         let (count, rng) = (config.indirect_checks, &mut effects.rng);
@@ -91,12 +93,12 @@ impl Shared {
         helpers
     }
 
-    /// Whether this node is a bridge, as others know it.
+    /// Returns whether this node currently announces itself as a bridge.
     pub(in crate::swim) fn is_bridge(&self) -> bool {
         self.zones.home.is_some() && Place::of(&self.local.meta).is_some_and(|place| place.role == NodeRole::Bridge)
     }
 
-    /// A member answered a probe in this way: it shows a bridge whether it is one.
+    /// Records the path of a successful probe, so that a bridge can detect that it is cut off from other zones.
     pub(in crate::swim) fn answered_by(&mut self, name: &NodeName, way: ProbeWay) {
         let is_bridge = self.zones.home.as_ref().is_some_and(|home| home.role == NodeRole::Bridge);
         if !is_bridge || !self.members.get(name).is_some_and(|member| self.zones.are_apart(member)) {
