@@ -1,22 +1,21 @@
-//! Which entries of other nodes a ring takes over: bounded clock skew, no entry without a date, nobody who was removed.
+//! Admission rules for ring entries received from other nodes.
 //!
-//! A ring is ordered by the clocks of its instances, so a wrong clock does lasting harm: an entry from next year counts
-//! as healthy for a year, and a removed instance that somebody still remembers comes back. Four rules keep that out,
-//! where values of others come in (see [`crate::kv::admission`]); what this node writes itself, and what it mirrors
-//! from another store, is not touched.
+//! Ring entries are ordered by their writers' clocks, so a wrong clock does lasting harm. An entry timestamped next
+//! year appears healthy for a year, and a removed instance can return from a peer with stale state. Four rules prevent
+//! this (see [`crate::kv::admission`]). They do not apply to local writes or to values mirrored from another store.
 //!
-//! - **No date.** Nobody writes a heartbeat at or before 1970. Such entries are damage, and no clock can outdate them.
-//! - **Future.** A heartbeat more than [`RingRules::max_clock_skew`] ahead is refused. So is a tombstone, except one
-//!   that removes an entry with such a date: a removal must win, whatever the clocks say.
-//! - **Removed.** An instance whose tombstone this node has kept for its time and forgotten comes back with a newer
-//!   entry only. An older one is the memory of a node that was cut off, and that node is told of the removal again. So
-//!   a partition may outlast the tombstones.
-//! - **Stale.** Where long-dead instances are forgotten by time ([`RingRules::stale_after`]), an unknown instance
-//!   that is dead for longer is not added: everybody has forgotten it. In other rings the dead keep their tokens until
-//!   somebody removes them, so there a node that has just started must add them, however old.
+//! - **No timestamp.** A heartbeat at or before the Unix epoch indicates corruption and is refused.
+//! - **Future.** An entry more than [`RingRules::max_clock_skew`] in the future is refused. The exception is a
+//!   tombstone that removes an entry with such a timestamp, because a removal must win regardless of clocks.
+//! - **Removed.** After a tombstone expires, its instance can return only with a newer entry. An older entry comes from
+//!   a node that was cut off, and the removal is gossiped again. A network partition can therefore outlast the
+//!   tombstones.
+//! - **Stale.** In rings that remove long-dead instances ([`RingRules::stale_after`]), an unknown instance that has
+//!   been dead for longer is refused. In other rings, dead instances keep their tokens until they are removed, so a
+//!   newly started node must accept them at any age.
 //!
-//! One clock judges here, and it may be the one that is wrong. If most instances look as if they were in the future, or
-//! long dead, it is: then both rules about age let everything pass, and it is reported instead.
+//! These checks use the local clock, which may itself be wrong. If most instances appear to be in the future or long
+//! dead, the corresponding rule accepts them and the local clock is reported instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,16 +26,16 @@ use super::rules::RingRules;
 use crate::clock::Now;
 use crate::kv::admission::Refused;
 
-/// What is left of a ring that was not admitted as it came.
+/// The result of filtering a ring that had at least one suspect entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AdmittedRing {
     /// The entries to join.
     pub admitted: Desc,
-    /// How many were not admitted, or only just, and why.
+    /// The number of entries refused, or accepted only because the local clock seems wrong, by reason.
     pub refused: Refused,
-    /// The first of those that were refused for being dated ahead.
+    /// The first few ids refused for a timestamp in the future.
     pub ahead: Vec<Arc<str>>,
-    /// The tombstones of those that were removed here, for whoever does not know.
+    /// Tombstones to gossip again, for peers that missed the removal.
     pub removed: Desc,
 }
 
@@ -48,19 +47,19 @@ enum Reason {
     Stale,
 }
 
-/// So many of those that are dated ahead are named.
+/// Maximum number of ids listed in [`AdmittedRing::ahead`].
 const MOST_NAMED: usize = 8;
 
-/// Fewer entries than this do not show whose clock is wrong.
+/// Minimum number of entries needed to conclude that the local clock is wrong.
 const QUORUM: usize = 3;
 
-/// By which dates the entries of a ring are judged at one moment, in Unix seconds.
+/// The timestamp bounds for admission at one moment, in Unix seconds.
 struct Dates {
-    /// How far clocks may differ.
+    /// The allowed clock skew.
     skew: i64,
-    /// Later ones are from the future.
+    /// Later timestamps are in the future.
     latest: i64,
-    /// Earlier ones are of instances that everybody has forgotten.
+    /// Earlier timestamps belong to instances that every node has removed.
     oldest: Option<i64>,
 }
 
@@ -80,8 +79,8 @@ impl Dates {
         self.oldest.is_some_and(|oldest| timestamp < oldest)
     }
 
-    /// What is against an entry, given our own one and the tombstone that was forgotten. Ours is only looked for where
-    /// it matters, which is nearly never.
+    /// Returns the reason to refuse an entry, given the local entry and any expired tombstone. The local entry is
+    /// looked up lazily because it is rarely needed.
     fn against<'a>(
         &self,
         entry: &Instance,
@@ -107,8 +106,8 @@ impl Dates {
     }
 }
 
-/// Judges the entries that another node sent, given what is `known` here and which tombstones were `forgotten`. `None`:
-/// there is nothing against any of them.
+/// Filters the entries that a peer sent, given the `known` local ring and the `forgotten` (expired) tombstones. Returns
+/// `None` if all entries pass.
 #[must_use]
 pub fn admit(
     incoming: &Desc,
@@ -133,8 +132,8 @@ pub fn admit(
     let mostly = |reason: Reason, quorum: usize, odd: &dyn Fn(i64) -> bool| {
         against.values().any(|found| *found == reason) && most_are(incoming, known, quorum, odd)
     };
-    // As everywhere where dates ahead are judged: of two, both (`ahead::Horizon`). Or a node that comes back to two
-    // others whose dates are ahead, since all clocks were, would make a ring of its own.
+    // Two entries are enough if both are in the future, as in `ahead::Horizon`. Otherwise, after all clocks were ahead,
+    // a node that rejoins two peers with future timestamps would form its own ring.
     let all_ahead = mostly(Reason::Future, 2, &|timestamp| dates.is_ahead(timestamp));
     let all_stale = mostly(Reason::Stale, QUORUM, &|timestamp| dates.is_stale(timestamp));
     let mut out = AdmittedRing::default();
@@ -158,7 +157,7 @@ pub fn admit(
 }
 
 impl AdmittedRing {
-    /// Counts an entry that is not taken.
+    /// Counts a refused entry.
     fn refuse(&mut self, id: &Arc<str>, reason: Reason) {
         match reason {
             Reason::Undated => self.refused.undated += 1,
@@ -174,7 +173,7 @@ impl AdmittedRing {
     }
 }
 
-/// Whether the dates of most instances, those here and those that came, are odd.
+/// Returns `true` if `odd` holds for the timestamps of most instances, local and incoming combined.
 fn most_are(incoming: &Desc, known: Option<&Desc>, quorum: usize, odd: &dyn Fn(i64) -> bool) -> bool {
     let here = known.into_iter().flat_map(Desc::live).filter(|(id, _)| !incoming.instances.contains_key(id));
     let (mut all, mut odd_ones) = (0_usize, 0_usize);

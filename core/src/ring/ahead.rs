@@ -1,43 +1,42 @@
-//! Entries that are dated further ahead than clocks may differ: what they count for, and how they are got rid of.
+//! Handling of entries whose timestamp is further in the future than the allowed clock skew.
 //!
-//! The date of an entry is a heartbeat, and the newer one wins a join. So one clock that is a year ahead, for a minute,
-//! would leave an entry that counts as alive for a year and that its owner cannot replace, in whatever store. Therefore
-//! such a date is no sign of life ([`super::snapshot`]), is not taken over from one store into another, and yields:
-//! before what is written meets what is stored, the entries that are dated ahead are taken out of the one where they
-//! come in, and out of the other where somebody with a right clock has a newer one to say. The join that follows knows
-//! nothing of clocks.
+//! The entry with the newer heartbeat wins a join. A clock that is briefly a year ahead would leave an entry that
+//! appears alive for a year and that its owner cannot replace in any store. Such a timestamp therefore does not count
+//! as a sign of life ([`super::snapshot`]) and is not copied between stores. Before a join, future entries are removed
+//! from the update, and also from the stored ring if the update has a valid replacement. The join itself does not
+//! depend on clocks.
 //!
-//! One clock judges here, and it may be the one that is wrong: when most entries of a ring are dated ahead, it is, and
-//! none is judged by it.
+//! These checks use the local clock, which may itself be wrong. They are skipped if most entries of a ring appear to be
+//! in the future.
 
 use super::desc::{Desc, Instance};
 use crate::clock::Now;
 use crate::kv::{Joined, Value, ValueError};
 use std::time::Duration;
 
-/// How far ahead of the clock a heartbeat may be dated, as in Cortex: more than clocks that are set at all differ by,
-/// and short enough that an entry from the future is soon a matter of the past.
+/// How far in the future a heartbeat may be, as in Cortex. This exceeds the skew of any clock that has been set, and is
+/// short enough that a future timestamp soon passes.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(30 * 60);
 
-/// Which dates lie ahead, for one ring at one moment.
+/// Decides which timestamps count as in the future, for one ring at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Horizon {
     latest: i64,
     own_clock: bool,
 }
 
-/// The latest date that does not lie ahead of the clock.
+/// Returns the latest acceptable timestamp.
 pub(super) fn latest(clock: i64, skew: Duration) -> i64 {
     clock.saturating_add(i64::try_from(skew.as_secs()).unwrap_or(i64::MAX))
 }
 
 impl Horizon {
-    /// Of the ring that these entries make up. `clock`: Unix time in seconds.
+    /// Computes the horizon for a ring with these entries. `clock` is in Unix seconds.
     pub(crate) fn of<'a>(entries: impl Iterator<Item = &'a Instance>, clock: i64, skew: Duration) -> Self {
         Self::of_dates(entries.filter(|entry| !entry.state.is_left()).map(|entry| entry.timestamp), clock, skew)
     }
 
-    /// The same of the dates of instances that are in the ring.
+    /// Computes the horizon from the timestamps of a ring's live instances.
     pub(crate) fn of_dates(dates: impl Iterator<Item = i64>, clock: i64, skew: Duration) -> Self {
         let latest = latest(clock, skew);
         let (mut all, mut ahead) = (0_usize, 0_usize);
@@ -45,16 +44,16 @@ impl Horizon {
             all += 1;
             ahead += usize::from(date > latest);
         }
-        // Of two, both.
+        // In a ring of two, both entries must be in the future.
         Self { latest, own_clock: ahead >= 2 && ahead * 2 > all }
     }
 
-    /// Whether this date is no sign of life.
+    /// Returns `true` if the timestamp is too far in the future to count as a sign of life.
     pub(crate) const fn is_ahead(self, timestamp: i64) -> bool {
         !self.own_clock && timestamp > self.latest
     }
 
-    /// Whether most entries are dated ahead, so that it is our clock that seems to be wrong.
+    /// Returns `true` if most entries are in the future, which suggests that the local clock is wrong.
     pub(crate) const fn own_clock(self) -> bool {
         self.own_clock
     }
@@ -66,10 +65,10 @@ impl Horizon {
     }
 }
 
-/// `update` without the entries that are dated ahead, if there are any. The removal of an entry with such a date stays:
-/// it has to be dated after what it removes.
+/// Returns `update` without its future entries, or `None` if it has none. Keeps a tombstone that removes a future
+/// entry, because a tombstone must be later than the entry it removes.
 pub fn credible(update: &Desc, stored: Option<&Desc>, clock: i64, skew: Duration) -> Option<Desc> {
-    // Nearly always so, and then the rest of the ring need not be looked at.
+    // The common case, which needs no scan of the stored ring.
     let latest = latest(clock, skew);
     if update.instances.values().all(|entry| entry.timestamp <= latest) {
         return None;
@@ -88,11 +87,11 @@ pub fn credible(update: &Desc, stored: Option<&Desc>, clock: i64, skew: Duration
     Some(kept)
 }
 
-/// `stored` without the entries that are dated ahead and that `update` has another date for, if there are any. A
-/// removal gives way only to somebody who is alive: to a heartbeat of these minutes.
+/// Returns `stored` without the future entries that `update` has a valid replacement for, or `None` if there are none.
+/// A future tombstone is replaced only by a recent heartbeat.
 pub fn yielding(stored: &Desc, update: &Desc, clock: i64, skew: Duration) -> Option<Desc> {
     let latest = latest(clock, skew);
-    // An entry that both have has no other date.
+    // Entries shared by both rings cannot replace each other, so check only the rest.
     if stored.instances.news_of(&update.instances).all(|(_, old, _)| old.is_none_or(|old| old.timestamp <= latest)) {
         return None;
     }
@@ -113,11 +112,11 @@ pub fn yielding(stored: &Desc, update: &Desc, clock: i64, skew: Duration) -> Opt
     Some(kept)
 }
 
-/// Joins two values of a key, rings or not: what is known of one store with what another one shows. Entries dated ahead
-/// yield.
+/// Joins two values of a key from different stores. For rings, valid entries replace stored entries that are in the
+/// future.
 ///
 /// # Errors
-/// [`ValueError`] when the two are of different types, or their type panicked.
+/// Returns [`ValueError`] if the values have different types or the type's code panicked.
 pub fn join(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
     let rings = stored.downcast_ref::<Desc>().zip(update.downcast_ref::<Desc>());
     match rings.and_then(|(stored, update)| yielding(stored, update, now.unix_secs(), MAX_CLOCK_SKEW)) {
@@ -126,7 +125,7 @@ pub fn join(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueErr
     }
 }
 
-/// What has to be joined by [`join`] into `base` to obtain `new`.
+/// Returns the value that [`join`] must merge into `base` to obtain `new`.
 ///
 /// # Errors
 /// As [`join`].
@@ -138,13 +137,13 @@ pub fn delta(new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value
     }
 }
 
-/// A value without its entries dated ahead; `None` when it has none, or is no ring.
+/// Returns a ring without its future entries, or `None` if it has none or the value is not a ring.
 pub(crate) fn stripped(value: &Value, now: Now) -> Option<Value> {
     let ring = value.downcast_ref::<Desc>();
     ring.and_then(|ring| credible(ring, None, now.unix_secs(), MAX_CLOCK_SKEW)).map(Value::new)
 }
 
-/// A value without entries dated ahead; itself when it has none, or is no ring.
+/// Like [`stripped`], but returns the value itself if there is nothing to remove.
 pub(crate) fn without(value: &Value, now: Now) -> Value {
     stripped(value, now).unwrap_or_else(|| value.clone())
 }
@@ -175,7 +174,7 @@ mod tests {
         assert_eq!(kept(credible(&stored, None, NOW, MAX_CLOCK_SKEW)), Some(vec!["b".into(), "c".into()]));
         let beat = ring([("a", NOW, Active)]);
         assert_eq!(kept(yielding(&stored, &beat, NOW, MAX_CLOCK_SKEW)), Some(vec!["b".into(), "c".into()]));
-        // Not to the beats of others, and not to another such date.
+        // It yields neither to other instances' heartbeats nor to another future timestamp.
         assert_eq!(yielding(&stored, &ring([("b", NOW + 1, Active)]), NOW, MAX_CLOCK_SKEW), None);
         assert_eq!(yielding(&stored, &ring([("a", NOW + 2 * DAY, Active)]), NOW, MAX_CLOCK_SKEW), None);
     }

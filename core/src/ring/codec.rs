@@ -1,9 +1,8 @@
-//! The bytes of a ring: dskit's `ring.proto`, in one raw snappy block.
+//! The ring's wire format: dskit's `ring.proto` in one raw snappy block.
 //!
-//! The bytes come from peers and from stores that others write, so sizes are checked before anything is allocated for
-//! them: the declared size of the block against what snappy can make of so many bytes, the number of instances before
-//! they are decoded, and each instance by itself. What encodes is canonical: equal rings have equal bytes. Fields that
-//! this version does not know are kept and written again ([`UnknownFields`]).
+//! The input is untrusted, so sizes are checked before allocating: the block's declared size, the number of instances,
+//! and the size of each instance. The encoding is canonical, so equal rings have equal bytes. Unknown fields are
+//! preserved ([`UnknownFields`]).
 
 mod instance;
 
@@ -22,28 +21,28 @@ use crate::kv::roll::Roll;
 use crate::kv::snappy::{self, Packer};
 use crate::kv::{Codec, CodecError, Joined, Value, ValueError};
 
-/// The codec's name on the wire.
+/// The codec's id on the wire.
 pub const RING_CODEC_ID: &str = "ringDesc";
 
-/// Most tokens of one instance.
+/// Maximum number of tokens per instance.
 pub const MAX_TOKENS: usize = 4096;
-/// Most instances of one ring, tombstones included.
+/// Maximum number of instances per ring, including tombstones.
 pub const MAX_INSTANCES: usize = 100_000;
-/// Longest id, address or zone, in bytes.
+/// Maximum length of an id, address or zone, in bytes.
 pub const MAX_TEXT: usize = 1024;
-/// Most feature versions of one instance.
+/// Maximum number of feature versions per instance.
 pub const MAX_VERSIONS: usize = 1024;
-/// Most bytes of unknown fields of one instance, and of the ring itself.
+/// Maximum bytes of unknown fields per instance, and for the ring itself.
 pub const MAX_UNKNOWN: usize = 16 << 10;
-/// Largest ring before compression, in bytes.
+/// Maximum size of a ring before compression, in bytes.
 pub const MAX_DECLARED: usize = 32 << 20;
-/// Largest instance in bytes: all tokens at five bytes each, and room for the rest.
+/// Maximum size of an instance in bytes: five bytes per token plus room for the other fields.
 const MAX_INSTANCE: usize = 64 << 10;
 
-/// Number of the `ingesters` map in `Desc`.
+/// Field number of the `ingesters` map in `Desc`.
 const INGESTERS: u32 = 1;
 
-/// The codec of instance rings, `ringDesc`, with the default [`RingRules`].
+/// The codec for instance rings, with the id `ringDesc` and the default merge and admission rules.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RingCodec;
 
@@ -125,7 +124,7 @@ fn desc_of(value: &Value) -> Result<&Desc, CodecError> {
     value.downcast_ref::<Desc>().ok_or_else(|| bad("the value is not a ring"))
 }
 
-/// The protobuf of a ring, packed. Go writes the value of a map entry even when it is empty.
+/// Encodes and compresses a ring. Like Go, writes the value of a map entry even if it is empty.
 fn encode(desc: &Desc) -> Result<Vec<u8>, snap::Error> {
     let (mut tokens, mut most) = (0, 0);
     for instance in desc.instances.values() {
@@ -148,12 +147,12 @@ fn encode(desc: &Desc) -> Result<Vec<u8>, snap::Error> {
     packer.finish()
 }
 
-/// What [`put_bytes`] appends for so many bytes, with a field number below 16.
+/// Returns the size of the output of [`put_bytes`] for `len` bytes and a field number below 16.
 const fn size_of_bytes(len: usize) -> usize {
     1 + size_of_varint(len as u64) + len
 }
 
-/// Decodes a ring. What it has in common with the `known` one is shared with it.
+/// Decodes a ring, sharing unchanged data with `known`.
 fn decode(bytes: &[u8], known: &Desc) -> Result<Desc, CodecError> {
     let mut pieces = snappy::Pieces::of(bytes, MAX_DECLARED).map_err(bad)?;
     let mut ring =
@@ -163,11 +162,11 @@ fn decode(bytes: &[u8], known: &Desc) -> Result<Desc, CodecError> {
         let read = ring.read(&proto, pieces.is_empty())?;
         proto.drain(..read);
     }
-    // The same id twice: the later one counts, as in every protobuf map.
+    // For a duplicate id the later entry wins, as in any protobuf map.
     Ok(Desc { instances: known.instances.replaced_by(ring.instances), unknown: ring.unknown })
 }
 
-/// A ring of which a part was read.
+/// A partly decoded ring.
 struct Decoding<'a> {
     known: &'a Desc,
     instances: Vec<(Arc<str>, Arc<Instance>)>,
@@ -176,8 +175,7 @@ struct Decoding<'a> {
 }
 
 impl Decoding<'_> {
-    /// Reads the fields of a ring, as far as they are there, and returns how many bytes these have. Behind the `last`
-    /// bytes no more will come.
+    /// Reads all complete fields and returns the number of bytes consumed. `last` marks the end of the input.
     fn read(&mut self, bytes: &[u8], last: bool) -> Result<usize, CodecError> {
         let mut rest = bytes;
         loop {
@@ -185,7 +183,7 @@ impl Decoding<'_> {
             match Field::next(&mut behind) {
                 Ok(Some(field)) => self.take(&field)?,
                 Ok(None) => break,
-                // It goes on in the bytes that come next.
+                // The field continues in the next piece.
                 Err(_) if !last => break,
                 Err(reason) => return Err(bad(reason)),
             }
@@ -214,7 +212,7 @@ impl Decoding<'_> {
     }
 }
 
-/// One entry of the map: the id is field 1, the instance field 2. Other fields cannot be: a map entry has two.
+/// Splits a map entry into its id (field 1) and its instance (field 2). Other fields are ignored.
 fn entry_of(mut entry: &[u8]) -> Result<(&str, &[u8]), CodecError> {
     let (mut id, mut value): (&[u8], &[u8]) = (&[], &[]);
     while let Some(field) = Field::next(&mut entry).map_err(bad)? {

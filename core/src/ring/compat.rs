@@ -1,8 +1,8 @@
-//! The merge as dskit does it, bit for bit, with its rough edges: what a Grafana node in the same ring computes.
+//! An exact reproduction of dskit's ring merge, including its quirks.
 //!
-//! Annulus itself merges with [`super::lattice`]. The two agree except where dskit's result depends on the order of
-//! merges: entries with the same second and different content, and tokens claimed twice. This one serves to predict
-//! what such a peer will hold, and to prove the agreement elsewhere.
+//! By default Annulus merges with [`super::lattice`]. The two agree except where dskit's result depends on merge order:
+//! different entries within the same second, and tokens claimed twice. This module predicts the state of a dskit peer,
+//! and lets tests show that the merges agree in all other cases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::kv::digest_map::Named;
 
 /// Merges `other` into `this` by the rules of dskit's `Desc.Merge`, and returns what it would gossip.
 ///
-/// `local_cas` says that `other` is the result of a local compare-and-swap: instances that it lacks become LEFT at
-/// `now` (Unix seconds). `this` must be normalised, `other` need not be. Nothing changed: `None`.
+/// `local_cas` means that `other` is the result of a local compare-and-swap, so instances missing from it become LEFT
+/// at `now` (Unix seconds). `this` must be normalised; `other` need not be. Returns `None` if nothing changed.
 pub fn merge_dskit(this: &mut Desc, other: &Desc, local_cas: bool, now: i64) -> Option<Desc> {
     let mut updated: BTreeSet<Arc<str>> = BTreeSet::new();
     let mut tokens_changed = false;
@@ -57,12 +57,12 @@ pub fn merge_dskit(this: &mut Desc, other: &Desc, local_cas: bool, now: i64) -> 
     Some(Desc { instances: changed.collect(), unknown: unknown.unwrap_or_default() })
 }
 
-/// All that dskit orders two entries by: the date, and within a second a tombstone is the later one.
+/// Returns dskit's sort key for entries: the timestamp, with a tombstone winning a tie.
 const fn version(entry: &Instance) -> (i64, bool) {
     (entry.timestamp, entry.state.is_left())
 }
 
-/// Takes every token that is claimed twice away from the losers: non-LEAVING beats LEAVING, then the smaller id.
+/// Removes each contested token from all but its winner. Non-LEAVING beats LEAVING, then the smaller id wins.
 fn resolve_conflicts(desc: &mut Desc) {
     let mut claims: Vec<(u32, bool, Arc<str>)> = Vec::new();
     for (id, instance) in desc.live() {

@@ -1,7 +1,7 @@
-//! The ring value: all instances with their tokens, states and heartbeats, as one store key holds them.
+//! The ring value stored under one key: all instances with their tokens, states and heartbeats.
 //!
-//! It keeps what each instance wrote, unresolved: a token that two instances claim is in both lists, and only a
-//! reader decides who owns it ([`super::tokens`]). That is what lets copies of the value merge in any order.
+//! Token conflicts are stored unresolved. A token claimed by two instances appears in both lists, and readers decide
+//! its owner ([`super::tokens`]). This lets copies of the ring merge in any order.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -17,81 +17,82 @@ use crate::kv::DigestMap;
 use crate::kv::digest_map::MapEntry;
 use crate::shared_map::Change;
 
-/// A ring: its instances by id.
+/// The stored form of a ring: its instances by id.
 ///
-/// Two things hold for every instance inside, and whoever writes the map by hand keeps them (see
-/// [`Instance::normalize`]): tokens are sorted and distinct, and a LEFT entry has none.
+/// Every instance's tokens must be sorted and distinct, and a LEFT entry must have none. If you modify the map
+/// directly, use [`Instance::normalize`] to maintain this.
 ///
-/// Copies share what they have in common: a copy costs nothing, and a heartbeat after it what one entry costs.
+/// Clones share structure, so cloning is cheap and a heartbeat does not copy the whole ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Desc {
-    /// The instances by id, tombstones (LEFT) included.
+    /// The instances by id, including tombstones (LEFT).
     pub instances: DigestMap<Instance>,
-    /// Fields of the ring itself that this version does not know.
+    /// Ring-level protobuf fields that this version does not recognise.
     pub unknown: UnknownFields,
 }
 
 impl Desc {
-    /// The instances that are in the ring: all but tombstones, in the order of their ids.
+    /// Iterates over all instances except tombstones, in id order. Includes unhealthy instances.
     pub fn live(&self) -> impl Iterator<Item = (&Arc<str>, &Instance)> {
         self.instances.iter().filter(|(_, instance)| !instance.state.is_left())
     }
 
-    /// A fingerprint of everything but heartbeats and tombstones: the sum of [`Instance::digest`] over the instances
-    /// that are in the ring. Equal rings have equal digests on every node, in every store and version of Annulus with
-    /// the same rules.
+    /// Returns a fingerprint of the ring that ignores heartbeats and tombstones: the sum of [`Instance::digest`] over
+    /// its instances. Equal rings have equal digests on every node, in every store, and in every version of Annulus
+    /// with the same rules.
     ///
-    /// The first call looks at all instances; after it, one that changes is subtracted as it was and added as it is. A
-    /// heartbeat costs nothing.
+    /// The first call visits every instance. Later changes update the digest incrementally, and heartbeats do not
+    /// affect it.
     #[must_use]
     pub fn digest(&self) -> u128 {
         self.instances.digest()
     }
 
-    /// The instances that were written since this ring was a copy of `earlier`, in the order of their ids: heartbeats,
-    /// changes, those that came and those that are gone. Costs what was written, and not what the ring holds.
+    /// Iterates in id order over the instances added, changed or removed since this ring was cloned from `earlier`.
+    /// Heartbeats count as changes. The cost is proportional to the number of writes, not to the size of the ring.
     pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Change<'a, Arc<str>, Arc<Instance>>> {
         self.instances.changes_since(&earlier.instances)
     }
 }
 
-/// The fingerprint of a ring value; see [`Desc::digest`].
+/// Returns the fingerprint of a ring; see [`Desc::digest`].
 #[must_use]
 pub fn digest(desc: &Desc) -> u128 {
     desc.digest()
 }
 
-/// One instance of a ring. Its id is the key under which [`Desc`] keeps it.
+/// One instance's entry in a ring. Its id is its key in [`Desc`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Instance {
-    /// Where others reach it, `host:port`.
+    /// The instance's address, as `host:port`.
     #[serde(serialize_with = "serialize_text")]
     pub addr: Arc<str>,
-    /// Its last heartbeat, in seconds since the Unix epoch. The newer entry wins a merge.
+    /// The time of the last heartbeat, in Unix seconds. The newer entry wins a merge.
     pub timestamp: i64,
-    /// Its state.
+    /// The lifecycle state.
     pub state: InstanceState,
-    /// Its tokens as it wrote them: sorted, distinct; none when LEFT.
+    /// The tokens that the instance claims, sorted and distinct. Empty when LEFT.
     #[serde(serialize_with = "serialize_tokens")]
     pub tokens: Arc<[u32]>,
-    /// Its failure domain; empty when it has none.
+    /// The failure domain, or empty for none.
     #[serde(serialize_with = "serialize_text")]
     pub zone: Arc<str>,
-    /// When it first registered, in Unix seconds; 0 when that is not known, and then it stays 0.
+    /// The time of first registration, in Unix seconds. If unknown, it is 0 and stays 0.
     pub registered_timestamp: i64,
-    /// When `read_only` was last switched, either way, in Unix seconds; 0 when never or not known.
+    /// When `read_only` last changed, in Unix seconds, or 0 if never or unknown.
     pub read_only_updated_timestamp: i64,
-    /// Whether it takes reads only. Independent of the state; look-ups in the whole ring ignore it.
+    /// Whether the instance is read-only. This is independent of the state and affects shards; lookups in the whole
+    /// ring ignore it.
     pub read_only: bool,
     /// Versions of application features, by feature id.
     pub versions: BTreeMap<u64, u64>,
-    /// Fields that this version does not know. They belong to the entry like the others and travel with it.
+    /// Protobuf fields that this version does not recognise. They are preserved and sent with the entry.
     #[serde(skip)]
     pub unknown: UnknownFields,
 }
 
 impl Instance {
-    /// Sorts the tokens, drops repeated ones, and drops all of a LEFT instance.
+    /// Sorts and deduplicates the tokens, or clears them if the instance is LEFT.
     pub fn normalize(&mut self) {
         if self.is_normal() {
             return;
@@ -102,17 +103,17 @@ impl Instance {
         self.tokens = tokens.into();
     }
 
-    /// Whether the tokens are as [`Instance::normalize`] leaves them.
+    /// Returns `true` if [`Instance::normalize`] would change nothing.
     #[must_use]
     pub fn is_normal(&self) -> bool {
         if self.state.is_left() { self.tokens.is_empty() } else { are_normal(&self.tokens) }
     }
 
-    /// Orders two entries of the same instance: the greater one is the newer one and wins.
+    /// Compares two entries of the same instance. The greater one is newer and wins a merge.
     ///
-    /// By heartbeat, then LEFT over the rest, then how far the state is along its path, then content. The last step
-    /// means nothing, but makes the order total: two entries are `Equal` only when they are the same. dskit keeps the
-    /// local entry on equal heartbeats; it takes ours with the next one.
+    /// Compares the heartbeat first, then LEFT over other states, then progress through the lifecycle, then content.
+    /// The last step is arbitrary but makes the order total, so only identical entries are `Equal`. On equal heartbeats
+    /// dskit keeps its local entry, and converges at the next heartbeat.
     #[must_use]
     pub fn version_cmp(&self, other: &Self) -> Ordering {
         self.timestamp
@@ -130,7 +131,8 @@ impl Instance {
             .then_with(|| self.unknown.cmp(&other.unknown))
     }
 
-    /// The tombstone that removes this entry at `now` (Unix seconds): newer than the entry whatever the clocks say.
+    /// Returns a tombstone that removes this entry at `now` (Unix seconds). It is always newer than the entry,
+    /// regardless of clock skew.
     #[must_use]
     pub fn tombstone(&self, now: i64) -> Self {
         Self {
@@ -141,18 +143,18 @@ impl Instance {
         }
     }
 
-    /// Whether two entries differ in nothing but the heartbeat.
+    /// Returns `true` if the entries differ at most in their heartbeat.
     #[must_use]
     pub fn same_content(&self, other: &Self) -> bool {
         self.same_known_content(other)
             && (self.unknown.is_empty() && other.unknown.is_empty() || self.unknown == other.unknown)
     }
 
-    /// Whether two entries differ in nothing but the heartbeat and fields that this version does not know. One of those
-    /// may change with every heartbeat.
+    /// Returns `true` if the entries differ at most in their heartbeat and unknown fields. An unknown field may change
+    /// with every heartbeat.
     #[must_use]
     pub fn same_known_content(&self, other: &Self) -> bool {
-        // A heartbeat shares its texts with the entry before it, and `==` would read them all the same.
+        // A heartbeat shares its strings with the previous entry, but `==` would still compare their bytes.
         let same = |one: &Arc<str>, other: &Arc<str>| Arc::ptr_eq(one, other) || one == other;
         self.state == other.state
             && same(&self.addr, &other.addr)
@@ -164,19 +166,20 @@ impl Instance {
             && self.same_tokens(other)
     }
 
-    /// Whether the tokens are the same. A glance where they are shared, as they are while only heartbeats arrive.
+    /// Returns `true` if the tokens are equal. Takes constant time if the lists are shared, as they are between
+    /// heartbeats.
     #[must_use]
     pub fn same_tokens(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.tokens, &other.tokens) || self.tokens == other.tokens
     }
 
-    /// What [`Desc::digest`] adds up: a hash of the instance under its id, without the heartbeat. Equal exactly when
-    /// the two have the same id, address, zone, state, tokens, registration time, reads-only flag with its time, and
-    /// feature versions. Fields that this version does not know are left out: one may change with every heartbeat.
+    /// Returns this instance's contribution to [`Desc::digest`]. The hash covers the id, address, zone, state, tokens,
+    /// registration time, read-only flag and its time, and feature versions. It omits the heartbeat, and also unknown
+    /// fields, which may change with every heartbeat.
     #[must_use]
     pub fn digest(&self, id: &str) -> u128 {
         let mut bytes = Vec::with_capacity(128 + 4 * self.tokens.len());
-        // Each list after its length, so that no two instances have the same bytes.
+        // Length prefixes keep different instances from producing the same bytes.
         for text in [id, &self.addr, &self.zone] {
             bytes.extend((text.len() as u64).to_le_bytes());
             bytes.extend(text.as_bytes());
@@ -197,15 +200,14 @@ impl Instance {
     }
 }
 
-/// Whether tokens are sorted and distinct. All are looked at, whatever the first ones say: so the processor compares
-/// several at once.
+/// Returns `true` if the tokens are sorted and distinct. Has no early exit, so that the loop is vectorised.
 pub(super) fn are_normal(tokens: &[u32]) -> bool {
     let next = tokens.get(1..).unwrap_or_default();
     tokens.iter().zip(next).fold(0, |wrong, (one, next)| wrong | u32::from(one >= next)) == 0
 }
 
 impl MapEntry for Instance {
-    /// Nothing, when it has left.
+    /// Tombstones contribute 0.
     fn digest(&self, id: &str) -> u128 {
         if self.state.is_left() { 0 } else { Self::digest(self, id) }
     }
@@ -219,26 +221,26 @@ impl MapEntry for Instance {
     }
 }
 
-/// Where an instance is on its way through a ring. Numbers as on the wire.
+/// The lifecycle state of an instance. Each variant lists its number on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum InstanceState {
-    /// 0: takes reads and writes.
+    /// 0: serves reads and writes.
     #[default]
     Active,
-    /// 1: about to go; still takes reads.
+    /// 1: shutting down, but still serves reads.
     Leaving,
-    /// 2: registered, without tokens of its own as yet.
+    /// 2: registered, but has not yet taken its tokens.
     Pending,
-    /// 3: has chosen its tokens and watches whether somebody else has them too.
+    /// 3: has chosen its tokens and is checking them for conflicts.
     Joining,
-    /// 4: gone. The entry is a tombstone, and readers leave it out.
+    /// 4: removed. The entry is a tombstone, which readers ignore.
     Left,
-    /// Any other number, as it came. Passed on as it is and never taken for ACTIVE. (Cortex has READONLY = 5.)
+    /// Any other number, such as Cortex's READONLY (5). It is preserved and never treated as ACTIVE.
     Unknown(i32),
 }
 
 impl InstanceState {
-    /// The state with this number on the wire.
+    /// Returns the state with this wire number.
     #[must_use]
     pub const fn from_number(number: i32) -> Self {
         match number {
@@ -251,7 +253,7 @@ impl InstanceState {
         }
     }
 
-    /// The number on the wire.
+    /// Returns the wire number.
     #[must_use]
     pub const fn number(self) -> i32 {
         match self {
@@ -264,13 +266,13 @@ impl InstanceState {
         }
     }
 
-    /// Whether the entry is a tombstone.
+    /// Returns `true` if the state marks a tombstone.
     #[must_use]
     pub const fn is_left(self) -> bool {
         matches!(self, Self::Left)
     }
 
-    /// How far along its path the state is; of two entries with the same heartbeat the farther one is the later one.
+    /// Returns the state's position in the lifecycle. The higher rank wins between entries with the same heartbeat.
     #[must_use]
     pub const fn rank(self) -> u8 {
         match self {
@@ -297,7 +299,7 @@ impl fmt::Display for InstanceState {
     }
 }
 
-/// By the name that it is shown with.
+/// Deserialises from the display name.
 impl<'de> Deserialize<'de> for InstanceState {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         const KNOWN: std::ops::RangeInclusive<i32> = 0..=4;
@@ -315,7 +317,7 @@ impl Serialize for InstanceState {
     }
 }
 
-/// Shared slices need a feature of serde that nothing else here uses.
+/// Avoids serde's `rc` feature, which nothing else here needs.
 pub(super) fn serialize_tokens<S: Serializer>(tokens: &Arc<[u32]>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(tokens.iter())
 }

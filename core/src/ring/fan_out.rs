@@ -1,7 +1,7 @@
-//! Asking the instances that a ring names, and knowing when enough have answered.
+//! Sends requests to the instances of a ring and waits for a quorum.
 //!
-//! [`Batch`]: many keys at once, each with a quorum of its own. [`Quorum`]: one question to a whole set. Both are plain
-//! futures: they start no task and need no runtime, and whoever drops them ends the calls that they hold.
+//! [`Batch`] handles many keys, each with its own quorum. [`Quorum`] sends one request to a whole replication set. Both
+//! are plain futures: they spawn no tasks, need no runtime, and cancel their calls when dropped.
 
 mod batch;
 mod group;
@@ -18,16 +18,16 @@ pub use self::batch::{Batch, Rest};
 pub use self::quorum::Quorum;
 use super::replication::RingError;
 
-/// Why a [`Batch`] or a [`Quorum`] failed.
+/// An error from a [`Batch`] or a [`Quorum`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError<E> {
-    /// The ring did not name who to ask, and nobody was asked.
+    /// The ring lookup failed, so no call was made.
     Ring(RingError),
-    /// Too many calls failed. This is the error that decided it.
+    /// Too many calls failed. Holds the error that decided the outcome.
     Instance {
         /// The id of the instance.
         id: Arc<str>,
-        /// What its call returned.
+        /// The error from its call.
         error: E,
     },
 }

@@ -1,44 +1,43 @@
-//! The fields of a protobuf message, one by one, and those of them that this version does not know.
+//! Field-by-field protobuf parsing that preserves unknown fields.
 //!
-//! Grafana's ring gains fields from time to time. What a node does not know it must pass on all the same, or the field
-//! is lost for everybody as soon as an older node gossips the entry. The decoder proper drops such fields, so messages
-//! are read field by field first. Groups are refused: `ring.proto` has none, and they are the one thing in a message
-//! that nests without its size being known.
+//! dskit adds fields to the ring from time to time. A node must forward fields that it does not know, or they are lost
+//! as soon as an older node gossips the entry. A generated decoder would drop them. Groups are rejected: `ring.proto`
+//! has none, and they are the only construct that nests without a length.
 
 use std::collections::BTreeMap;
 
-/// Fields of a message that this version does not know, as they came.
+/// The protobuf fields of a message that this version does not recognise.
 ///
-/// By field number; a field that occurred several times keeps all its occurrences, in their order. The bytes are
-/// canonical: the same fields give the same bytes whatever order and whatever long varints the sender wrote.
+/// Fields are stored by number, and repeated occurrences keep their order. The bytes are canonical, regardless of the
+/// sender's field order or varint padding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnknownFields(BTreeMap<u32, Vec<u8>>);
 
 impl UnknownFields {
     pub(super) const NONE: Self = Self(BTreeMap::new());
 
-    /// Whether there is none.
+    /// Returns `true` if there are no unknown fields.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Their size on the wire, in bytes.
+    /// Returns the encoded size, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.0.values().map(Vec::len).sum()
     }
 
-    /// Their bytes on the wire, in the order of field numbers.
+    /// Returns the encoded fields in field number order.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.0.values().flatten().copied().collect()
     }
 
-    /// Joins `other` into these: field by field, the longer bytes win, and of equally long ones the greater. That means
-    /// nothing, but it is a maximum, so it depends on no order. Returns what changed, or `None`.
+    /// Joins `other` into `self` and returns the change, if any. For each field the longer bytes win, then the greater.
+    /// The rule is arbitrary, but as a maximum it is independent of order.
     ///
-    /// For messages without a version of their own, like a ring; an instance has one, and takes its fields along.
+    /// This is for unversioned messages such as a ring. An instance has a version, and its fields are replaced with it.
     pub fn join(&mut self, other: &Self) -> Option<Self> {
         if other.is_empty() {
             return None;
@@ -51,7 +50,7 @@ impl UnknownFields {
         (!change.is_empty()).then_some(Self(change))
     }
 
-    /// Adds a field, as far as there is room: so many bytes in all.
+    /// Adds a field. Fails if the total size then exceeds `most` bytes.
     pub(super) fn keep(&mut self, field: &Field<'_>, most: usize) -> Result<(), String> {
         field.write(self.0.entry(field.tag).or_default());
         if self.size() > most {
@@ -67,7 +66,7 @@ pub(super) struct Field<'a> {
     pub(super) payload: Payload<'a>,
 }
 
-/// What is in a field.
+/// The content of a field, by wire type.
 pub(super) enum Payload<'a> {
     Varint(u64),
     Fixed64(&'a [u8]),
@@ -76,7 +75,7 @@ pub(super) enum Payload<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// Takes the next field off a message; `None` at its end.
+    /// Consumes the next field of a message, or returns `None` at its end.
     #[inline(always)]
     pub(super) fn next(message: &mut &'a [u8]) -> Result<Option<Self>, String> {
         if message.is_empty() {
@@ -126,21 +125,21 @@ pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Appends a field of bytes.
+/// Appends a length-delimited field.
 pub(super) fn put_bytes(out: &mut Vec<u8>, tag: u32, bytes: &[u8]) {
     put_varint(out, u64::from(tag) << 3 | 2);
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-/// How many bytes a varint has: one for seven bits.
+/// Returns the encoded size of a varint: one byte per seven bits.
 pub(super) const fn size_of_varint(value: u64) -> usize {
     (70 - (value | 1).leading_zeros() as usize) / 7
 }
 
 #[inline]
 pub(super) fn take_varint(bytes: &mut &[u8]) -> Result<u64, String> {
-    // Keys of fields, and most lengths.
+    // Fast path for field keys and most lengths.
     if let [small @ ..0x80, rest @ ..] = *bytes {
         *bytes = rest;
         return Ok(u64::from(*small));
@@ -153,7 +152,7 @@ fn take_long_varint(bytes: &mut &[u8]) -> Result<u64, String> {
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first().ok_or("a varint is truncated")?;
         *bytes = rest;
-        // Of the tenth byte, one bit has room.
+        // Only one bit of the tenth byte fits in 64 bits.
         if shift == 63 && *byte > 1 {
             break;
         }

@@ -1,60 +1,60 @@
-//! Which time heartbeats are judged by, so that a store that is out of reach does not make instances look dead.
+//! The clock against which heartbeats are evaluated, so that a store outage does not make instances appear dead.
 //!
-//! Heartbeats arrive through the store. When the store is gone none arrive, and by the wall clock everybody would turn
-//! unhealthy at once although nobody failed. So time stands still, for this judgement only, while the store is lost;
-//! when it is back, time goes on from where it stood until every living instance had the chance to write a heartbeat;
-//! then it is the wall clock again. Instances that were dead before the outage stay dead, and one that dies during it
-//! is found out after the grace.
+//! Heartbeats arrive through the store. During an outage none arrive, and by the wall clock every instance would become
+//! unhealthy at once. The health clock therefore stops while the store is unreachable. It then resumes from where it
+//! stopped, for a grace period in which every live instance can write a heartbeat, and finally returns to wall-clock
+//! time. Instances that were dead before the outage stay dead. One that dies during the outage is detected after the
+//! grace period.
 //!
-//! A store that answers reads and takes no writes is as good as gone for heartbeats: see `writes`.
+//! A store that serves reads but rejects writes counts as an outage; see `writes`.
 //!
-//! The same holds when it is this node that was away: a process that was stopped, a machine that was suspended, a wall
-//! clock that was set forward. Nobody's heartbeats were taken in meanwhile, and those that wait are read one after the
-//! other.
+//! The same applies when this node was paused: the process was stopped, the machine was suspended, or the wall clock
+//! was set forward. No heartbeats were processed in that time, and the backlog takes a while to read.
 
 use std::time::{Duration, Instant};
 
 use super::writes::Writes;
 use crate::clock::Now;
 
-/// The longest time between two looks of a process that runs: who publishes snapshots looks once a second.
+/// The longest expected gap between calls to [`HealthClock::look`], which the snapshot publisher makes every second.
 const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 
-/// The core that keeps this time. One for each store.
+/// The health clock for one store.
 #[derive(Clone, Debug)]
 pub struct HealthClock {
     grace: Duration,
-    /// When the store was last in reach.
+    /// When the store was last reachable.
     contact: Option<Now>,
-    /// Where time stands, during an outage.
+    /// The time at which the clock is stopped during an outage.
     frozen: Option<Duration>,
-    /// How far time lags behind the wall clock, and until when.
+    /// How far the clock lags the wall clock, and when the lag ends.
     lag: Option<(Duration, Instant)>,
-    /// Whether the store takes heartbeats.
+    /// Tracks whether the store accepts heartbeats.
     writes: Writes,
-    /// When somebody looked last.
+    /// The time of the last call to `look`.
     looked: Option<Now>,
 }
 
 impl HealthClock {
-    /// `grace` is how long after an outage heartbeats are judged leniently. It must be at least the heartbeat timeout,
-    /// or living instances turn unhealthy when it ends.
+    /// Creates a health clock. `grace` is how long it keeps lagging after an outage. It must be at least the heartbeat
+    /// timeout, or live instances become unhealthy when it ends.
     #[must_use]
     pub fn new(grace: Duration) -> Self {
         Self { grace, contact: None, frozen: None, lag: None, looked: None, writes: Writes::new(grace / 3) }
     }
 
-    /// How long nobody's heartbeat may arrive, while our own is refused, before time stands still: longer than the
-    /// period of heartbeats, and shorter than their timeout by at least that. Default: a third of the grace.
+    /// Sets how long the clock keeps running while local heartbeats fail and no others arrive. This must exceed the
+    /// heartbeat period, and be at least one period shorter than the heartbeat timeout. The default is a third of the
+    /// grace period.
     #[must_use]
     pub const fn with_write_patience(mut self, patience: Duration) -> Self {
         self.writes.set_patience(patience);
         self
     }
 
-    /// Somebody is about to judge. To be called at least once a second: a longer pause, by either clock, means that
-    /// this process did not run or that the wall clock was set forward, and time goes on from where it stood before,
-    /// for the grace. Returns how long the pause was, if it was one.
+    /// Detects a pause and returns its length. Call this before evaluating heartbeats, at least once a second. A long
+    /// gap on either clock means that the process was suspended or the wall clock was set forward. The health clock
+    /// then resumes from its earlier time for the grace period.
     pub fn look(&mut self, now: Now) -> Option<Duration> {
         let last = self.looked.replace(now)?;
         let pause = now.mono.saturating_duration_since(last.mono).max(now.unix.saturating_sub(last.unix));
@@ -63,13 +63,13 @@ impl HealthClock {
         }
         if self.frozen.is_none() {
             self.go_on_from(self.health_at(last), now);
-            // Where writes were refused before the pause, they get another chance as well.
+            // If writes were failing before the pause, restart their timeout too.
             self.writes.moved(now);
         }
         Some(pause)
     }
 
-    /// The store answered.
+    /// Records that the store responded.
     pub fn store_seen(&mut self, now: Now) {
         if let Some(frozen) = self.frozen.take() {
             self.go_on_from(frozen, now);
@@ -78,7 +78,7 @@ impl HealthClock {
         self.contact = Some(now);
     }
 
-    /// Our own heartbeat was written (`taken`), or the store refused it or left it unanswered.
+    /// Records whether the local heartbeat was written (`taken`), or was refused or timed out.
     pub fn own_heartbeat(&mut self, taken: bool, now: Now) {
         if taken {
             self.go_on(now);
@@ -86,19 +86,19 @@ impl HealthClock {
         self.writes.own(taken, now);
     }
 
-    /// The store showed somebody's heartbeat that was not there before.
+    /// Records that a new heartbeat from any instance arrived through the store.
     pub fn heartbeat_seen(&mut self, now: Now) {
         self.go_on(now);
         self.writes.moved(now);
     }
 
-    /// Whether time stands still because the store, though in reach, takes nobody's heartbeat.
+    /// Returns `true` if the clock is stopped because the store is reachable but accepts no heartbeats.
     #[must_use]
     pub fn takes_no_writes(&self, now: Now) -> bool {
         self.frozen.is_none() && self.writes.stopped(now).is_some()
     }
 
-    /// Writes arrive again: if time stood still for want of them, it goes on from there.
+    /// Resumes the clock if it was stopped for lack of writes.
     fn go_on(&mut self, now: Now) {
         if self.frozen.is_none()
             && let Some(stopped) = self.writes.stopped(now)
@@ -111,36 +111,36 @@ impl HealthClock {
         self.lag = Some((now.unix.saturating_sub(stood), now.mono + self.grace));
     }
 
-    /// The store is out of reach. Time stands still at the last contact; before the first contact, now.
+    /// Records that the store is unreachable. The clock stops at the last contact, or at `now` if there was none.
     pub fn store_lost(&mut self, now: Now) {
         if self.frozen.is_none() {
-            // An outage in the grace of the one before: what that lagged, this one lags as well.
+            // An outage that starts within the previous grace period inherits its lag.
             let contact = self.contact.unwrap_or(now);
             let contact = self.writes.stopped(now).unwrap_or(contact);
             self.frozen = Some(self.judged(contact));
         }
     }
 
-    /// The time since the Unix epoch to judge heartbeats by.
+    /// Returns the time since the Unix epoch against which to evaluate heartbeats.
     #[must_use]
     pub fn health_at(&self, now: Now) -> Duration {
         self.frozen.unwrap_or_else(|| self.judged(self.writes.stopped(now).unwrap_or(now)))
     }
 
-    /// Whether the store is out of reach.
+    /// Returns `true` if the store is unreachable.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.frozen.is_some()
     }
 
-    /// When the grace ends and [`HealthClock::health_at`] jumps to the wall clock.
+    /// Returns when the grace period ends and [`HealthClock::health_at`] jumps to the wall clock.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let (_, until) = self.lag.filter(|_| self.frozen.is_none())?;
         Some(until)
     }
 
-    /// The time that connected instances go by.
+    /// Returns the health time while the store is reachable: the wall clock minus any current lag.
     fn judged(&self, now: Now) -> Duration {
         match self.lag {
             Some((lag, until)) if now.mono < until => now.unix.saturating_sub(lag),
@@ -189,7 +189,7 @@ mod tests {
         health_clock.store_seen(back);
         assert!(!health_clock.is_lost());
         assert_eq!(health_clock.health_at(back), start.unix);
-        // Contact goes on; it does not shorten or lengthen the grace.
+        // Further contact does not change the length of the grace period.
         health_clock.store_seen(back + SECOND * 30);
         assert_eq!(health_clock.health_at(back + SECOND * 59), start.unix + SECOND * 59);
         assert_eq!(health_clock.next_deadline(), Some((back + MINUTE).mono));
@@ -200,7 +200,7 @@ mod tests {
     fn after_a_suspension_or_a_step_of_the_wall_clock_time_goes_on_from_where_it_stood() {
         let start = Now::read();
         let suspended = start + MINUTE;
-        // A stopped process: both clocks went on. A suspended machine, or a clock that was set: only one did.
+        // Both clocks advance for a stopped process. Only one does for a suspended machine or a clock step.
         let set = Now { unix: suspended.unix, ..start + SECOND };
         for back in [suspended, set] {
             let mut health_clock = HealthClock::new(MINUTE);
@@ -213,7 +213,7 @@ mod tests {
             assert_eq!(health_clock.health_at(back + SECOND * 3), start.unix + SECOND * 3);
             assert_eq!(health_clock.health_at(back + MINUTE), (back + MINUTE).unix);
         }
-        // One that is set back makes nobody older.
+        // Setting the clock back does not age any heartbeat.
         let mut health_clock = HealthClock::new(MINUTE);
         health_clock.look(suspended);
         let back = Now { unix: start.unix, ..suspended + SECOND };
@@ -232,14 +232,14 @@ mod tests {
         assert_eq!(health_clock.health_at(back + MINUTE * 5), start.unix);
         let again = back + MINUTE * 6;
         health_clock.store_seen(again);
-        // Sixteen minutes of outage in all: nobody who wrote just before the first one looks older than that.
+        // After sixteen minutes of outages in total, a heartbeat from just before the first must not have aged by them.
         assert_eq!(health_clock.health_at(again + SECOND * 30), start.unix + SECOND * 30);
         assert_eq!(health_clock.health_at(again + MINUTE), (again + MINUTE).unix);
     }
 
     #[test]
     fn an_instance_that_kept_beating_is_fresh_at_every_moment_of_an_outage_and_after() {
-        // It writes every 15 s, but nothing gets through between 100 s and 700 s.
+        // The instance writes every 15 s, but no write succeeds between 100 s and 700 s.
         let start = Now::read();
         let mut health_clock = HealthClock::new(MINUTE);
         let mut heartbeat = start.unix;
@@ -259,7 +259,7 @@ mod tests {
         }
     }
 
-    /// Three instances, ours first, that write every 15 s, when the store takes it; `check` is shown how old they look.
+    /// Simulates three instances (the local one first) that try to write every 15 s. `check` receives their ages.
     fn run(taken: impl Fn(usize, u64) -> bool, check: impl Fn(u64, [Duration; 3], bool)) {
         let start = Now::read();
         let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_patience(SECOND * 30);
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn while_only_our_own_heartbeat_is_refused_the_dead_are_found_out_and_we_grow_old_as_the_others_see_us() {
-        // Ours is refused from 100 s on, the second one dies at 300 s, the third one lives.
+        // Local writes fail from 100 s on. The second instance dies at 300 s, and the third stays alive.
         run(
             |n, second| [second < 100, second < 300, true][n],
             |second, ages, stopped| {

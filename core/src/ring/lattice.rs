@@ -1,9 +1,8 @@
-//! How copies of a ring join: entry by entry, the newer one wins whole.
+//! The ring's join: for each instance, the newer entry replaces the older one entirely.
 //!
-//! [`Instance::version_cmp`] is a total order, so the join is a maximum, and maxima are idempotent, commutative and
-//! associative: whatever order, repetition or grouping of updates a replica sees, it ends with the same ring. Nothing
-//! in here resolves tokens that are claimed twice; that is a reader's projection ([`super::tokens`]), because
-//! a join that edits token lists depends on the order of joins.
+//! [`Instance::version_cmp`] is a total order, so the join is a maximum and therefore idempotent, commutative and
+//! associative. Replicas converge regardless of the order, repetition or grouping of updates. Readers resolve contested
+//! tokens ([`super::tokens`]), because a join that edited token lists would depend on order.
 //!
 //! Source: dskit de1ec7541c44, ring/model.go, `mergeWithTime`.
 
@@ -19,7 +18,7 @@ use crate::clock::Now;
 use crate::kv::Mergeable;
 use crate::shared_map::Change;
 
-/// How many removed instances are remembered after their tombstones, the latest ones.
+/// Maximum number of removed instances remembered after their tombstones expire. The most recent are kept.
 const MAX_FORGOTTEN: usize = 10_000;
 
 impl Mergeable for Desc {
@@ -30,11 +29,11 @@ impl Mergeable for Desc {
         let unknown = self.unknown.join(&other.unknown);
         let mut change = Vec::new();
         for (id, ours, theirs) in self.instances.news_of_but(&other.instances, is_equal) {
-            // Many are older, which costs less to see than whether they are normal.
+            // Many entries are older, and that is cheaper to check than normalisation.
             if ours.is_some_and(|ours| theirs.timestamp < ours.timestamp) {
                 continue;
             }
-            // The tokens of a heartbeat are those that are here, and those are normal.
+            // A heartbeat shares the stored tokens, which are already normalised.
             let known =
                 ours.is_some_and(|ours| Arc::ptr_eq(&ours.tokens, &theirs.tokens) && ours.state == theirs.state);
             let theirs = if known { theirs.clone() } else { normal(theirs) };
@@ -58,7 +57,7 @@ impl Mergeable for Desc {
             match (before, after) {
                 (old, Some(new)) => {
                     let new = normal(new);
-                    // An entry older than the base's would not survive the join, so it is no difference.
+                    // An entry older than the base's would lose the join, so it is not part of the delta.
                     if old.is_none_or(|old| new.version_cmp(old).is_gt()) {
                         delta.push((id.clone(), new));
                     }
@@ -74,7 +73,7 @@ impl Mergeable for Desc {
     }
 
     fn content(&self) -> Vec<String> {
-        // The ring's own fields go by the empty name, which no instance has.
+        // Ring-level fields use the empty name, which no instance can have.
         let own = (!self.unknown.is_empty()).then(String::new);
         own.into_iter().chain(self.instances.keys().map(|id| String::from(&**id))).collect()
     }
@@ -114,9 +113,9 @@ impl Mergeable for Desc {
     }
 }
 
-/// Joins an update whose entries all have later dates than ours, and no later ones than `latest`: heartbeats, as most
-/// updates are. Each is looked for once, and the change is the update itself. `None` for every other update, and then
-/// nothing changed.
+/// Fast path for heartbeats: joins an update whose entries are all newer than the stored ones and no later than
+/// `latest`. Each entry is looked up once, and the change is the update itself. For any other update, changes nothing
+/// and returns `None`.
 pub(super) fn join_beats(ring: &mut Desc, update: &Desc, latest: i64) -> Option<Desc> {
     if update.instances.is_empty() || !update.unknown.is_empty() {
         return None;
@@ -124,7 +123,7 @@ pub(super) fn join_beats(ring: &mut Desc, update: &Desc, latest: i64) -> Option<
     let mut replaced: SmallVec<[_; 1]> = SmallVec::new();
     for (id, theirs) in update.instances.iter_shared() {
         let is_newer = |ours: &Instance| {
-            // As above: tokens that are here are normal.
+            // Tokens shared with the stored entry are already normalised.
             let known = Arc::ptr_eq(&ours.tokens, &theirs.tokens) && ours.state == theirs.state;
             (ours.timestamp < theirs.timestamp && theirs.timestamp <= latest) && (known || theirs.is_normal())
         };
@@ -137,7 +136,7 @@ pub(super) fn join_beats(ring: &mut Desc, update: &Desc, latest: i64) -> Option<
     Some(update.clone())
 }
 
-/// The entry itself, if it is [normal](Instance::normalize), or a copy that is.
+/// Returns the entry if it is [normalised](Instance::normalize), or else a normalised copy.
 pub(super) fn normal(entry: &Arc<Instance>) -> Arc<Instance> {
     if entry.is_normal() {
         return entry.clone();

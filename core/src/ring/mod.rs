@@ -1,22 +1,20 @@
-//! The hash ring: its value, how replicas of it merge, who owns which key, and how an instance lives in it.
+//! The hash ring: its stored value, merging, key ownership and instance lifecycle.
 //!
 //! # Layout
-//! - [`desc`]: the ring value, a map of instances with their tokens, states and heartbeats; [`codec`]: its bytes.
-//! - [`lattice`]: how two copies join, free of order; [`compat`]: how dskit joins them, bit for bit.
-//!   [`rules`]: which of the two a ring uses; [`admission`]: which entries of others it takes over;
-//!   [`ahead`]: what is dated further ahead than clocks differ.
-//! - [`tokens`]: hashing keys, drawing tokens, and who owns a token that two instances claim.
-//! - [`snapshot`]: an immutable ring made for look-ups; `roster`: who is in it; `topology`: who owns what, which
-//!   heartbeats leave alone; [`replication`]: quorums; [`operation`]: what a look-up is for; [`options`]: how a
-//!   ring is read.
-//! - [`fan_out`]: asking those who have some keys, or all, until enough have answered.
-//! - `shuffle`: which part of the ring a tenant gets.
-//! - [`ranges`]: the keys of an instance, and which change hands; [`plan`]: what a change would move.
-//! - [`health_clock`]: why a lost store does not make instances look dead, nor one that takes no writes (`writes`);
-//!   [`offset`]: how far our own clock is off.
-//! - `roll`: heartbeats in few bytes.
-//! - [`partition`]: parts of a data set that instances own together.
-//! - [`lifecycle`]: an instance's way from PENDING to LEFT.
+//! - [`desc`], [`codec`]: the ring value (instances with tokens, states and heartbeats) and its wire format.
+//! - [`lattice`], [`compat`]: the order-independent merge and dskit's merge. [`rules`] selects one.
+//! - [`admission`], [`ahead`]: filtering of remote entries and of future timestamps.
+//! - [`tokens`]: key hashing, token generation and conflict resolution.
+//! - [`snapshot`]: an immutable ring for lookups, built on `roster` (instances) and `topology` (ownership).
+//! - [`replication`], [`operation`], [`options`]: quorums, lookup operations and lookup settings.
+//! - [`fan_out`]: calling replicas until a quorum responds.
+//! - `shuffle`: shuffle sharding for tenants.
+//! - [`ranges`], [`plan`]: key ranges, their movement, and the effect of a planned change.
+//! - [`health_clock`], `writes`: keeping instances healthy while the store is unreachable or rejects writes.
+//! - [`offset`]: estimation of the local clock's error.
+//! - `roll`: compact heartbeats.
+//! - [`partition`]: partitions of a data set that instances own jointly.
+//! - [`lifecycle`]: an instance's states from PENDING to LEFT.
 //!
 //! ```
 //! use annulus_core::ring::{Desc, Instance, Operation, RingOptions, Snapshot, key_hash};

@@ -1,10 +1,9 @@
-//! How far this node's clock is off, as the heartbeats of others tell.
+//! Estimates the local clock's error from other instances' heartbeats.
 //!
-//! A heartbeat is dated by its writer's clock and arrives a moment later, so heartbeats as they arrive show how far two
-//! clocks are apart. Only those count that move: of an instance that is dead, or whose entry was read for the first
-//! time, the date tells nothing. What is late looks as if it came from a clock that is behind, so of the latest three
-//! of an instance the one that looks least so counts; and of all instances the middle one does, so that no single wrong
-//! clock decides.
+//! A heartbeat carries its writer's time and arrives shortly afterwards, so it shows the offset between two clocks.
+//! Only advancing heartbeats count: the timestamp of a dead instance or a newly read entry proves nothing. Delay makes
+//! a clock appear behind, so the greatest of an instance's last three samples is used. The estimate is the median over
+//! all instances, so that one wrong clock cannot decide it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +14,18 @@ use super::desc::Desc;
 use crate::clock::Now;
 use crate::shared_map::Change;
 
-/// How many heartbeats of an instance are compared.
+/// Number of samples kept per instance.
 const KEPT: usize = 3;
-/// Heartbeats older than this tell nothing about the clocks of today.
+/// Samples older than this are ignored.
 const LIFETIME: Duration = Duration::from_secs(300);
-/// When the two clocks of this machine differ by so much more than before, one was set, and what was seen is void.
+/// If the wall clock and the monotonic clock diverge by more than this, a clock was set and all samples are discarded.
 const STEP: Duration = Duration::from_secs(2);
 
-/// What is known of the clocks of others, by one ring.
+/// Clock offset samples from the instances of one ring.
 #[derive(Clone, Debug, Default)]
 pub struct Offsets {
     others: BTreeMap<Arc<str>, Other>,
-    /// The ring as it was delivered last.
+    /// The last ring observed.
     seen: Desc,
     last: Option<Now>,
 }
@@ -34,24 +33,24 @@ pub struct Offsets {
 #[derive(Clone, Debug)]
 struct Other {
     timestamp: i64,
-    /// Heartbeat minus our clock, in seconds, the latest last.
+    /// Heartbeat minus local time, in seconds, oldest first.
     samples: Vec<i64>,
     at: Instant,
 }
 
-/// An estimate of how far this node's clock is off.
+/// An estimate of the local clock's error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockEstimate {
-    /// The clocks of the others minus this one, in seconds: above 0, this node's clock is behind.
+    /// Remote time minus local time, in seconds. Positive if the local clock is behind.
     pub offset_secs: i64,
-    /// How many others it is made from.
+    /// The number of instances that the estimate is based on.
     pub others: usize,
-    /// One of them, for people.
+    /// The id of one of those instances, for diagnostics.
     pub example: Arc<str>,
 }
 
 impl Offsets {
-    /// Takes the ring as it has just been delivered. `own`: the id of this node's own instance, which tells nothing.
+    /// Samples a newly delivered ring. `own` is the id of this node's instance, which is skipped.
     pub fn observe(&mut self, desc: &Desc, own: Option<&str>, now: Now) {
         if let Some(last) = self.last.replace(now) {
             let passed = last.unix + now.mono.saturating_duration_since(last.mono);
@@ -85,7 +84,7 @@ impl Offsets {
         }
     }
 
-    /// What they say. `None` when nobody has been heard of twice lately.
+    /// Returns the current estimate, or `None` if no instance has two recent samples.
     #[must_use]
     pub fn estimate(&self, now: Now) -> Option<ClockEstimate> {
         let recent =
@@ -97,7 +96,7 @@ impl Offsets {
             .filter_map(|(id, other)| Some((*other.samples.iter().max()?, id)))
             .collect();
         offsets.sort_unstable();
-        // Of two in the middle, the one that blames our clock less.
+        // Of two middle values, use the smaller error.
         let (low, high) = (offsets.len().saturating_sub(1) / 2, offsets.len() / 2);
         let (offset_secs, example) =
             [offsets.get(low)?, offsets.get(high)?].into_iter().min_by_key(|(offset, _)| offset.unsigned_abs())?;
@@ -105,18 +104,18 @@ impl Offsets {
     }
 }
 
-/// How far this node's clock is off, shared between whoever finds it out and whoever dates what others judge. By it
-/// removals are dated, never heartbeats: others estimate by those, and two wrong clocks would keep each other wrong.
+/// A shared handle to the local clock's estimated error. It corrects the timestamps of removals, but never of
+/// heartbeats: peers base their estimates on heartbeats, so two wrong clocks would reinforce each other.
 #[derive(Clone, Debug, Default)]
 pub struct ClockOffset(Arc<AtomicI64>);
 
 impl ClockOffset {
-    /// Sets it, in seconds: the clocks of the others minus this one; 0 when this one is as good as theirs.
+    /// Sets the offset: remote time minus local time, in seconds. Use 0 if the local clock is accurate.
     pub fn set(&self, offset_secs: i64) {
         self.0.store(offset_secs, Ordering::Relaxed);
     }
 
-    /// The same moment, in Unix seconds, as the clocks of the others have it.
+    /// Returns `now` according to the other nodes' clocks, in Unix seconds.
     #[must_use]
     pub fn theirs(&self, now: Now) -> i64 {
         now.unix_secs().saturating_add(self.0.load(Ordering::Relaxed))
@@ -132,7 +131,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Lets instances beat every five seconds for a minute, by clocks that are off by so much, and with so much delay.
+    /// Simulates a minute of heartbeats every five seconds, with the given clock errors and delays.
     fn after_a_minute(off: &[i64], delay: impl Fn(u32) -> u32) -> (Offsets, Now) {
         let mut now = Now { unix: SECOND * 1_700_000_000, ..Now::read() };
         let mut offsets = Offsets::default();

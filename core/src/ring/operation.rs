@@ -1,13 +1,13 @@
-//! What a look-up is for, and which states of an instance serve it.
+//! Lookup operations, and the instance states that serve each.
 
 use strum::VariantNames as _;
 
 use super::desc::InstanceState;
 
-/// What a look-up is for. It decides which states serve, and when a replica set takes one more instance because the
-/// one it has is coming or going.
+/// The purpose of a lookup. It determines which instance states can serve the request, and which states extend the
+/// replica set by one more instance.
 ///
-/// It is read and written by its name: `write`, `write_no_extend`, `read`, `reporting`.
+/// Parses from and displays as `write`, `write_no_extend`, `read` or `reporting`.
 #[derive(
     Clone,
     Copy,
@@ -25,22 +25,23 @@ use super::desc::InstanceState;
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case", parse_err_ty = UnknownOperation, parse_err_fn = UnknownOperation::named)]
 pub enum Operation {
-    /// ACTIVE serves; every other state adds a replica.
+    /// Served by ACTIVE instances. A replica in any other state extends the set.
     Write,
-    /// ACTIVE serves; no state adds a replica. Use it for zone-aware rolling updates: with [`Operation::Write`] a
-    /// whole zone that is LEAVING makes the quorum larger than what is alive.
+    /// Served by ACTIVE instances, and never extends the set. Use it for zone-aware rolling updates: with
+    /// [`Operation::Write`], a whole zone that is LEAVING can raise the quorum above the number of live replicas.
     WriteNoExtend,
-    /// ACTIVE, LEAVING and PENDING serve; PENDING, JOINING and LEFT add a replica.
+    /// Served by ACTIVE, LEAVING and PENDING instances. A PENDING, JOINING or LEFT replica extends the set.
     Read,
-    /// Every state serves; none adds a replica. For showing a ring, not for data.
+    /// Served in every state, and never extends the set. Use it to display a ring, not to route data.
     Reporting,
 }
 
 impl Operation {
-    /// All operations, each at the place of its number.
+    /// All operations, indexed by discriminant.
     pub const ALL: [Self; 4] = [Self::Write, Self::WriteNoExtend, Self::Read, Self::Reporting];
 
-    /// The rules as dskit writes them: bit `s` says that state `s` serves, bit `16 + s` that it adds a replica.
+    /// Returns dskit's bit mask for the operation. Bit `s` is set if state `s` serves it, and bit `16 + s` if state `s`
+    /// extends the replica set.
     #[must_use]
     pub const fn mask(self) -> u32 {
         match self {
@@ -51,35 +52,35 @@ impl Operation {
         }
     }
 
-    /// Whether an instance in this state serves the operation.
+    /// Returns `true` if an instance in this state can serve the operation.
     #[must_use]
     pub const fn serves(self, state: InstanceState) -> bool {
         has_bit(self.mask() & 0xFFFF, state)
     }
 
-    /// Whether an instance in this state makes the replica set take one more.
+    /// Returns `true` if a replica in this state extends the set by one more instance.
     #[must_use]
     pub const fn extends(self, state: InstanceState) -> bool {
         has_bit(self.extension(), state)
     }
 
-    /// The states that extend, one bit each.
+    /// Returns the bit mask of the states that extend the set.
     pub(super) const fn extension(self) -> u32 {
         self.mask() >> 16
     }
 }
 
-/// The bit of a state; those beyond the mask share one that no operation has.
+/// Returns a state's bit. States outside the mask share a bit that no operation sets.
 pub(super) const fn bit_of(state: InstanceState) -> u32 {
     let number = state.number();
     if number >= 0 && number < 16 { 1 << number } else { 1 << 31 }
 }
 
-/// A name that no operation has.
+/// The error for an unrecognised operation name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown operation {name:?}: it must be one of {}", Operation::VARIANTS.join(", "))]
 pub struct UnknownOperation {
-    /// The name.
+    /// The unrecognised name.
     pub name: String,
 }
 
@@ -89,7 +90,7 @@ impl UnknownOperation {
     }
 }
 
-/// Whether the mask has the state's bit; numbers beyond the mask have none.
+/// Returns `true` if the state's bit is set. States outside the mask never match.
 pub(super) const fn has_bit(mask: u32, state: InstanceState) -> bool {
     let number = state.number();
     number >= 0 && number < 16 && mask >> number & 1 == 1

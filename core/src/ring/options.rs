@@ -1,39 +1,42 @@
-//! How a ring is read.
+//! Settings for ring lookups.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// By whose rules quorums are counted. Both name the same owners, and the quorums of one meet those of the other, so
-/// that nodes with different strategies can share a ring.
+/// The rules for computing quorums. Both strategies choose the same owners and their quorums overlap, so nodes with
+/// different strategies can share a ring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::VariantNames)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum LookupStrategy {
-    /// dskit's rules but for four things. Where all instances of a zone come or go, they count as one replica of a key:
-    /// the other zones go on taking writes. And instances without tokens do not count for the whole ring: they hold
-    /// nothing that could be missed.
+    /// dskit's rules with four differences:
+    ///
+    /// - A zone whose instances are all joining or leaving counts as one replica, so the other zones keep accepting
+    ///   writes.
+    /// - Instances without tokens are ignored in whole-ring lookups, because they hold no data.
+    /// - With a replication factor of 1, one instance is enough for a write even while the owner joins or leaves.
+    /// - An instance that gossip reports as dead is unhealthy immediately.
     ///
     /// Where one copy is kept, one instance is enough for a write while the owner comes or goes, too; and who is dead
     /// to gossip is unhealthy at once.
     #[default]
     Annulus,
-    /// dskit's rules to the letter. A zone that is LEAVING as a whole stops all writes that are looked up by
-    /// [`Operation::Write`](super::Operation::Write), and a dead instance without tokens can make the whole ring
-    /// unreadable.
+    /// Exactly dskit's rules. A zone that is entirely LEAVING blocks all [`Operation::Write`](super::Operation::Write)
+    /// lookups, and a dead instance without tokens can make whole-ring lookups fail.
     Dskit,
 }
 
-/// How a ring is read. Every reader of a ring should use the same.
+/// Settings for ring lookups. All readers of a ring should use the same settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingOptions {
-    /// How many replicas a key has. Default 3; 0 counts as 1.
+    /// The number of replicas per key. Default 3; 0 counts as 1.
     pub replication_factor: usize,
-    /// Whether the replicas of a key are all in different zones. Default no.
+    /// Whether each replica of a key must be in a different zone. Default `false`.
     pub zone_awareness: bool,
-    /// Instances of these zones are left out. Default none.
+    /// Zones whose instances are ignored. Default none.
     pub excluded_zones: Vec<String>,
-    /// What a key whose replicas come and go needs, and who counts for the whole ring. Default Annulus' own rules.
+    /// The rules for computing quorums. Default [`LookupStrategy::Annulus`].
     pub lookup_strategy: LookupStrategy,
     /// An instance is unhealthy when its heartbeat is older than this. Default one minute.
     pub heartbeat_timeout: Duration,

@@ -1,9 +1,8 @@
-//! What two copies of one ring differ in, and how much of the circle would change owners for it.
+//! Compares two copies of a ring and measures how much of the token space would change owners.
 //!
-//! Before a fleet reads its ring from another store, somebody wants to know whether that store says the same.
-//! Heartbeats always differ a little; what an instance wrote a moment ago may still be on its way. Neither is a
-//! difference. The last figure is the one that predicts what the change would move: the part of the 2³² keys with other
-//! owners.
+//! Before nodes switch to reading another store, its ring must be shown to match. Heartbeat differences and recent
+//! writes that may still be in flight are ignored. The ownership figures predict the effect of the switch: the fraction
+//! of the 2³² keys that would have different owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,15 +16,16 @@ use super::options::RingOptions;
 use super::snapshot::Snapshot;
 use crate::clock::Now;
 
-/// Ids listed of each kind of difference; the counts are complete.
+/// Maximum number of ids listed per kind of difference. The counts are complete.
 const MAX_LISTED: usize = 20;
 
-/// How two copies of a ring compare. `primary` is the one that is read, `secondary` the other.
+/// The result of comparing a ring in two stores. The primary is the store that nodes read, and the secondary is the
+/// other.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RingParity {
-    /// Instances in each, tombstones left out.
+    /// The number of instances in each store, excluding tombstones.
     pub instances: Sides<usize>,
-    /// Tombstones in each.
+    /// The number of tombstones in each store.
     pub tombstones: Sides<usize>,
     /// Instances that only the primary has.
     pub only_primary: Ids,
@@ -33,73 +33,73 @@ pub struct RingParity {
     pub only_secondary: Ids,
     /// Instances whose entries differ in more than the heartbeat.
     pub differing: Ids,
-    /// Instances that one of the two has dated further ahead than clocks may differ. They are not brought into the
-    /// other one, whether they differ or not, and not counted above.
+    /// Instances whose timestamp in either store is beyond the allowed clock skew. They are never copied to the other
+    /// store, and are not counted above.
     pub dated_ahead: Ids,
-    /// In how many instances each field differs.
+    /// The number of differing instances, by field.
     pub fields: Fields,
-    /// Instances that differ, but not for long enough: the change may still be on its way. Not counted above.
+    /// The number of differences recent enough to be writes in flight. They are not counted above.
     pub in_flight: usize,
-    /// How far the heartbeats of an instance are apart in the two.
+    /// The gap between each instance's heartbeats in the two stores.
     pub heartbeats: Heartbeats,
-    /// Fingerprints of everything but heartbeats, in hexadecimal; see [`Desc::digest`].
+    /// The hexadecimal fingerprint of each ring, ignoring heartbeats; see [`Desc::digest`].
     pub digest: Sides<String>,
-    /// The part of the circle, 0 to 1, whose first owner is another one in the secondary.
+    /// The fraction of keys, from 0 to 1, whose first replica differs in the secondary.
     pub ownership_delta: f64,
-    /// The part of the circle whose replicas are others, or in another order, in the secondary.
+    /// The fraction of keys whose replicas or replica order differ in the secondary.
     pub replica_set_delta: f64,
 }
 
-/// A figure of each side.
+/// A value for each of the two stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sides<T> {
-    /// Of the store that is read.
+    /// The value for the store that nodes read.
     pub primary: T,
-    /// Of the other one.
+    /// The value for the other store.
     pub secondary: T,
 }
 
-/// Instances: how many, and the ids of the first twenty.
+/// A count of instances and the ids of the first twenty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ids {
-    /// How many.
+    /// The total number of instances.
     pub count: usize,
-    /// The first of them, in order.
+    /// The first twenty ids, in order.
     pub ids: Vec<String>,
 }
 
-/// In how many instances each field differs.
+/// The number of instances that differ between two stores, by field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fields {
-    /// `addr`.
+    /// Instances whose `addr` differs.
     pub addr: usize,
-    /// `state`.
+    /// Instances whose `state` differs.
     pub state: usize,
-    /// `tokens`.
+    /// Instances whose `tokens` differ.
     pub tokens: usize,
-    /// `zone`.
+    /// Instances whose `zone` differs.
     pub zone: usize,
-    /// `registered_timestamp`.
+    /// Instances whose `registered_timestamp` differs.
     pub registered: usize,
-    /// `read_only` and its timestamp, and the versions.
+    /// Instances whose `read_only` flag, its timestamp or `versions` differ.
     pub other: usize,
 }
 
-/// How far heartbeats are apart, in seconds.
+/// The distribution of heartbeat gaps between two stores, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeats {
-    /// Of half of the instances, at most this.
+    /// The median gap.
     pub p50: u64,
-    /// Of 99 in 100.
+    /// The 99th percentile.
     pub p99: u64,
-    /// Of all.
+    /// The largest gap.
     pub max: u64,
 }
 
-/// Since when the instances of two copies of one ring differ, from one comparison to the next.
+/// Tracks how long each instance has differed between two copies of a ring, across comparisons.
 ///
-/// It is the difference that grows old, not the entry: an instance writes a heartbeat every few seconds, and would be
-/// on its way for ever. It is still the same difference as long as one of the two sides has not moved.
+/// The age of the entry cannot be used, because heartbeats would make it appear in flight forever. A difference counts
+/// as the same one as long as either side is unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct Differences(BTreeMap<Arc<str>, Difference>);
 
@@ -111,21 +111,21 @@ struct Difference {
 }
 
 impl RingParity {
-    /// Whether the two are the same but for heartbeats and for what is on its way.
+    /// Returns `true` if the rings are equal except for heartbeats and writes in flight.
     #[must_use]
     pub fn is_equal(&self) -> bool {
         self.only_secondary.count == 0 && self.secondary_has_all()
     }
 
-    /// Whether the secondary has every instance that the primary has, as the primary has it. It may have more.
+    /// Returns `true` if the secondary has a matching entry for every instance in the primary. It may have more.
     #[must_use]
     pub fn secondary_has_all(&self) -> bool {
         self.only_primary.count == 0 && self.differing.count == 0 && self.dated_ahead.count == 0
     }
 
-    /// Compares a ring read from the primary, from the secondary, and from the primary again: a difference counts when
-    /// both readings of the primary show it, and when it is older than `in_flight`: it has been seen for that long, as
-    /// `dated` knows from earlier comparisons, or neither side has written the instance for that long.
+    /// Compares the secondary with two reads of the primary, taken before and after it. A difference counts if both
+    /// reads show it and it is older than `in_flight`. It is that old if `dated` has tracked it for that long, or if
+    /// neither side has written the instance for that long.
     #[must_use]
     pub fn compare(
         primary: [&Desc; 2],
@@ -139,7 +139,7 @@ impl RingParity {
         let (now, mono) = (now.unix, now.mono);
         let mut before = std::mem::take(&mut dated.0);
         let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-        // What a clock far ahead wrote is not on its way for hours.
+        // Bound the range above, so that a future timestamp does not appear in flight for hours.
         let recent = seconds(now.saturating_sub(in_flight))..=seconds(now + in_flight);
         let mut parity = Self {
             instances: Sides { primary: last.live().count(), secondary: secondary.live().count() },
@@ -174,9 +174,9 @@ impl RingParity {
             dated.0.insert(id.clone(), difference);
             let lasts = mono.saturating_duration_since(since) >= in_flight;
             let written = match (last.instances.get(id), secondary.instances.get(id)) {
-                // A tombstone is younger than what it removed.
+                // A tombstone is newer than the entry that it removed.
                 (Some(ours), Some(theirs)) => Some(ours.timestamp.max(theirs.timestamp)),
-                // Heartbeats say nothing about when it came: with short periods it would be on its way for ever.
+                // Use the registration time. Frequent heartbeats would make the entry appear in flight forever.
                 (Some(one), None) | (None, Some(one)) if one.registered_timestamp > 0 => Some(one.registered_timestamp),
                 (one, other) => one.or(other).map(|one| one.timestamp),
             };
@@ -225,7 +225,7 @@ fn hex(digest: u128) -> String {
 }
 
 impl Ids {
-    /// One more.
+    /// Counts an instance, and lists its id if there is room.
     pub(crate) fn add(&mut self, id: &str) {
         self.count += 1;
         if self.ids.len() < MAX_LISTED {
@@ -275,7 +275,7 @@ mod tests {
         }
     }
 
-    /// Four instances with a quarter of the circle each.
+    /// Four instances that each own a quarter of the token space.
     fn ring() -> Desc {
         let one = |token: u32| (format!("i{token}").as_str().into(), instance(token, NOW - 60));
         Desc { instances: [64, 128, 192, 255].into_iter().map(one).collect(), ..Desc::default() }
@@ -313,7 +313,7 @@ mod tests {
         assert_eq!((parity.only_primary.count, parity.only_primary.ids.clone()), (1, vec!["i128".to_owned()]));
         assert!(!parity.is_equal() && !parity.secondary_has_all());
         assert!((parity.ownership_delta - 0.25).abs() < 0.01, "{}", parity.ownership_delta);
-        // Its own quarter, and the one before, whose second replica it is.
+        // Its own quarter and the previous one, for which it is the second replica.
         assert!((parity.replica_set_delta - 0.5).abs() < 0.01, "{}", parity.replica_set_delta);
 
         let more = compare([&theirs, &theirs], &ours);
@@ -334,7 +334,7 @@ mod tests {
         let removed = change(&ours, "i64", |one| *one = one.tombstone(NOW));
         assert_eq!(compare([&removed, &removed], &ours).in_flight, 1);
         let by_a_fast_clock = change(&joined, "i64", |one| one.timestamp = NOW + 3600);
-        // Further than clocks differ it is not brought over, and named.
+        // An entry beyond the allowed clock skew is not copied, and is reported.
         let named = compare([&by_a_fast_clock, &by_a_fast_clock], &ours).dated_ahead;
         assert_eq!((named.count, named.ids), (1, vec!["i64".to_owned()]));
         let both = compare([&by_a_fast_clock, &by_a_fast_clock], &by_a_fast_clock);
@@ -360,7 +360,7 @@ mod tests {
         assert_eq!((parity.only_primary.count, parity.in_flight), (0, 1), "it has just come");
     }
 
-    /// Compares every five seconds, while the instance writes a heartbeat each time and both sides are changed as told.
+    /// Compares every five seconds. Each time, the instance writes a heartbeat and the given changes are applied.
     fn goes_on(ours: impl Fn(i64, &mut Instance), theirs: impl Fn(i64, &mut Instance)) -> Vec<bool> {
         let (start, mut dated, options) = (Now::read(), Differences::default(), RingOptions::default());
         let at = |second: i64, alter: &dyn Fn(i64, &mut Instance)| {

@@ -1,12 +1,13 @@
-//! Partitions: parts of a data set, each with tokens of its own, that instances own together.
+//! Partition rings, in which partitions hold the tokens and instances jointly own the partitions.
 //!
-//! Where data goes through a log with partitions, such as Kafka, a key belongs to a partition and not to an instance:
-//! whoever comes or goes takes over whole partitions. The ring of partitions has no heartbeats and no zones. Which of
-//! the owners of a partition serve is told by the instance ring that they are in as well.
+//! When data passes through a partitioned log such as Kafka, a key belongs to a partition rather than an instance, and
+//! instances take over whole partitions. A partition ring has no heartbeats or zones. The health of a partition's
+//! owners comes from their instance ring.
 //!
-//! - `desc`: the value, dskit's `PartitionRingDesc`; `merge`: how copies of it join; `codec`: its bytes.
-//! - `ring`: look-ups; `shard`: the partitions of a tenant; `owners`, `replicas`: who owns and serves a partition.
-//! - `keeper`: what an instance does for its partitions.
+//! - `desc`, `merge`, `codec`: the value (dskit's `PartitionRingDesc`), its merge and its wire format.
+//! - `ring`, `shard`: lookups and tenant shards.
+//! - `owners`, `replicas`: the instances that own and serve a partition.
+//! - `keeper`: an instance's maintenance of its partitions.
 
 mod codec;
 mod desc;

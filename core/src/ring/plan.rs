@@ -1,4 +1,4 @@
-//! What a change of a ring would move, before anybody makes it.
+//! Predicts how many keys a change to a ring would move.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,59 +18,59 @@ use super::tokens::{key_hash, random_tokens, taken_tokens};
 #[cfg(test)]
 mod tests;
 
-/// Tokens of a newcomer where there is nobody to take the number from.
+/// Token count for a new instance when no existing instance has tokens.
 const TOKENS: usize = 128;
 
-/// One thing that somebody considers.
+/// A hypothetical change to a ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PlannedChange {
-    /// An instance joins.
+    /// Add an instance.
     Add {
-        /// Its id.
+        /// The instance's id.
         id: String,
-        /// Its zone; empty for none.
+        /// The instance's zone, or empty for none.
         zone: String,
-        /// How many tokens it draws. Default: as many as the middle one of the others has.
+        /// The number of tokens. Defaults to the median of the other instances.
         tokens: Option<usize>,
     },
-    /// An instance is gone: left, forgotten or dead for good.
+    /// Remove an instance.
     Remove {
-        /// Its id.
+        /// The instance's id.
         id: String,
     },
-    /// An instance is in another zone.
+    /// Move an instance to another zone.
     Zone {
-        /// Its id.
+        /// The instance's id.
         id: String,
-        /// The zone; empty for none.
+        /// The new zone, or empty for none.
         zone: String,
     },
-    /// An instance has so many tokens. It keeps those that it has and draws more; one that shall have fewer draws them
-    /// all anew, as it would after it was forgotten.
+    /// Change an instance's token count. An increase keeps the existing tokens. A decrease regenerates all of them, as
+    /// if the instance had been forgotten and had rejoined.
     Tokens {
-        /// Its id; all instances where there is none.
+        /// The instance's id, or `None` for all instances.
         id: Option<String>,
-        /// How many.
+        /// The new token count.
         count: usize,
     },
-    /// Keys have so many replicas.
+    /// Set the replication factor.
     ReplicationFactor(usize),
-    /// Whether the replicas of a key are in different zones.
+    /// Enable or disable zone awareness.
     ZoneAwareness(bool),
 }
 
-/// Why something cannot be planned.
+/// The error for a change that does not apply to the ring.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
-    /// There is no such instance.
+    /// The instance is not in the ring.
     #[error("there is no instance {id:?} in this ring")]
     Unknown {
         /// The id.
         id: String,
     },
-    /// Somebody is there under the id already.
+    /// An instance with this id is already in the ring.
     #[error("instance {id:?} is already in this ring")]
     Taken {
         /// The id.
@@ -78,39 +78,40 @@ pub enum PlanError {
     },
 }
 
-/// What a change moves. Tokens that are drawn are random, and so is what they move: with another draw it is a little
-/// more or less. The same ring and changes draw the same.
+/// The predicted effect of changes to a ring. New tokens are random, so the real figures will differ slightly. The same
+/// ring and changes always produce the same plan.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Plan {
-    /// Keys that an instance must be given because it had them not, summed up over all instances.
+    /// The number of keys that instances would gain, summed over all instances.
     pub keys_to_copy: u64,
-    /// The same, as a part of all keys with their replicas after the change: 0 to 1.
+    /// `keys_to_copy` as a fraction of all key replicas after the change, from 0 to 1.
     pub share_to_copy: f64,
-    /// The part of all keys that have another first replica: 0 to 1.
+    /// The fraction of keys whose first replica would change, from 0 to 1.
     pub share_of_primaries: f64,
-    /// How many ranges of keys have other replicas, or the same in another order.
+    /// The number of key ranges whose replicas or replica order would change.
     pub ranges: u64,
-    /// How evenly the keys are spread now.
+    /// The key balance before the change.
     pub before: Balance,
-    /// How evenly they would be.
+    /// The key balance after the change.
     pub after: Balance,
-    /// Everybody who is in the ring before or after, in the order of ids.
+    /// Every instance in the ring before or after the change, in id order.
     pub instances: Vec<PlannedInstance>,
 }
 
-/// How evenly keys are spread over the instances that have tokens. 1 is what each would have if all had the same.
+/// How evenly keys are spread over the instances that have tokens. Loads are relative to the mean, so 1 is an even
+/// share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Balance {
-    /// What the one with the fewest keys has.
+    /// The smallest relative load.
     pub least: f64,
-    /// What the one with the most has: so much larger must every instance be.
+    /// The largest relative load. Every instance must be sized for this factor.
     pub most: f64,
-    /// The standard deviation.
+    /// The standard deviation of the relative loads.
     pub deviation: f64,
 }
 
 impl Balance {
-    /// Of these numbers of keys.
+    /// Computes the balance from per-instance key counts.
     fn of(keys: impl Iterator<Item = u64> + Clone) -> Self {
         let count = keys.clone().count() as f64;
         let mean = keys.clone().map(|keys| keys as f64).sum::<f64>() / count;
@@ -126,31 +127,31 @@ impl Balance {
     }
 }
 
-/// What a change is to one instance. Keys are counted whether it is the first replica or another one.
+/// The effect of a plan on one instance. A key counts whether the instance is its first replica or a later one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlannedInstance {
-    /// Its id.
+    /// The instance's id.
     #[serde(serialize_with = "super::desc::serialize_text")]
     pub id: Arc<str>,
-    /// Its zone, after the change if it is there then.
+    /// The instance's zone after the change, or its last zone if it is removed.
     #[serde(serialize_with = "super::desc::serialize_text")]
     pub zone: Arc<str>,
-    /// How many of the 2^32 keys it has.
+    /// The number of the 2^32 keys that it holds before the change.
     pub keys_before: u64,
-    /// How many it would have.
+    /// The number of keys that it would hold after the change.
     pub keys_after: u64,
-    /// How many of these it has not now.
+    /// The number of keys that it would gain.
     pub gained: u64,
-    /// How many of those that it has now it would not have.
+    /// The number of keys that it would lose.
     pub lost: u64,
 }
 
 impl Plan {
-    /// Works out what these changes, made one after the other, move together. States and heartbeats do not count: the
-    /// plan is of a ring in which nobody comes or goes.
+    /// Computes the combined effect of applying `changes` in order. Ignores states and heartbeats, as if no instance
+    /// were joining or leaving.
     ///
     /// # Errors
-    /// [`PlanError`] when a change does not fit the ring.
+    /// Returns [`PlanError`] if a change names an unknown instance or adds an existing one.
     pub fn of(ring: &Desc, options: &RingOptions, changes: &[PlannedChange]) -> Result<Self, PlanError> {
         let (seed, options_now) = (ring.digest() as u64, options.clone());
         let mut draft = Draft { ring: ring.clone(), options: options_now, taken: None, seed };
@@ -161,12 +162,12 @@ impl Plan {
         Ok(Self::between(&build(ring, options), &build(&draft.ring, &draft.options)))
     }
 
-    /// What moves from one state of a ring to another.
+    /// Computes the key movement between two snapshots of a ring.
     #[must_use]
     pub fn between(before: &Snapshot, after: &Snapshot) -> Self {
         let mut ids: Vec<(&Arc<str>, &Arc<str>)> =
             after.instances().iter().chain(before.instances()).map(|one| (&one.id, &one.zone)).collect();
-        // Stable: of the two zones of an instance the later one comes first.
+        // The sort is stable, so an instance's zone from `after` comes first and is kept.
         ids.sort_by_key(|(id, _)| *id);
         ids.dedup_by_key(|(id, _)| *id);
         let mut instances: Vec<PlannedInstance> = ids
@@ -208,7 +209,7 @@ impl Plan {
             }
             primaries += if from.first() == to.first() { 0 } else { keys };
             let moved = from != to;
-            // Pieces that one range is cut into count once.
+            // Count adjacent pieces with the same move as one range.
             ranges += u64::from(moved && !(moved_before && from == last_from && to == last_to));
             moved_before = moved;
         }
@@ -229,13 +230,13 @@ impl Plan {
     }
 }
 
-/// The ring as the changes before left it.
+/// The ring with the changes so far applied.
 struct Draft {
     ring: Desc,
     options: RingOptions,
-    /// The tokens that nobody can draw any more; those of the ring from the first draw on.
+    /// The tokens in use, collected from the ring when tokens are first generated.
     taken: Option<BTreeSet<u32>>,
-    /// Equal rings draw equal tokens.
+    /// Derived from the ring, so that equal rings generate equal tokens.
     seed: u64,
 }
 
@@ -285,7 +286,7 @@ impl Draft {
         self.ring.instances.insert(id.into(), instance);
     }
 
-    /// Random tokens beside those kept.
+    /// Returns `kept` plus enough random tokens to reach `count`.
     fn draw(&mut self, id: &str, kept: &[u32], count: usize) -> Arc<[u32]> {
         let taken = self.taken.get_or_insert_with(|| taken_tokens(&self.ring, ""));
         let mut rng = SmallRng::seed_from_u64(self.seed ^ u64::from(key_hash(id)) << 32);
@@ -297,7 +298,7 @@ impl Draft {
     }
 }
 
-/// As many as the middle one has.
+/// Returns the median token count.
 fn usual_tokens(ring: &Desc) -> usize {
     let mut counts: Vec<usize> = ring.live().map(|(_, one)| one.tokens.len()).filter(|count| *count > 0).collect();
     counts.sort_unstable();

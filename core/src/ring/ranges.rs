@@ -1,7 +1,7 @@
-//! Which keys an instance serves, and which of them change hands between two states of a ring.
+//! The key ranges that an instance serves, and how they move between two snapshots.
 //!
-//! The circle is cut at the tokens of both, so every piece has one set of replicas before and one after. Health is left
-//! out: an instance that does not answer keeps its keys until it is taken out of the ring, as its data is where it was.
+//! The token space is split at the tokens of both snapshots, so each piece has one replica set before and one after.
+//! Health is ignored: an unresponsive instance keeps its keys until it is removed, because its data has not moved.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::shared_map::Cursor;
 #[cfg(test)]
 mod tests;
 
-/// The keys from `start` to `end`, both included. A range that goes around the end of the circle is told as two.
+/// An inclusive range of keys. A range that wraps around the end of the token space is represented as two ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyRange {
     /// The first key.
@@ -27,19 +27,19 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    /// How many keys these are, from 1 to 2^32.
+    /// Returns the number of keys in the range, from 1 to 2^32.
     #[must_use]
     pub fn keys(self) -> u64 {
         u64::from(self.end) - u64::from(self.start) + 1
     }
 
-    /// Whether a key is among them.
+    /// Returns `true` if the range contains the key.
     #[must_use]
     pub fn contains(self, key: u32) -> bool {
         (self.start..=self.end).contains(&key)
     }
 
-    /// Takes the range behind this one in, if there is nothing between the two.
+    /// Extends this range by `next` if they are adjacent, and returns whether it did.
     fn join(&mut self, next: Self) -> bool {
         let adjoins = self.end.checked_add(1) == Some(next.start);
         if adjoins {
@@ -49,35 +49,35 @@ impl KeyRange {
     }
 }
 
-/// What happened to a range, for one instance.
+/// How an instance's role for a key range changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum Shift {
-    /// It is a replica now, and was none.
+    /// The instance became a replica.
     Gained,
-    /// It is none any more.
+    /// The instance is no longer a replica.
     Lost,
-    /// It is the first replica now, and was another one.
+    /// The instance was a later replica and became the first.
     BecamePrimary,
-    /// It was the first replica, and is another one.
+    /// The instance was the first replica and became a later one.
     NoLongerPrimary,
 }
 
-/// Keys whose replicas changed.
+/// A key range whose replicas changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeMove {
     /// The keys.
     pub range: KeyRange,
-    /// The ids of their replicas before, the first one first; nobody where the ring was empty.
+    /// The ids of the previous replicas, in order. Empty if the ring was empty.
     pub from: Vec<Arc<str>>,
-    /// The ids of their replicas after.
+    /// The ids of the new replicas, in order.
     pub to: Vec<Arc<str>>,
 }
 
 impl RangeMove {
-    /// What this is to one instance; `None` where nothing changes for it.
+    /// Returns how the move affects one instance, or `None` if it does not.
     #[must_use]
     pub fn shift(&self, id: &str) -> Option<Shift> {
         let place = |ids: &[Arc<str>]| ids.iter().position(|one| **one == *id);
@@ -85,7 +85,7 @@ impl RangeMove {
     }
 }
 
-/// The same, of places among the replicas.
+/// Classifies a change in an instance's position among the replicas.
 fn shift(before: Option<usize>, after: Option<usize>) -> Option<Shift> {
     match (before, after) {
         (None, Some(_)) => Some(Shift::Gained),
@@ -97,11 +97,11 @@ fn shift(before: Option<usize>, after: Option<usize>) -> Option<Shift> {
 }
 
 impl Snapshot {
-    /// The keys that an instance is a replica of for this operation, healthy or not; in order, and with none adjoining
-    /// another. Empty for one that is not in the ring. For [`Operation::Write`] and [`Operation::Read`] with those that
-    /// it takes over from instances that come or go, as far as look-ups ask it for them.
+    /// Returns the key ranges for which an instance is a replica, regardless of health. The ranges are sorted and not
+    /// adjacent, and empty for an unknown instance. For [`Operation::Write`] and [`Operation::Read`], they include the
+    /// ranges in which it extends the replica set for a joining or leaving instance.
     ///
-    /// Looks at all tokens of the ring.
+    /// Visits every token of the ring.
     #[must_use]
     pub fn owned(&self, id: &str, op: Operation) -> Vec<KeyRange> {
         let Some(number) = self.number_of(id) else { return Vec::new() };
@@ -114,17 +114,17 @@ impl Snapshot {
         owned
     }
 
-    /// What changed hands since the ring was as in `before`, in the order of keys.
+    /// Returns the ranges whose replicas differ from those in `before`, in key order.
     ///
-    /// Of two snapshots of which one followed the other it costs what changed, unless somebody's coming or going counts
-    /// for the operation: then, and of others, it looks at all tokens of both.
+    /// If one snapshot was derived from the other, the cost is proportional to the change. For unrelated snapshots, or
+    /// while an instance's state extends replica sets for `op`, it visits every token of both.
     #[must_use]
     pub fn moved_since(&self, before: &Self, op: Operation) -> Vec<RangeMove> {
         self.moves(before, op, |_| true)
     }
 
-    /// The part of [`Snapshot::moved_since`] that matters to one instance: what it gained and lost, and where it became
-    /// the first replica or is no longer.
+    /// Returns the moves from [`Snapshot::moved_since`] that affect one instance: ranges that it gained or lost, or for
+    /// which it became or ceased to be the first replica.
     #[must_use]
     pub fn moved_for(&self, id: &str, before: &Self, op: Operation) -> Vec<RangeMove> {
         let (old, new) = (before.number_of(id), self.number_of(id));
@@ -138,7 +138,7 @@ impl Snapshot {
             return moves;
         }
         let known = self.numbers_in(before);
-        // As long as the last one continues, nothing is allocated.
+        // Extending the previous move needs no allocation.
         let mut last: Option<Piece> = None;
         let differs = |piece: &Piece| !same(&piece.before, &piece.after, &known);
         for piece in Pieces::that_may_differ(before, self, op).filter(|piece| differs(piece) && counts(piece)) {
@@ -152,8 +152,8 @@ impl Snapshot {
         moves
     }
 
-    /// How many of the 2^32 keys have other replicas here than in `other`: other ids, or another order. Health does
-    /// not count. This is what a change of the ring, or of the store it is read from, moves.
+    /// Returns how many of the 2^32 keys have different replicas, or a different replica order, in `other`. Ignores
+    /// health. This measures the effect of changing the ring or the store that it is read from.
     #[must_use]
     pub fn owners_changed(&self, other: &Self) -> u64 {
         if self.has_circle_of(other) {
@@ -168,7 +168,7 @@ impl Snapshot {
         members.iter().map(|number| self.at(*number).id.clone()).collect()
     }
 
-    /// By our numbers of instances: their numbers in another snapshot, to compare ids once and not for every piece.
+    /// Maps instance numbers to those in `other`, so that ids are compared once rather than for every piece.
     fn numbers_in(&self, other: &Self) -> Vec<Option<u32>> {
         let number = |one: &RingInstance| other.number_of(&one.id);
         (0..self.numbers() as u32).map(|own| self.get_number(own).and_then(number)).collect()
@@ -179,21 +179,21 @@ fn same(before: &Members, after: &Members, known: &[Option<u32>]) -> bool {
     before.len() == after.len() && before.iter().zip(after).all(|(old, new)| known[*new as usize] == Some(*old))
 }
 
-/// Keys with one set of replicas before, and one after.
+/// A key range with one replica set before and one after.
 pub(super) struct Piece {
     pub(super) range: KeyRange,
     pub(super) before: Members,
     pub(super) after: Members,
 }
 
-/// The pieces of the circle, from key 0 on.
+/// An iterator over the pieces of the token space, starting at key 0.
 pub(super) struct Pieces<'a> {
     rings: [&'a Snapshot; 2],
     op: Operation,
-    /// The tokens of each that are ahead.
+    /// The remaining tokens of each ring.
     tokens: [Peekable<Cursor<'a, u32, u32>>; 2],
     start: Option<u32>,
-    /// Whether those are left out of which both know that they have the same replicas.
+    /// Whether to skip pieces that are known to have the same replicas in both rings.
     skips: bool,
 }
 
@@ -203,12 +203,12 @@ impl<'a> Pieces<'a> {
         Self { rings, op, tokens: rings.map(|ring| ring.tokens_from(0).peekable()), start: Some(0), skips: false }
     }
 
-    /// Without those that are the same in both, as far as that is known without work.
+    /// Like `of`, but skips pieces that the two rings' indexes share.
     fn that_may_differ(before: &'a Snapshot, after: &'a Snapshot, op: Operation) -> Self {
         Self { skips: true, ..Self::of(before, after, op) }
     }
 
-    /// Passes over what both share.
+    /// Advances past the index chunks that both rings share.
     fn skip(&mut self) {
         let [before, after] = self.rings;
         while let Some(end) = self.start.and_then(|start| after.shared_until(before, start, self.op)) {
@@ -233,8 +233,8 @@ impl Iterator for Pieces<'_> {
         }
         self.start = next;
         let range = KeyRange { start, end: next.map_or(u32::MAX, |next| next - 1) };
-        // Any key of it will do. One in the middle is found fastest: an index cannot tell on which side of a token its
-        // neighbours are.
+        // Any key in the piece works. The middle one is fastest, because the index cannot resolve keys close to a
+        // token.
         let key = start + (range.end - start) / 2;
         let [before, after] = self.rings.map(|ring| ring.all_replicas(key, self.op));
         Some(Piece { range, before, after })

@@ -1,4 +1,4 @@
-//! How many replicas must be healthy, and what a ring says when too few are.
+//! Replication strategies and lookup errors.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use super::topology::Members;
 /// How many replicas of a key must be healthy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strategy {
-    /// A majority of the replica set, and at least of the replication factor.
+    /// A majority of the replica set or of the replication factor, whichever is larger.
     #[default]
     Quorum,
-    /// One.
+    /// One healthy replica is enough.
     IgnoreUnhealthy,
 }
 
-/// What was chosen of a ring.
+/// The instances selected by a lookup, and the failures tolerated.
 #[derive(Clone, Debug)]
 pub(super) struct Chosen {
     pub(super) members: Members,
@@ -23,11 +23,11 @@ pub(super) struct Chosen {
     pub(super) max_unavailable_zones: usize,
 }
 
-/// Why a ring has no answer. The texts are dskit's, which dashboards and alerts match on.
+/// An error from a ring lookup. The messages match dskit's, because dashboards and alerts depend on them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RingError {
-    /// Nobody owns a token: no instance has joined yet, or the ring has not been read.
+    /// No instance owns a token: none has joined yet, or the ring has not been read.
     #[error("empty ring")]
     Empty,
     /// Too many instances or zones of the whole ring are unhealthy.
@@ -40,16 +40,16 @@ pub enum RingError {
         Unhealthy(.unhealthy)
     )]
     TooFewReplicas {
-        /// How many must be healthy.
+        /// The number of healthy replicas required.
         required: usize,
-        /// How many are.
+        /// The number of healthy replicas found.
         found: usize,
         /// Whether replicas are spread over zones.
         zone_aware: bool,
         /// Addresses of the replicas that are not healthy.
         unhealthy: Vec<Arc<str>>,
     },
-    /// No partition takes writes.
+    /// No partition is ACTIVE.
     #[error("no active partition found")]
     NoActivePartition,
     /// No replica of a key is healthy.
@@ -60,7 +60,7 @@ pub enum RingError {
     },
 }
 
-/// The tail of an error: which replicas are unhealthy.
+/// Formats the list of unhealthy replicas at the end of an error message.
 struct Unhealthy<'a>(&'a [Arc<str>]);
 
 impl fmt::Display for Unhealthy<'_> {

@@ -7,36 +7,36 @@ use serde::Serialize;
 
 use crate::ring::desc::{Instance, InstanceState};
 
-/// One instance in a [`Snapshot`](super::Snapshot): all but its heartbeat, which is found by
+/// An instance in a [`Snapshot`](super::Snapshot). Its heartbeat is available separately, from
 /// [`Snapshot::heartbeat`](super::Snapshot::heartbeat).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RingInstance {
-    /// Its id.
+    /// The instance's id.
     #[serde(serialize_with = "crate::ring::desc::serialize_text")]
     pub id: Arc<str>,
-    /// Where others reach it, `host:port`.
+    /// The instance's address, as `host:port`.
     #[serde(serialize_with = "crate::ring::desc::serialize_text")]
     pub addr: Arc<str>,
-    /// Its failure domain; empty when it has none.
+    /// The failure domain, or empty for none.
     #[serde(serialize_with = "crate::ring::desc::serialize_text")]
     pub zone: Arc<str>,
-    /// Its state; never LEFT.
+    /// The lifecycle state. Never LEFT.
     pub state: InstanceState,
-    /// When it first registered, in Unix seconds; 0 when not known.
+    /// The time of first registration, in Unix seconds, or 0 if unknown.
     pub registered_timestamp: i64,
-    /// Whether it takes reads only.
+    /// Whether the instance is read-only.
     pub read_only: bool,
-    /// When that was last switched, in Unix seconds; 0 when never or not known.
+    /// When `read_only` last changed, in Unix seconds, or 0 if never or unknown.
     pub read_only_updated_timestamp: i64,
     /// Versions of application features, by feature id.
     pub versions: BTreeMap<u64, u64>,
-    /// The tokens that it claims, contested ones included.
+    /// The tokens that the instance claims, including contested ones.
     #[serde(serialize_with = "crate::ring::desc::serialize_tokens")]
     pub tokens: Arc<[u32]>,
 }
 
 impl RingInstance {
-    /// Whether both claim the same tokens. A glance where the lists are shared.
+    /// Returns `true` if both claim the same tokens. Takes constant time if the lists are shared.
     pub(super) fn same_tokens(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.tokens, &other.tokens) || self.tokens == other.tokens
     }

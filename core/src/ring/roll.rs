@@ -1,4 +1,4 @@
-//! The heartbeats of a ring, in ten bytes each.
+//! Compact ten-byte heartbeats for rings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,29 +11,29 @@ use crate::kv::digest_map::digest_of;
 use crate::kv::roll::{Followed, Roll};
 use crate::wire::compact::Beat;
 
-/// An entry that was not heard of for so long is dead, and no beat is missing: seconds.
+/// After this many seconds of silence, an instance counts as dead rather than as having an overdue heartbeat.
 const DEAD: i64 = 300;
 
 /// See [`Roll`].
 #[derive(Debug)]
 pub(super) struct RingRoll {
-    /// What the key adds to every print.
+    /// The key's contribution to every fingerprint.
     key: u64,
-    /// The ring as it was when it was looked at last: a copy, which costs nothing.
+    /// A cheap clone of the last ring seen.
     seen: Desc,
-    /// The prints of its instances, by [`place_of`] their ids.
+    /// Instance fingerprints, keyed by the [`place_of`] their ids.
     prints: BTreeMap<u128, u64>,
-    /// How far heartbeats are apart, about, in sixteenths of a second; 0 before the first.
+    /// The estimated heartbeat period in sixteenths of a second, or 0 before the first heartbeat.
     period: i64,
 }
 
-/// A number for an id. To find it in a large ring reads a few lines of memory, and one more for each text on the way.
+/// Hashes an id. Numeric keys avoid a cache miss for each string compared during a search in a large ring.
 fn place_of(id: &str) -> u128 {
     SipHasher13::new().hash(id.as_bytes()).as_u128()
 }
 
 impl RingRoll {
-    /// Of an empty ring under a key.
+    /// Creates a tracker for an empty ring under `key`.
     pub(super) fn new(key: &str) -> Self {
         Self { key: digest_of([key.as_bytes()]) as u64, seen: Desc::default(), prints: BTreeMap::new(), period: 0 }
     }
@@ -74,7 +74,7 @@ impl Roll for RingRoll {
     fn beats(&self, change: &Value) -> Option<Vec<Beat>> {
         let change = change.downcast_ref::<Desc>().filter(|change| change.unknown == self.seen.unknown)?;
         let beat = |(id, instance): (&Arc<str>, &Instance)| {
-            // Fields that this version does not know are in no print.
+            // Fingerprints do not cover unknown fields, so such entries are sent in full.
             let known = self.seen.instances.get(id).filter(|known| known.same_content(instance))?;
             let print = self.prints.get(&place_of(id)).filter(|_| instance.unknown.is_empty())?;
             (known.timestamp < instance.timestamp).then_some(Beat { print: *print, date: instance.timestamp })
@@ -120,7 +120,7 @@ impl Roll for RingRoll {
 
     fn stalest(&self, value: &Value, now_unix_secs: i64, count: usize) -> Vec<Beat> {
         let Some(ring) = value.downcast_ref::<Desc>() else { return Vec::new() };
-        // One more than is usual is missing.
+        // A heartbeat is overdue after one and a half periods.
         let late = self.period * 3 / 32 + 1;
         let lives = |date: i64| (late..DEAD).contains(&now_unix_secs.saturating_sub(date));
         let mut beats: Vec<Beat> = ring
@@ -165,7 +165,7 @@ mod tests {
         for other in [("a", instance(15, &[3])), ("c", instance(15, &[1])), ("a", instance(10, &[1]))] {
             assert_eq!(roll.beats(&Value::new(ring(&[other]))), None);
         }
-        // What was said in short is what would have been said at length.
+        // The compact heartbeat has the same effect as the full entry.
         let heard = roll.change(&Value::new(stored.clone()), &[("a".into(), 15), ("b".into(), 9), ("x".into(), 99)]);
         assert_eq!(heard.unwrap().downcast_ref::<Desc>(), beat.downcast_ref::<Desc>());
         let mut later = stored;

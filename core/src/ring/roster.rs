@@ -1,8 +1,7 @@
-//! Who is in a snapshot, by id and by number.
+//! The instances of a snapshot, by id and by number.
 //!
-//! What a look-up needs of an instance is found by its number, so that it takes few bytes. An instance keeps its number
-//! for as long as it is in the ring: so what is known by number stays right when others come and go. Whoever comes
-//! takes the smallest one that is free.
+//! Lookups refer to instances by number to save space. An instance keeps its number while it is in the ring, so data
+//! indexed by number stays valid as others join and leave. A new instance takes the smallest free number.
 
 use std::sync::Arc;
 
@@ -10,27 +9,27 @@ use super::desc::{Desc, Instance, InstanceState};
 use super::options::RingOptions;
 use super::ring_instance::RingInstance;
 
-/// In place of a place: the number is free.
+/// Marks an unused number in `places`.
 const NOBODY: u32 = u32::MAX;
 
-/// See the file.
+/// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Roster {
-    /// In the order of ids.
+    /// Sorted by id.
     instances: Vec<RingInstance>,
-    /// The number of each.
+    /// The number of each instance, in the same order.
     numbers: Vec<u32>,
-    /// By number: the place in the two lists.
+    /// By number: the index into the two lists above.
     places: Vec<u32>,
 }
 
 impl Roster {
-    /// The instances that a ring read with these options shows. Those who were there `before` keep their numbers.
+    /// Builds the roster of the instances visible with these options. Instances in `before` keep their numbers.
     pub(super) fn of(ring: &Desc, options: &RingOptions, before: &Self) -> Self {
         let instances: Vec<RingInstance> =
             shown(ring, options).map(|(id, instance)| RingInstance::new(id, instance)).collect();
         let mut places = vec![NOBODY; before.places.len()];
-        // Both are in the order of ids.
+        // Both lists are sorted by id.
         let mut known = before.instances.iter().zip(&before.numbers).peekable();
         let mut numbers = vec![NOBODY; instances.len()];
         for (place, (one, number)) in (0_u32..).zip(instances.iter().zip(&mut numbers)) {
@@ -54,54 +53,54 @@ impl Roster {
         Self { instances, numbers, places }
     }
 
-    /// In the order of ids.
+    /// Returns the instances in id order.
     pub(super) fn instances(&self) -> &[RingInstance] {
         &self.instances
     }
 
-    /// All instances with their numbers, in the order of ids.
+    /// Iterates over the instances and their numbers, in id order.
     pub(super) fn numbered(&self) -> impl ExactSizeIterator<Item = (u32, &RingInstance)> + Clone {
         self.numbers.iter().copied().zip(&self.instances)
     }
 
-    /// The numbers in use are below this.
+    /// Returns an exclusive upper bound on the numbers in use.
     pub(super) fn numbers(&self) -> usize {
         self.places.len()
     }
 
-    /// Who has a number that is in use.
+    /// Returns the instance with this number, which must be in use.
     #[inline]
     pub(super) fn at(&self, number: u32) -> &RingInstance {
         &self.instances[self.places[number as usize] as usize]
     }
 
-    /// Who has a number, if anybody has.
+    /// Returns the instance with this number, if any.
     pub(super) fn get(&self, number: u32) -> Option<&RingInstance> {
         self.instances.get(*self.places.get(number as usize)? as usize)
     }
 
-    /// The place of an instance in the order of ids, and its number.
+    /// Returns an instance's index in id order and its number.
     pub(super) fn find(&self, id: &str) -> Option<(usize, u32)> {
         let place = self.instances.binary_search_by(|one| (*one.id).cmp(id)).ok()?;
         Some((place, self.numbers[place]))
     }
 
-    /// The number of an instance.
+    /// Returns an instance's number.
     pub(super) fn number_of(&self, id: &str) -> Option<u32> {
         self.find(id).map(|(_, number)| number)
     }
 
-    /// The number of the instance at a place in the order of ids.
+    /// Returns the number of the instance at this index in id order.
     pub(super) fn number_at(&self, place: usize) -> u32 {
         self.numbers[place]
     }
 
-    /// The place of a number that is in use, in the order of ids.
+    /// Returns the index in id order of a number that is in use.
     pub(super) fn place_of(&self, number: u32) -> u32 {
         self.places[number as usize]
     }
 
-    /// Some of these instances, with the same numbers, given in the order of their ids.
+    /// Returns a roster of only `members`, which must be in id order. They keep their numbers.
     pub(super) fn part(&self, members: &[u32]) -> Self {
         let instances = members.iter().map(|number| self.at(*number).clone()).collect();
         let mut places = vec![NOBODY; self.places.len()];
@@ -109,15 +108,14 @@ impl Roster {
         Self { instances, numbers: members.to_vec(), places }
     }
 
-    /// Of several who claim a token, the one with the smallest rank owns it: one that is not LEAVING, if there is one,
-    /// and then the one with the smallest id.
+    /// Returns an instance's rank for contested tokens. The smallest wins: non-LEAVING first, then the smallest id.
     pub(super) fn rank(&self, number: u32) -> (bool, u32) {
         let place = self.places[number as usize];
         (self.instances[place as usize].state == InstanceState::Leaving, place)
     }
 }
 
-/// The entries that a ring read with these options shows.
+/// Iterates over the entries that are visible with these options.
 pub(super) fn shown<'a>(
     ring: &'a Desc,
     options: &'a RingOptions,

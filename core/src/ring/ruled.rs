@@ -1,4 +1,4 @@
-//! Merging by the rules of one ring, and the codec that does it.
+//! Applies a ring's merge rules, and provides a codec that uses them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,20 +17,20 @@ use crate::kv::roll::Roll;
 use crate::kv::{Codec, CodecError, Joined, Mergeable, TypeMismatch, Value, ValueError};
 
 impl RingRules {
-    /// The codec of a ring with these rules.
+    /// Returns a ring codec that applies these rules.
     #[must_use]
     pub fn codec(self) -> impl Codec {
         self.codec_by(ClockOffset::default())
     }
 
-    /// The same for a node that may learn how far its clock is off: entries of others are then judged by their clocks,
-    /// and removals dated by them, so that the others take them.
+    /// Like [`RingRules::codec`], but corrects the local time by `clock`. Remote entries are then checked against the
+    /// peers' time, and removals get timestamps that peers accept.
     #[must_use]
     pub fn codec_by(self, clock: ClockOffset) -> impl Codec {
         Ruled { rules: self, clock }
     }
 
-    /// Merges `update` into `stored` and returns what changed, or `None` when nothing did.
+    /// Merges `update` into `stored` and returns the change, or `None` if nothing changed.
     pub fn merge(&self, stored: &mut Desc, update: &Desc, now: Now) -> Option<Desc> {
         match self.merge {
             MergeStrategy::Lattice => stored.join(update, now),
@@ -38,19 +38,19 @@ impl RingRules {
         }
     }
 
-    /// Joins `update` into a stored ring, by these rules and without what is dated ahead; see [`ahead`].
-    /// `theirs`: our clock as it would be if it were right, in Unix seconds.
+    /// Joins `update` into a stored ring, excluding future entries; see [`ahead`]. `theirs` is the corrected local
+    /// time, in Unix seconds.
     pub(super) fn join(&self, stored: &Value, update: &Value, now: Now, theirs: i64) -> Result<Joined, ValueError> {
         let known = stored.downcast_ref::<Desc>().ok_or(TypeMismatch)?;
         let update = update.downcast_ref::<Desc>().ok_or(TypeMismatch)?;
-        // What is older than a date that does not lie ahead does not lie ahead either, so nothing has to yield to it.
+        // Fast path: if the update is newer and not in the future, the stored entries are not in the future either.
         let (mut joined, latest) = (known.clone(), ahead::latest(theirs, self.max_clock_skew));
         if self.merge == MergeStrategy::Lattice
             && let Some(change) = join_beats(&mut joined, update, latest)
         {
             return Ok(Joined { value: Value::new(joined), change: Some(Value::new(change)) });
         }
-        // Our own heartbeats come in by our own clock, whichever it is.
+        // Local heartbeats use the uncorrected clock, so accept timestamps up to the later of the two times.
         let latest = theirs.max(now.unix_secs());
         let credible = ahead::credible(update, Some(known), latest, self.max_clock_skew);
         let update = credible.as_ref().unwrap_or(update);
@@ -63,8 +63,7 @@ impl RingRules {
         })
     }
 
-    /// What has to be joined into `base` to obtain `new`, without what is dated ahead.
-    /// `theirs` as in [`RingRules::join`].
+    /// Returns the delta from `base` to `new`, excluding future entries. `theirs` is as in [`RingRules::join`].
     pub(super) fn delta(
         &self,
         new: &Value,
@@ -79,11 +78,11 @@ impl RingRules {
             new = ahead::credible(&new, None, theirs.max(now.unix_secs()), skew).unwrap_or(new);
             return Ok(new.delta(None, now).map(Value::new));
         };
-        // Of what is stored `new` has a copy, which is no news.
+        // `new` contains copies of stored entries, which are not changes.
         if let Some(rest) = ahead::yielding(stored, &new, theirs, skew) {
             *stored = rest;
         }
-        // What our own clock wrote when it was ahead is removed at a time that others take.
+        // If the local clock is ahead, timestamp removals with the corrected time so that peers accept them.
         let secs = i64::try_from(skew.as_secs()).unwrap_or(i64::MAX);
         if theirs.saturating_add(secs) < now.unix_secs() {
             let ours = now.unix_secs().saturating_add(secs);
@@ -103,7 +102,7 @@ impl RingRules {
         Ok(new.delta(base.as_ref(), now).map(Value::new))
     }
 
-    /// What of a ring from another node may be joined; see [`admit`].
+    /// Filters a ring received from a peer; see [`admit`].
     pub(super) fn admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Admitted {
         let Some(desc) = incoming.downcast_ref::<Desc>() else { return incoming.into() };
         let known_ring = known.value.and_then(Value::downcast_ref::<Desc>);
@@ -120,7 +119,7 @@ impl RingRules {
     }
 }
 
-/// [`RingCodec`] with rules of its own.
+/// A [`RingCodec`] with custom rules.
 struct Ruled {
     rules: RingRules,
     clock: ClockOffset,

@@ -1,4 +1,4 @@
-//! By which rules one ring is merged, and which entries of others it takes over. What applies them is in `ruled.rs`.
+//! The merge and admission settings of a ring. `ruled.rs` applies them.
 
 use std::time::Duration;
 
@@ -6,39 +6,38 @@ use serde::{Deserialize, Serialize};
 
 use super::ahead::MAX_CLOCK_SKEW;
 
-/// How a store merges an update into a ring. Nodes with different strategies can share one.
+/// How a store merges an update into a ring. Nodes with different strategies can share a ring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::VariantNames)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum MergeStrategy {
-    /// Entry by entry, the newer one whole ([`crate::ring::lattice`]). Replicas that saw the same updates hold the
-    /// same ring, in whatever order, grouping and repetition the updates came.
+    /// For each instance, the newer entry replaces the older one entirely. Replicas that have seen the same updates
+    /// hold the same ring, regardless of their order, grouping or repetition.
     ///
-    /// Owners of contested tokens are found at reading, by dskit's rule, so Grafana nodes in the same ring name the
-    /// same owners: at once unless two entries of one instance bear the same second or a contested token changes
-    /// hands, and then after its claimants have sent two heartbeats each.
+    /// Contested tokens are resolved at read time by dskit's rule, so dskit nodes in the same ring choose the same
+    /// owners. They may briefly disagree if an instance writes two entries in one second or a contested token changes
+    /// owner. They agree again after each claimant has sent two heartbeats.
     #[default]
     Lattice,
-    /// As dskit does it, bit for bit ([`crate::ring::merge_dskit`]): what this node stores is what a Grafana node
-    /// stores that got the same updates in the same order. What this node removes is dated later than its entry all
-    /// the same.
+    /// Exactly dskit's merge: this node stores the same ring as a dskit node that received the same updates in the same
+    /// order. Local removals are still timestamped later than the removed entry.
     ///
-    /// It is no lattice. Of two entries with the same second the first to arrive stays, so nodes may differ until the
-    /// next heartbeat. With contested tokens, one result in 25 depends on the order of updates; an instance that lost a
-    /// token gets it back with its next heartbeat at the earliest, and one of Grafana's never does.
+    /// This merge depends on order. Of two entries in the same second the first to arrive wins, so nodes may differ
+    /// until the next heartbeat. With contested tokens, one result in 25 depends on the order of updates. An Annulus
+    /// instance that lost a token regains it at its next heartbeat at the earliest, and a dskit instance never does.
     Dskit,
 }
 
-/// The rules of one ring.
+/// The merge and admission settings of one ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingRules {
-    /// How updates are merged. Nodes with different strategies can share a ring. Default: the lattice.
+    /// How updates are merged. Nodes with different strategies can share a ring. Default [`MergeStrategy::Lattice`].
     pub merge: MergeStrategy,
-    /// How far in the future another node may date an entry. Default half an hour, as in Cortex: more than clocks that
-    /// are set at all differ by, and short enough that an entry from the future is soon a matter of the past.
+    /// How far in the future a remote entry's timestamp may be. Default 30 minutes, as in Cortex. That exceeds the skew
+    /// of any clock that has been set, and is short enough that a future timestamp soon passes.
     pub max_clock_skew: Duration,
-    /// The age from which an unknown instance is not added any more. Default `None`: never. For rings that forget
-    /// long-dead instances: see [`RingRules::forgetting`].
+    /// The heartbeat age above which an unknown instance is refused. The default, `None`, accepts any age. For rings
+    /// that remove long-dead instances, see [`RingRules::forgetting`].
     pub stale_after: Option<Duration>,
 }
 
@@ -49,12 +48,12 @@ impl Default for RingRules {
 }
 
 impl RingRules {
-    /// The rules of a ring whose instances are removed `after` their last heartbeat, and whose tombstones are kept for
-    /// `tombstones`. An unknown instance is refused from the middle between the two ends: its removal is certain, and
-    /// clocks may differ by a quarter of `tombstones` before the rule forgets too early or too late.
+    /// Returns the rules for a ring that removes instances `after` their last heartbeat and keeps tombstones for
+    /// `tombstones`. An unknown instance is refused from halfway through its tombstone's lifetime. Its removal is
+    /// certain by then, and the rule tolerates a clock skew of a quarter of `tombstones`.
     #[must_use]
     pub fn forgetting(self, after: Duration, tombstones: Duration) -> Self {
-        // Tombstones that are never forgotten need no such rule.
+        // The rule is unnecessary if tombstones never expire.
         let stale_after = (!tombstones.is_zero()).then(|| after.saturating_add(tombstones / 2));
         Self { stale_after, ..self }
     }

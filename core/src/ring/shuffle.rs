@@ -1,9 +1,8 @@
-//! Shuffle sharding: each tenant gets a few instances of the ring, hardly ever the same ones as another tenant. So one
-//! tenant's load or poisonous data reaches few of the others. (The idea is Amazon's, the choice dskit's.)
+//! Shuffle sharding: each tenant gets a small subset of the ring that rarely equals another tenant's. One tenant's load
+//! or bad data then affects few others. The idea is Amazon's, and the selection algorithm is dskit's.
 //!
-//! [`select`]: who is in a shard; `go_random`: the numbers that it is drawn by. What was chosen is kept with the circle
-//! that it was chosen of, so it is never out of date: whoever comes, goes or changes makes another circle, and
-//! heartbeats make none.
+//! [`select`] chooses the members, using the random numbers from `go_random`. Shards are cached with the topology that
+//! they were chosen from, so they are never stale. Any ring change other than a heartbeat creates a new topology.
 //!
 //! Source: dskit de1ec7541c44, ring/ring.go, `shuffleShard`.
 
@@ -27,33 +26,31 @@ mod select;
 #[cfg(test)]
 mod tests;
 
-/// Bytes that the members of all shards of one ring may take. One that was dropped is chosen again, in some
-/// microseconds.
+/// Memory limit for the cached member lists of one ring, in bytes. An evicted shard takes microseconds to recompute.
 const MOST_BYTES: usize = 64 << 20;
 
-/// Bytes that look-ups in shards may need besides, for who owns which token. Most shards are never asked that.
+/// Memory limit for the token ownership data of shards, in bytes. Most shards never need that data.
 const MOST_INDEXED: usize = 256 << 20;
 
-/// What a token takes there, about; and what a shard takes beside the numbers of its members.
+/// Approximate memory per token of that data, and per shard excluding its member list.
 const BYTES_OF_TOKEN: usize = 14;
 const BYTES_OF_SHARD: usize = 512;
 
-/// Shards of different sizes or times that are kept of one tenant: of one for writes and one for reads, and while the
-/// size changes.
+/// Maximum cached shards per tenant. Allows one for writes and one for reads, each in two sizes during a resize.
 const OF_TENANT: usize = 4;
 
 /// The instances of a shard.
 #[derive(Debug)]
 pub(super) struct Part {
-    /// Their numbers in the order of their ids; `None`: everybody.
+    /// Instance numbers in id order, or `None` for all instances.
     pub(super) members: Option<Box<[u32]>>,
-    /// Whether it is the same for all tenants, so that there is one only.
+    /// Whether this shard is the same for all tenants, and so is cached only once.
     is_for_all: bool,
-    /// Who of them owns which keys, once somebody has asked.
+    /// Token ownership within the shard, computed on first use.
     indexed: OnceLock<Indexed>,
 }
 
-/// A topology that is counted while it is there.
+/// A topology whose size is added to a shared total until it is dropped.
 #[derive(Debug)]
 struct Indexed {
     topology: Topology,
@@ -67,30 +64,29 @@ impl Drop for Indexed {
     }
 }
 
-/// What is asked for.
+/// The parameters of a shard.
 #[derive(Clone, Copy)]
 pub(super) struct Request<'a> {
     pub(super) tenant: &'a str,
-    /// 0: all.
+    /// The shard size, or 0 for all instances.
     pub(super) size: usize,
-    /// With all who were in the shard this long ago or later; and when that was, in Unix seconds.
+    /// The lookback period and its start, in Unix seconds.
     pub(super) lookback: Option<(Duration, i64)>,
 }
 
-/// The shards that were chosen of a ring.
+/// The shard cache of one ring.
 pub(super) struct Shards {
     zones: OnceLock<Zones>,
     known: Mutex<Known>,
-    /// Bytes of all topologies that shards have.
+    /// The total size of all shard topologies, in bytes.
     indexed: Arc<AtomicUsize>,
 }
 
-/// Those asked for lately, and those from before: when there are too many of the first, the second are dropped. So what
-/// is in use stays.
+/// A two-generation cache. When the young generation is full, the old one is dropped, so shards in use stay cached.
 struct Known {
     young: Map<Box<str>, SmallVec<[Entry; 1]>>,
     old: Map<Box<str>, SmallVec<[Entry; 1]>>,
-    /// Bytes of the young.
+    /// The size of the young generation, in bytes.
     bytes: usize,
 }
 
@@ -98,9 +94,9 @@ struct Known {
 struct Entry {
     size: usize,
     lookback: Duration,
-    /// The first and the last date for which the part is right.
+    /// The inclusive range of lookback start times for which the shard is valid.
     since: (i64, i64),
-    /// What it takes.
+    /// The entry's size, in bytes.
     bytes: usize,
     part: Arc<Part>,
 }
@@ -113,14 +109,14 @@ impl Entry {
 }
 
 impl Shards {
-    /// `digest`: that of the ring. Names that collide could only be made by who knows it, and it changes.
+    /// The ring's `digest` keys the hash. Crafting colliding tenant names would require it, and it changes.
     pub(super) fn new(digest: u128) -> Self {
         let keys = HashKeys::of(digest);
         let known = Known { young: Map::with_hasher(keys), old: Map::with_hasher(keys), bytes: 0 };
         Self { zones: OnceLock::new(), known: Mutex::new(known), indexed: Arc::default() }
     }
 
-    /// Who owns which keys of a shard, when there are no others in the ring; `whole`: that of the ring.
+    /// Returns the topology of a shard as if it were the entire ring. `whole` is the full ring's topology.
     pub(super) fn topology<'a>(
         &self,
         part: &'a Part,
@@ -146,16 +142,16 @@ impl Shards {
         &indexed.topology
     }
 
-    /// Drops the shards that nobody asked for lately, if topologies take too much.
+    /// Evicts the old generation if topologies exceed their memory limit.
     fn make_room(&self) {
         if self.indexed.load(Ordering::Relaxed) > MOST_INDEXED {
             let gone = self.known.lock().age();
-            // Not under the lock: it may be much.
+            // Drop outside the lock, because the map may be large.
             drop(gone);
         }
     }
 
-    /// The shard of a tenant: the one that is known, or else it is chosen.
+    /// Returns a tenant's shard from the cache, or computes it.
     pub(super) fn get(
         &self,
         mut request: Request<'_>,
@@ -194,7 +190,7 @@ impl Known {
         Some(entry.part)
     }
 
-    /// Makes the young ones the old ones, and returns those that were old before.
+    /// Turns the young generation into the old one and returns the previous old one.
     fn age(&mut self) -> Map<Box<str>, SmallVec<[Entry; 1]>> {
         let empty = Map::with_hasher(*self.young.hasher());
         self.bytes = 0;

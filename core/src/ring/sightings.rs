@@ -1,12 +1,12 @@
-//! Signs of life of instances whose heartbeats are dated ahead of the clock.
+//! Liveness tracking for instances whose heartbeats are timestamped in the future.
 //!
-//! A date ahead says nothing about when a heartbeat was sent: its owner's clock was ahead, or all clocks were and have
-//! been set right. By its date alone a dead instance would be alive until the clock gets there. So such a heartbeat
-//! counts as sent when it was first seen; whoever lives sends another one.
+//! A future timestamp does not show when a heartbeat was sent: the writer's clock was ahead, or all clocks were and
+//! have been corrected. By the timestamp alone, a dead instance would appear alive until the clock caught up. Such a
+//! heartbeat therefore counts as sent when it was first seen, and a live instance sends another.
 //!
-//! Where there is gossip, its verdict comes first, also on heartbeats that are dated as they should be: who died a
-//! moment ago is passed over at once. A Grafana node whose clock was set back goes on writing older dates, which no
-//! merge takes: its entry does not move, although it lives.
+//! Gossip membership takes precedence where available, even over normal heartbeats, so an instance that has just died
+//! is skipped immediately. This also covers a live dskit node whose clock was set back: merges reject its older
+//! timestamps, so its entry stops changing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,43 +17,43 @@ use super::fields::UnknownFields;
 use crate::clock::Now;
 use crate::kv::DigestMap;
 
-/// What gossip says of the member with an instance's id.
+/// The gossip status of the member that has an instance's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberVerdict {
-    /// It is alive, or suspected.
+    /// The member is alive or suspected.
     Live,
-    /// It is dead, or has left.
+    /// The member is dead or has left.
     Gone,
-    /// There is no member of this name: it was forgotten, or gossips under another one.
+    /// No member has this name. It was forgotten, or gossips under another name.
     Unknown,
     /// This node does not gossip.
     NoGossip,
 }
 
-/// How often what is known is looked at again, though no heartbeat came.
+/// How often tracked instances are rechecked without a new heartbeat.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// The heartbeats of one ring that are dated ahead, or were; and the instances that gossip knows to be dead.
+/// Tracks a ring's future-timestamped heartbeats, and the instances that gossip reports as dead.
 #[derive(Clone, Debug, Default)]
 pub struct Sightings {
-    /// Whether who is dead to gossip is unhealthy at once, and not when its heartbeat is too old.
+    /// Whether an instance that gossip reports as dead is unhealthy immediately, before its heartbeat expires.
     heeds_deaths: bool,
-    /// Since which date, in Unix seconds, these are dead. A later heartbeat says that they are not.
+    /// The time of death by instance, in Unix seconds. A later heartbeat overrides it.
     dead: BTreeMap<Arc<str>, i64>,
-    /// Whose heartbeats went on when gossip had them dead: about these it is not asked again while they are in the
-    /// ring.
+    /// Instances that kept sending heartbeats after gossip reported them dead. Gossip is ignored for them while they
+    /// are in the ring.
     contradicted: BTreeSet<Arc<str>>,
     known: BTreeMap<Arc<str>, Sighting>,
-    /// The ring at the last look, and when that was.
+    /// The ring and the time at the last check.
     seen: Desc,
     last: Option<Now>,
-    /// When all that is known was looked at last.
+    /// When all tracked instances were last rechecked.
     all_at: Option<Instant>,
     revision: u64,
 }
 
-/// For whoever goes by heartbeats alone. There is one for all, because to make and drop it would be a part of what a
-/// heartbeat costs.
+/// An empty tracker, for evaluating heartbeats alone. It is static because creating and dropping one would add to the
+/// cost of every heartbeat.
 pub(super) static NOTHING_SEEN: Sightings = Sightings {
     heeds_deaths: false,
     dead: BTreeMap::new(),
@@ -68,25 +68,25 @@ pub(super) static NOTHING_SEEN: Sightings = Sightings {
 #[derive(Clone, Copy, Debug)]
 struct Sighting {
     timestamp: i64,
-    /// The last sign of life besides the date.
+    /// The last sign of life, independent of the timestamp.
     sign: Instant,
-    /// Whether there was a member of this name.
+    /// Whether gossip has had a member with this name.
     member: bool,
-    /// By which date the heartbeat is judged, in Unix seconds by the clock of the last look.
+    /// The heartbeat's effective timestamp, in Unix seconds as of the last check.
     judged: i64,
 }
 
 impl Sightings {
-    /// For a ring in gossip whose readers go by what that says of the dead as well. (Where the ring is in another
-    /// store, who has left gossip may be well.) dskit's go by heartbeats alone, so where all are to name the same
-    /// owners at any moment this is not for them.
+    /// Creates a tracker that also treats instances as dead when gossip does. Use it only for rings stored in gossip;
+    /// with another store, an instance that left gossip may be healthy. dskit uses only heartbeats, so do not use it if
+    /// all readers must agree on owners at every moment.
     #[must_use]
     pub fn heeding_deaths() -> Self {
         Self { heeds_deaths: true, ..Self::default() }
     }
 
-    /// Looks for those who are dead. Where that seems to be most of the ring, it is this node that is cut off, and
-    /// nothing is concluded from it.
+    /// Updates the set of dead instances. If most of the ring appears dead, this node is isolated and the set is
+    /// cleared.
     fn count_the_dead(&mut self, desc: &Desc, now: Now, verdict: &impl Fn(&str) -> MemberVerdict) {
         let (mut dead, mut living) = (BTreeMap::new(), 0_usize);
         for (id, entry) in desc.live() {
@@ -98,7 +98,7 @@ impl Sightings {
                 MemberVerdict::NoGossip => return,
                 _ if self.contradicted.contains(id) => living += 1,
                 MemberVerdict::Gone => _ = dead.insert(id.clone(), known.unwrap_or(now.unix_secs())),
-                // The dead are forgotten after a while, and stay dead.
+                // Gossip eventually forgets dead members, but they are still dead.
                 MemberVerdict::Unknown if known.is_some() => dead.extend(known.map(|since| (id.clone(), since))),
                 MemberVerdict::Live | MemberVerdict::Unknown => living += 1,
             }
@@ -113,9 +113,9 @@ impl Sightings {
         }
     }
 
-    /// Looks at the ring. To be called whenever it has changed, and once a second. Looks at what has changed, and once
-    /// a second at all that is dated ahead; at everything only when the clock was set back, which puts heartbeats ahead
-    /// that were not.
+    /// Updates the tracker. Call this on every ring change and once a second. It checks changed entries, and once a
+    /// second all tracked ones. It checks every entry only after the clock was set back, which can put heartbeats in
+    /// the future.
     pub fn look(&mut self, desc: &Desc, now: Now, verdict: impl Fn(&str) -> MemberVerdict) {
         let set_back = self.last.replace(now).is_some_and(|last| now.unix < last.unix);
         let mut ids: Vec<Arc<str>> = match set_back {
@@ -143,13 +143,13 @@ impl Sightings {
         self.seen = desc.clone();
     }
 
-    /// Changes when an old heartbeat is judged by another date than before.
+    /// Returns a counter that changes whenever an existing heartbeat's effective timestamp changes.
     pub(super) const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// By which date an instance's heartbeat is judged: its own, unless that lies ahead and nothing else shows life, or
-    /// the instance is dead to gossip and has not been heard of since.
+    /// Returns the effective timestamp of a heartbeat. This is `timestamp`, unless it is in the future with no other
+    /// sign of life, or gossip reported the instance dead and no later heartbeat has arrived.
     #[must_use]
     pub fn judged(&self, id: &str, timestamp: i64) -> i64 {
         if self.dead.get(id).is_some_and(|since| timestamp <= *since) {
@@ -159,7 +159,7 @@ impl Sightings {
     }
 }
 
-/// What there is to remember of a heartbeat, if anything.
+/// Returns the tracking state for a heartbeat, or `None` if it needs no tracking.
 fn sighting(
     id: &str,
     timestamp: i64,
@@ -169,7 +169,7 @@ fn sighting(
 ) -> Option<Sighting> {
     let clock = now.unix_secs();
     let same = known.filter(|known| known.timestamp == timestamp);
-    // Also once the clock is past the date: then it would be a heartbeat of this very moment.
+    // Keep tracking after the clock passes the timestamp, or the heartbeat would then appear new.
     if same.is_none() && timestamp <= clock {
         return None;
     }
@@ -178,7 +178,7 @@ fn sighting(
     let lives = match verdict {
         MemberVerdict::Live => true,
         MemberVerdict::Gone | MemberVerdict::NoGossip => false,
-        // Nothing speaks against its date.
+        // Trust the timestamp, unless the instance was once a member and has been forgotten.
         MemberVerdict::Unknown => !was_member,
     };
     let sign = same.filter(|_| !lives).map_or(now.mono, |known| known.sign);
@@ -207,7 +207,7 @@ mod tests {
             sightings.look(&ring(ahead), start + Duration::from_secs(after), |_| MemberVerdict::NoGossip);
             assert_eq!(sightings.judged("a", ahead), 10_000, "after {after} s");
         }
-        // The next one is as young as it is, and one that is not ahead has the date that it has.
+        // A new future heartbeat counts from its arrival, and one that is not in the future keeps its timestamp.
         let later = start + Duration::from_secs(1300);
         sightings.look(&ring(ahead + 1000), later, |_| MemberVerdict::NoGossip);
         assert_eq!(sightings.judged("a", ahead + 1000), 11_300);

@@ -1,9 +1,8 @@
-//! An immutable ring for look-ups: readers share one, take no lock, read no clock and wait for nobody.
+//! An immutable ring for lookups. Readers share one snapshot and never lock, read a clock or wait.
 //!
-//! Who publishes it ([`Snapshot::with_health`]) makes a new one when the ring value changes or an instance's heartbeat
-//! runs out ([`Snapshot::next_health_change`]). The two share what did not change: the tokens and their replicas unless
-//! something other than heartbeats arrived, the bits of the healthy unless one flipped, and of the ring value all but
-//! the entries that are new.
+//! The publisher creates a new snapshot ([`Snapshot::with_health`]) when the ring changes or a heartbeat expires
+//! ([`Snapshot::next_health_change`]). Consecutive snapshots share unchanged data: the topology if only heartbeats
+//! arrived, the health bits if none flipped, and all unchanged entries.
 //!
 //! Source: dskit de1ec7541c44, ring/ring.go, `findInstancesForKey`; ring/replication_strategy.go, `Filter`.
 
@@ -35,38 +34,38 @@ use super::shuffle::Shards;
 use super::topology::{Members, Topology};
 use crate::shared_map::Cursor;
 
-/// Keys whose lines of the index are fetched together: enough to keep memory busy, and a small part of the first cache.
+/// Number of keys prefetched together: enough to keep memory busy while using little of the L1 cache.
 const PREFETCHED: usize = 32;
 
-/// A ring at one moment. Tombstones and excluded zones are not in it.
+/// An immutable view of a ring at one moment, for lookups. It omits tombstones and excluded zones.
 #[derive(Debug)]
 pub struct Snapshot {
     circle: Arc<Circle>,
-    /// The value that this was made of, with the heartbeats.
+    /// The source value, including heartbeats.
     ring: Desc,
     health: Arc<Health>,
     times: Times,
     next_health_change: NextChange,
-    /// Which state of the [`Sightings`](super::Sightings) is in this.
+    /// The revision of the [`Sightings`](super::Sightings) that this snapshot reflects.
     sightings: u64,
 }
 
-/// What stays the same while only heartbeats arrive.
+/// The part of a snapshot that heartbeats do not change.
 #[derive(Debug)]
 struct Circle {
     options: RingOptions,
     roster: Roster,
     topology: Topology,
     digest: u128,
-    /// How many of the replicas of a key may fail for a quorum, when all serve and nobody comes or goes.
+    /// How many replicas of a key may fail when all are healthy and none extends the set.
     spare: Option<usize>,
     shards: Shards,
-    /// Who asks few of many begins with others each time.
+    /// A counter that rotates the first instance called by minimised quorum requests.
     turns: AtomicUsize,
 }
 
-/// How many of so many replicas are a majority, at least of the replication factor. Where one copy is kept, one is
-/// enough also while its instance comes or goes: otherwise nobody could write meanwhile.
+/// Returns the quorum size: a majority of the replicas or of the replication factor, whichever is larger. With a
+/// replication factor of 1 the quorum is 1, or writes would fail while the owner joins or leaves.
 fn quorum(replicas: usize, options: &RingOptions) -> usize {
     if options.replication_factor <= 1 && options.lookup_strategy != LookupStrategy::Dskit {
         return 1;
@@ -75,19 +74,19 @@ fn quorum(replicas: usize, options: &RingOptions) -> usize {
 }
 
 impl Snapshot {
-    /// The healthy replicas of a key, a majority of them at least ([`Strategy::Quorum`]). The answer keeps the
-    /// snapshot; one that borrows it ([`Snapshot::replicas`]) costs less.
+    /// Returns the healthy replicas of a key, requiring a majority ([`Strategy::Quorum`]). The result keeps the
+    /// snapshot alive; [`Snapshot::replicas`] borrows it instead and is cheaper.
     ///
     /// Takes no lock, reads no clock, and does not allocate for sets of up to eight.
     ///
     /// # Errors
-    /// [`RingError`] when the ring is empty or too few replicas are healthy.
+    /// Returns [`RingError`] if the ring is empty or too few replicas are healthy.
     #[inline]
     pub fn get(self: &Arc<Self>, key: u32, op: Operation) -> Result<ReplicationSet, RingError> {
         self.choose(key, op).map(|chosen| ReplicationSet { snapshot: self.clone(), chosen })
     }
 
-    /// [`Snapshot::get`] with another rule of how many replicas must be healthy.
+    /// Like [`Snapshot::get`], with `strategy` deciding how many replicas must be healthy.
     ///
     /// # Errors
     /// As [`Snapshot::get`].
@@ -100,7 +99,7 @@ impl Snapshot {
         self.choose_with(key, op, strategy).map(|chosen| ReplicationSet { snapshot: self.clone(), chosen })
     }
 
-    /// What [`Snapshot::get`] answers, for whoever needs the snapshot for nothing else.
+    /// Like [`Snapshot::get`], but consumes the `Arc` instead of cloning it.
     ///
     /// # Errors
     /// As [`Snapshot::get`].
@@ -110,7 +109,7 @@ impl Snapshot {
         Ok(ReplicationSet { snapshot: self, chosen })
     }
 
-    /// What [`Snapshot::get`] answers, borrowed: no count that threads share is written.
+    /// Like [`Snapshot::get`], but borrows the snapshot, which avoids updating a shared reference count.
     ///
     /// # Errors
     /// As [`Snapshot::get`].
@@ -119,8 +118,8 @@ impl Snapshot {
         self.choose(key, op).map(|chosen| Replicas { snapshot: self, chosen })
     }
 
-    /// What [`Snapshot::replicas`] answers for each of these keys, in their order. Where the ring is larger than the
-    /// processor's caches (some 100 000 tokens) this is quicker than asking one by one.
+    /// Returns the result of [`Snapshot::replicas`] for each key, in order. This is faster than separate calls if the
+    /// ring exceeds the CPU caches (about 100 000 tokens).
     #[inline]
     pub fn replicas_of_each<'a>(
         &'a self,
@@ -133,7 +132,7 @@ impl Snapshot {
         )
     }
 
-    /// These keys, each when what its look-up reads was fetched from memory together with that of its neighbours.
+    /// Iterates over the keys, prefetching their index lines in groups.
     #[inline]
     pub(super) fn prefetching(&self, keys: &[u32]) -> impl ExactSizeIterator<Item = u32> {
         keys.iter().enumerate().map(move |(place, key)| {
@@ -144,7 +143,7 @@ impl Snapshot {
         })
     }
 
-    /// What [`Snapshot::get_with`] answers, borrowed.
+    /// Like [`Snapshot::get_with`], but borrows the snapshot.
     ///
     /// # Errors
     /// As [`Snapshot::get`].
@@ -152,13 +151,11 @@ impl Snapshot {
         self.choose_with(key, op, strategy).map(|chosen| Replicas { snapshot: self, chosen })
     }
 
-    /// The healthy replicas of a key. It becomes a part of the caller's loop, where the answer need not pass through
-    /// memory.
+    /// Returns the healthy replicas of a key. Inlined into the caller's loop, so that the result can stay in registers.
     #[inline(always)]
     pub(super) fn choose(&self, key: u32, op: Operation) -> Result<Chosen, RingError> {
-        // What the long way answers is taken out of its result and put into ours. Returned as it is, it would be
-        // written where a quick answer is as well: that one would then be stored in small pieces and at once be read in
-        // large ones, for which a processor waits.
+        // Unwrap and rewrap the slow path's result. Returning it directly would force the fast path's result into the
+        // same memory, where small stores followed by large loads stall the CPU.
         let chosen = match self.glance(key, op) {
             Some(chosen) => chosen,
             None => self.choose_with(key, op, Strategy::Quorum)?,
@@ -166,7 +163,7 @@ impl Snapshot {
         Ok(chosen)
     }
 
-    /// The way of nearly all look-ups: one look at the index, and nobody is ill.
+    /// The fast path for nearly all lookups: one index read, with all replicas healthy.
     #[inline(always)]
     fn glance(&self, key: u32, op: Operation) -> Option<Chosen> {
         let ([one, two, three], width) = self.circle.topology.glance(key)?;
@@ -184,17 +181,17 @@ impl Snapshot {
         self.choose_healthy(&self.circle.topology, key, op, strategy)
     }
 
-    /// The one instance to ask for a key: the first of its replicas that serves, and where none does, the next one on
-    /// the circle that does. So with a replication factor of 1 the keys of an instance that is gone have an owner as
-    /// well, and all readers of the same ring name the same. `None` when nobody serves.
+    /// Returns the single instance responsible for a key: its first healthy replica, or else the next healthy instance
+    /// on the ring. The keys of a failed instance therefore have an owner even with a replication factor of 1, and all
+    /// readers of the same ring agree on it. Returns `None` if no instance can serve `op`.
     ///
-    /// This is for work that any instance can take over. Data is where it was written: use [`Snapshot::get`] for that.
+    /// Use this for work that any instance can take over. To locate stored data, use [`Snapshot::get`].
     #[must_use]
     pub fn owner(&self, key: u32, op: Operation) -> Option<&RingInstance> {
         self.owner_number(key, op).map(|number| self.at(number))
     }
 
-    /// The same, for whoever needs the snapshot for nothing else.
+    /// Like [`Snapshot::owner`], but consumes the `Arc` and returns an owned handle.
     #[must_use]
     pub fn into_owner(self: Arc<Self>, key: u32, op: Operation) -> Option<Owner> {
         self.owner_number(key, op).map(|number| Owner { snapshot: self, number })
@@ -213,8 +210,8 @@ impl Snapshot {
         self.first_serving(&self.circle.topology, key, op, || self.health.count(op) > 0)
     }
 
-    /// The first who serves, behind a key on this circle. `somebody`: whether anybody does, or all of it would be
-    /// passed in vain.
+    /// Returns the first serving instance after a key. `somebody` reports whether any instance serves, which avoids a
+    /// futile walk of the whole ring.
     fn first_serving(
         &self,
         topology: &Topology,
@@ -227,51 +224,52 @@ impl Snapshot {
         first.or_else(|| somebody().then(|| topology.owners_behind(key).find(serves))?)
     }
 
-    /// All instances, in the order of their ids.
+    /// Returns all instances in id order.
     #[must_use]
     pub fn instances(&self) -> &[RingInstance] {
         self.circle.roster.instances()
     }
 
-    /// One instance.
+    /// Returns the instance with this id.
     #[must_use]
     pub fn instance(&self, id: &str) -> Option<&RingInstance> {
         self.circle.roster.number_of(id).map(|number| self.at(number))
     }
 
-    /// The ring value that this was made of, tombstones and excluded zones included.
+    /// Returns the stored ring that this snapshot was built from, including tombstones and excluded zones.
     #[must_use]
     pub fn desc(&self) -> &Desc {
         &self.ring
     }
 
-    /// Whether an instance serves the operation: its heartbeat was recent when this was made, and its state fits.
+    /// Returns `true` if the instance's state serves `op` and its heartbeat was recent when the snapshot was built.
     #[must_use]
     pub fn is_healthy(&self, id: &str, op: Operation) -> bool {
         self.circle.roster.number_of(id).is_some_and(|number| self.health.serves(number, op))
     }
 
-    /// How many instances serve the operation.
+    /// Returns the number of instances that are healthy for `op`.
     #[must_use]
     pub fn healthy_count(&self, op: Operation) -> usize {
         self.health.count(op)
     }
 
-    /// The last heartbeat of an instance.
+    /// Returns an instance's last heartbeat.
     #[must_use]
     pub fn heartbeat(&self, id: &str) -> Option<Heartbeat> {
         let (place, number) = self.circle.roster.find(id)?;
         Some(self.judged(place, number, self.ring.instances.get(id)?.timestamp))
     }
 
-    /// All instances with their last heartbeats, in the order of their ids.
+    /// Iterates over all instances and their last heartbeats, in id order.
     pub fn heartbeats(&self) -> impl Iterator<Item = (&RingInstance, Heartbeat)> {
         let timestamps = shown(&self.ring, &self.circle.options).map(|(_, instance)| instance.timestamp);
         let all = self.circle.roster.numbered().zip(timestamps).enumerate();
         all.map(|(place, ((number, one), timestamp))| (one, self.judged(place, number, timestamp)))
     }
 
-    /// The instances that are dated further ahead than clocks may differ, with their dates in Unix seconds.
+    /// Iterates over the instances whose heartbeat is beyond the allowed clock skew, with their timestamps in Unix
+    /// seconds.
     pub fn dated_ahead(&self) -> impl ExactSizeIterator<Item = (&RingInstance, i64)> {
         let instances = self.health.ahead.iter().map(|place| &self.instances()[*place as usize]);
         instances.map(|one| (one, self.ring.instances.get(&*one.id).map_or(0, |entry| entry.timestamp)))
@@ -282,38 +280,39 @@ impl Snapshot {
         Heartbeat { timestamp, fresh: self.health.is_fresh(number), dated_ahead }
     }
 
-    /// How the ring is read.
+    /// Returns the lookup settings.
     #[must_use]
     pub fn options(&self) -> &RingOptions {
         &self.circle.options
     }
 
-    /// The time since the Unix epoch by which heartbeats were judged.
+    /// Returns the time since the Unix epoch at which heartbeats were evaluated.
     #[must_use]
     pub fn health_at(&self) -> Duration {
         self.times.health
     }
 
-    /// Whether most instances are dated so far ahead of the clock that it is the clock that seems to be wrong.
+    /// Returns `true` if most heartbeats are so far in the future that the local clock is probably behind.
     #[must_use]
     pub fn own_clock_behind(&self) -> bool {
         self.health.own_clock
     }
 
-    /// When, on that clock, the next instance turns unhealthy if no heartbeat comes. `None` when all already are.
+    /// Returns when the next instance becomes unhealthy unless a heartbeat arrives, on the clock of
+    /// [`Snapshot::health_at`]. Returns `None` if all are already unhealthy.
     #[must_use]
     pub fn next_health_change(&self) -> Option<Duration> {
         self.next_health_change
     }
 
-    /// The fingerprint of everything but heartbeats; see [`Desc::digest`].
+    /// Returns the ring's fingerprint, which ignores heartbeats; see [`Desc::digest`].
     #[must_use]
     pub fn digest(&self) -> u128 {
         self.circle.digest
     }
 
-    /// Which part of the circle each instance owns, from 0 to 1, counted within its zone: the instances of one zone
-    /// add up to 1. Contested tokens count for their owner only.
+    /// Returns each instance's fraction of the token space within its zone, so that each zone sums to 1. A contested
+    /// token counts only for its owner.
     #[must_use]
     pub fn ownership(&self) -> Vec<(Arc<str>, f64)> {
         let widths = self.circle.topology.owned_widths();
@@ -321,54 +320,54 @@ impl Snapshot {
         self.circle.roster.numbered().map(|(number, one)| (one.id.clone(), share(number))).collect()
     }
 
-    /// How many zones there are among the instances, those without tokens included; having none counts as one.
+    /// Returns the number of zones, including those without tokens. The empty zone counts as one.
     #[must_use]
     pub fn zones(&self) -> usize {
         self.circle.topology.zone_count()
     }
 
-    /// Whether the two differ in heartbeats at most.
+    /// Returns `true` if both snapshots share their topology, and so differ at most in heartbeats.
     pub(super) fn has_circle_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.circle, &other.circle)
     }
 
-    /// Another number each time.
+    /// Returns the next value of the rotation counter.
     pub(super) fn next_turn(&self) -> usize {
         self.circle.turns.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Who has this number.
+    /// Returns the instance with this number, which must be in use.
     #[inline]
     pub(super) fn at(&self, number: u32) -> &RingInstance {
         self.circle.roster.at(number)
     }
 
-    /// The number of an instance.
+    /// Returns an instance's number.
     pub(super) fn number_of(&self, id: &str) -> Option<u32> {
         self.circle.roster.number_of(id)
     }
 
-    /// The numbers in use are below this.
+    /// Returns an exclusive upper bound on the numbers in use.
     pub(super) fn numbers(&self) -> usize {
         self.circle.roster.numbers()
     }
 
-    /// Who has a number, if anybody has.
+    /// Returns the instance with this number, if any.
     pub(super) fn get_number(&self, number: u32) -> Option<&RingInstance> {
         self.circle.roster.get(number)
     }
 
-    /// The tokens that somebody owns from one on, in order, with the numbers of their owners.
+    /// Iterates over the tokens from `first` on, with their owners' numbers.
     pub(super) fn tokens_from(&self, first: u32) -> Cursor<'_, u32, u32> {
         self.circle.topology.tokens_from(first)
     }
 
-    /// The replicas of a key, healthy or not.
+    /// Returns the replicas of a key, regardless of health.
     pub(super) fn all_replicas(&self, key: u32, op: Operation) -> Members {
         self.circle.topology.replicas(key, op)
     }
 
-    /// The last key up to which both have the same replicas from this one on, as far as that is known without work.
+    /// Returns the last key of the range starting at `key` in which both snapshots share their index, if any.
     pub(super) fn shared_until(&self, other: &Self, key: u32, op: Operation) -> Option<u32> {
         self.circle.topology.shared_until(&other.circle.topology, key, op)
     }

@@ -1,4 +1,4 @@
-//! Tokens: hashing keys onto the circle, drawing tokens for an instance, and settling who owns a contested one.
+//! Key hashing, token generation and the resolution of contested tokens.
 
 mod balanced;
 mod spread;
@@ -12,30 +12,29 @@ pub use self::balanced::balanced_tokens;
 pub use self::spread::{SPREAD_INSTANCES, SPREAD_TOKENS, SPREAD_ZONES, spread_circle, spread_tokens};
 use super::desc::{Desc, Instance, InstanceState};
 
-/// How an instance chooses its tokens.
+/// How an instance generates its tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TokenGenerator {
-    /// Evenly at random ([`random_tokens`]): with 128 tokens an instance has from three quarters to five quarters of
-    /// its due.
+    /// Uniformly random tokens ([`random_tokens`]). With 128 tokens, an instance owns 75 % to 125 % of its fair share.
     #[default]
     Random,
-    /// Those that dskit works out from the instance's number and that of its zone ([`spread_tokens`]). Of fewer than
-    /// [`SPREAD_TOKENS`] it has the lowest, as dskit does, which lie where they lie.
+    /// dskit's spread-minimizing tokens, derived from the instance and zone numbers ([`spread_tokens`]). With fewer
+    /// than [`SPREAD_TOKENS`], the lowest are used, as in dskit, and they are not evenly spread.
     Spread {
-        /// The number of the instance, from 0 on.
+        /// The instance's number, starting at 0.
         instance: u32,
-        /// The place of its zone among the names of all zones.
+        /// The index of the instance's zone among all zone names.
         zone: u32,
     },
-    /// Taken from those who have most for their number of tokens ([`balanced_tokens`]).
+    /// Tokens that take ranges from the instances with the largest share per token ([`balanced_tokens`]).
     Balanced {
-        /// Whether the instances of each zone share out the circle among themselves.
+        /// Whether each zone is balanced separately.
         zone_awareness: bool,
     },
 }
 
 impl TokenGenerator {
-    /// Chooses `count` more tokens for an instance, none of them `taken`.
+    /// Generates `count` more tokens for an instance, avoiding those in `taken`.
     pub(super) fn generate(
         self,
         count: usize,
@@ -62,18 +61,18 @@ impl TokenGenerator {
     }
 }
 
-/// Where a key lies on the circle: FNV-1a with 32 bits, then it belongs to the first token after it.
+/// Hashes a key into the token space with 32-bit FNV-1a. The key belongs to the first token after its hash.
 ///
-/// All nodes of a ring must hash their keys alike. Applications with a hash of their own pass that to the ring
-/// instead.
+/// All nodes of a ring must use the same hash function. An application with its own function can pass that hash to
+/// lookups instead.
 #[must_use]
 pub fn key_hash(key: impl AsRef<[u8]>) -> u32 {
     key.as_ref().iter().fold(0x811C_9DC5, |hash: u32, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
-/// Draws `count` tokens evenly at random, each distinct and none of them in `taken`. Sorted.
+/// Returns `count` distinct, uniformly random tokens that are not in `taken`, sorted.
 ///
-/// Drawing stops early when the circle has no free token left.
+/// Returns fewer if the token space is exhausted.
 pub fn random_tokens(count: usize, taken: &BTreeSet<u32>, rng: &mut impl Rng) -> Vec<u32> {
     let free = (1_u64 << 32).saturating_sub(taken.len() as u64);
     let count = usize::try_from(free).map_or(count, |free| count.min(free));
@@ -87,14 +86,14 @@ pub fn random_tokens(count: usize, taken: &BTreeSet<u32>, rng: &mut impl Rng) ->
     drawn.into_iter().collect()
 }
 
-/// All tokens that instances other than `except` claim.
+/// Returns all tokens claimed by instances other than `except`.
 #[must_use]
 pub fn taken_tokens(desc: &Desc, except: &str) -> BTreeSet<u32> {
     desc.live().filter(|(id, _)| ***id != *except).flat_map(|(_, instance)| instance.tokens.iter().copied()).collect()
 }
 
-/// The owner of every token of a ring, by the rule of [`crate::ring`]: a projection of the entries, whatever their
-/// order and history. The same entries have the same owners on every node, a Grafana node included.
+/// Returns the owner of every token. For a contested token, a non-LEAVING instance wins, then the smallest id. The
+/// result depends only on the entries, so it is the same on every node, including dskit nodes.
 #[must_use]
 pub fn owner_map(desc: &Desc) -> BTreeMap<u32, Arc<str>> {
     let claims = |leaving: bool| {
@@ -102,14 +101,14 @@ pub fn owner_map(desc: &Desc) -> BTreeMap<u32, Arc<str>> {
         claimants.flat_map(|(id, one)| one.tokens.iter().map(move |token| (*token, id)))
     };
     let mut owners = BTreeMap::new();
-    // In the order in which they count.
+    // Visit the claims in order of precedence.
     for (token, id) in claims(false).chain(claims(true)) {
         owners.entry(token).or_insert_with(|| id.clone());
     }
     owners
 }
 
-/// Which of the tokens that `id` claims belong to somebody else.
+/// Returns the tokens that `id` claims but another instance owns.
 #[must_use]
 pub fn lost_tokens(desc: &Desc, id: &str) -> Vec<u32> {
     let Some(own) = desc.instances.get(id) else { return Vec::new() };
@@ -146,7 +145,7 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(1);
         let taken = random_tokens(500, &BTreeSet::new(), &mut rng).into_iter().collect::<BTreeSet<_>>();
         assert_eq!(taken.len(), 500);
-        // The same seed would draw the same tokens again, were they not taken.
+        // The same seed would generate the same tokens if they were not taken.
         let fresh = random_tokens(500, &taken, &mut SmallRng::seed_from_u64(1));
         assert_eq!(fresh.len(), 500);
         assert!(fresh.is_sorted_by(|a, b| a < b));

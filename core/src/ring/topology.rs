@@ -1,8 +1,7 @@
-//! What a ring look-up needs and heartbeats leave alone: who owns which token, and the replicas of each key.
+//! Token ownership and the replicas of each key: the lookup data that heartbeats do not change.
 //!
-//! The replicas of a key depend only on the token that it falls to, so they are worked out beforehand ([`index`]). That
-//! is without those that coming and going instances add (see [`Operation`]): where such an instance is among them, a
-//! look-up walks on.
+//! A key's replicas depend only on its token, so they are precomputed ([`index`]). The index omits the extra replicas
+//! added for joining and leaving instances (see [`Operation`]). A lookup that meets such an instance walks the ring.
 
 mod claims;
 mod index;
@@ -19,7 +18,7 @@ use super::options::{LookupStrategy, RingOptions};
 use super::roster::Roster;
 use crate::shared_map::Cursor;
 
-/// Numbers of instances; up to eight without an allocation.
+/// Instance numbers. Holds up to eight without allocating.
 pub(super) type Members = SmallVec<[u32; 8]>;
 
 /// The zone index of an instance without a zone.
@@ -34,25 +33,25 @@ pub(super) struct Topology {
     /// By number: the state and zone of an instance.
     states: Vec<InstanceState>,
     zone_of: Vec<u32>,
-    /// By number: the zone where that counts, or else the instance itself. The replicas of a key are in different
-    /// places.
+    /// By number: the instance's placement, which is its zone under zone awareness and otherwise unique to it. The
+    /// replicas of a key have distinct placements.
     places: Vec<u32>,
-    /// How many zones there are, those of instances without tokens included.
+    /// The number of zones, including those without tokens.
     zone_count: usize,
-    /// Whether a zone in which everybody comes or goes is gathered whole, as dskit does.
+    /// Whether a zone whose instances are all joining or leaving is added to the set in full, as in dskit.
     gathers_zones: bool,
-    /// The states of those who own a token, one bit each; by zone, and of all.
+    /// Bit masks of the states of token owners, by zone and overall.
     states_in_zone: Vec<u32>,
     states_of_owners: u32,
-    /// How many instances of each zone own a token; how many without a zone do; how many at all.
+    /// The number of token owners per zone, without a zone, and in total.
     owners_in_zone: Vec<u32>,
     owners_without_zone: u32,
     owning: usize,
-    /// Absent where nobody has a token, or a key has more replicas than are kept.
+    /// `None` if the ring has no tokens, or keys have more replicas than the index supports.
     index: Option<Index>,
 }
 
-/// What a walk has found in a zone.
+/// The progress of a ring walk in one zone.
 #[derive(Clone, Copy, Default)]
 struct Zone {
     found: u32,
@@ -61,7 +60,7 @@ struct Zone {
 }
 
 impl Topology {
-    /// Builds the indexes. What did not change since others were there `before` is taken from them.
+    /// Builds the indexes, reusing the unchanged parts of `before`.
     pub(super) fn build(roster: &Roster, options: &RingOptions, before: Option<(&Self, &Roster)>) -> Self {
         let mut touched = None;
         let claims = before.and_then(|(before, others)| {
@@ -124,87 +123,87 @@ impl Topology {
         topology
     }
 
-    /// The ring as if nobody came or went.
+    /// Returns a view of the ring that ignores joining and leaving states.
     fn settled_ring(&self) -> Settled<'_> {
         let zones = self.owners_in_zone.iter().filter(|owners| **owners > 0).count();
         let places = if self.zone_aware { zones + self.owners_without_zone as usize } else { self.owning };
         Settled { claims: &self.claims, places: &self.places, width: places.min(self.replication_factor) }
     }
 
-    /// The same without what makes look-ups fast in a large ring: it takes a fraction of the memory.
+    /// Builds a topology without the lookup index, which takes a fraction of the memory.
     pub(super) fn plain(roster: &Roster, options: &RingOptions) -> Self {
         Self::without_index(roster, options, Claims::of(roster))
     }
 
-    /// Whether an instance owns a token.
+    /// Returns `true` if the instance owns a token.
     pub(super) fn is_owner(&self, number: u32) -> bool {
         self.claims.is_owner(number)
     }
 
-    /// How many tokens there are.
+    /// Returns the number of tokens.
     pub(super) fn tokens(&self) -> usize {
         self.claims.len()
     }
 
-    /// The tokens from one on with the numbers of their owners, in order.
+    /// Iterates over the tokens from `first` on, with their owners' numbers.
     pub(super) fn tokens_from(&self, first: u32) -> Cursor<'_, u32, u32> {
         self.claims.from(first)
     }
 
-    /// How many zones there are, those without tokens included, and `""` if somebody has no zone.
+    /// Returns the number of zones, including those without tokens, and `""` if an instance has no zone.
     pub(super) fn zone_count(&self) -> usize {
         self.zone_count
     }
 
-    /// The replicas of a key, healthy or not, as if no instance came or went. Nobody where there is no token.
+    /// Returns the replicas of a key, ignoring health and state. Empty if the ring has no tokens.
     pub(super) fn settled(&self, key: u32) -> Members {
         let indexed = self.index.as_ref().and_then(|index| index.replicas(key));
         indexed.unwrap_or_else(|| self.settled_ring().replicas(key))
     }
 
-    /// The same for nearly all keys, and quickly: the first ones count, as many as the number says.
+    /// A fast form of `settled` that works for nearly all keys. Returns the replicas and how many are valid.
     #[inline(always)]
     pub(super) fn glance(&self, key: u32) -> Option<([u32; INLINE], usize)> {
         let index = self.index.as_ref()?;
-        // It is no more, but only so does the compiler know that the answer needs no allocation.
+        // The `min` changes nothing, but proves to the compiler that the result needs no allocation.
         Some((index.glance(key)?, index.width().min(INLINE)))
     }
 
-    /// These keys will be looked up next.
+    /// Prefetches the index lines for these keys.
     pub(super) fn prefetch(&self, keys: &[u32]) {
         self.index.iter().for_each(|index| index.prefetch(keys));
     }
 
-    /// The replicas of a key, healthy or not, with those that coming and going ones add.
+    /// Returns the replicas of a key regardless of health, including extras for joining and leaving instances.
     pub(super) fn replicas(&self, key: u32, op: Operation) -> Members {
         let settled = self.settled(key);
-        // Up to the first one that adds another, both are the same.
+        // The settled replicas are correct unless one of them extends the set.
         match settled.iter().any(|number| op.extends(self.states[*number as usize])) {
             true => self.walk(key, op.extension()),
             false => settled,
         }
     }
 
-    /// The owners of the tokens behind a key, around the circle; one who owns several comes again.
+    /// Iterates once around the ring over the owners of the tokens after a key. Owners may repeat.
     pub(super) fn owners_behind(&self, key: u32) -> impl Iterator<Item = u32> {
         self.claims.owners_behind(key)
     }
 
-    /// The last key up to which both have the same replicas from this one on, as far as that is known without work.
+    /// Returns the last key of the range starting at `key` in which both topologies share their index, if any.
     pub(super) fn shared_until(&self, other: &Self, key: u32, op: Operation) -> Option<u32> {
-        // Who comes or goes matters further than an index says.
+        // A state that extends replica sets has effects that the index does not capture.
         let settled = |ring: &Self| ring.states_of_owners & op.extension() == 0;
         let (one, other) = (self.index.as_ref(), other.index.as_ref().filter(|_| settled(self) && settled(other)));
         one?.shared_until(other?, key)
     }
 
-    /// Collects the replicas of a key by walking the circle: distinct instances, with zone awareness
-    /// one a zone, and one more for each that is in a state of `extension`.
+    /// Collects the replicas of a key by walking the ring. They are distinct instances, one per zone with zone
+    /// awareness, plus one for each replica whose state is in `extension`.
     ///
-    /// It ends when the set is full or when no further token could add to it; dskit walks the rest of the circle in
-    /// the latter case, for the same result.
+    /// Stops when the set is full or no further token can add to it. In the latter case dskit walks the rest of the
+    /// ring, with the same result.
     ///
-    /// Nothing of it allocates for up to eight replicas and zones and 1024 instances.
+    /// Does not allocate for up to eight replicas, eight zones and 1024 instances.
     fn walk(&self, key: u32, extension: u32) -> Members {
         let mut members = Members::new();
         let mut seen: SmallVec<[u64; 16]> = SmallVec::from_elem(0, self.states.len().div_ceil(64));
@@ -230,7 +229,8 @@ impl Topology {
                         continue;
                     }
                     zone.examined += 1;
-                    // One that is coming or going does not fill its zone's place: the extra one comes from there.
+                    // A joining or leaving instance does not fill its zone's slot, so the extra replica comes from the
+                    // same zone.
                     zone.found += u32::from(!extends);
                     let owners = self.owners_in_zone[self.zone_of[number] as usize];
                     if !zone.done && (zone.found > 0 || zone.examined >= owners) {
@@ -248,15 +248,15 @@ impl Topology {
         members
     }
 
-    /// Whether all of an instance's zone comes or goes, so that looking for another one there is in vain. It stays the
-    /// zone's one replica then: with all the others beside it more would have to be healthy than there are.
+    /// Returns `true` if the instance's whole zone is joining or leaving, so that it has no substitute. It then stays
+    /// the zone's only replica, because adding the rest would raise the quorum above the number of healthy replicas.
     fn is_replaced_by_nobody(&self, number: usize, extension: u32) -> bool {
         let states = self.states_in_zone.get(self.zone_of[number] as usize);
         self.zone_aware && !self.gathers_zones && states.is_some_and(|states| states & !extension == 0)
     }
 
-    /// How much of the circle each instance owns, by number, out of 2^32, counted within its zone as dskit does: the
-    /// width from the previous token of the same zone. Over all instances of one zone it adds up to 2^32.
+    /// Returns each instance's share of the 2^32 keys, by number. As in dskit, a token's width is measured from the
+    /// previous token in the same zone, so each zone sums to 2^32.
     pub(super) fn owned_widths(&self) -> Vec<u64> {
         let mut widths = vec![0; self.states.len()];
         // By zone: the first and the last token seen. `""` comes last.

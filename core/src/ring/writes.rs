@@ -1,23 +1,22 @@
-//! Whether a store still takes heartbeats, told from our own and from everybody's.
+//! Detects a store that serves reads but no longer accepts heartbeats.
 //!
-//! A store may answer every read and take no write: a policy was made read-only, its disk is full, it has no leader.
-//! Its watches look well, and nobody's heartbeat arrives any more. That our own heartbeat is refused is the evidence;
-//! but it alone could be our own token's fault. As long as others' heartbeats go on arriving, the store takes writes
-//! and time goes on, so that the dead are found out. Only when ours is refused *and* nobody else's arrived for a while
-//! did time stop with the last write that was seen.
+//! This happens if a policy becomes read-only, the disk is full or the store has no leader. Watches appear healthy, but
+//! no heartbeats arrive. A rejected local heartbeat alone is not proof, because the local credentials may be at fault.
+//! While other heartbeats arrive, the health clock keeps running so that dead instances are detected. It stops, at the
+//! last write seen, only if local heartbeats fail *and* no others have arrived for a while.
 
 use std::time::Duration;
 
 use crate::clock::Now;
 
-/// What is known of writes to one ring.
+/// Tracks writes to one ring.
 #[derive(Clone, Debug)]
 pub(super) struct Writes {
-    /// How long nobody's heartbeat may arrive before that says something.
+    /// How long no heartbeat must arrive before writes count as stopped.
     patience: Duration,
-    /// Whether our own last heartbeat was not taken.
+    /// Whether the last local heartbeat failed.
     refused: bool,
-    /// When the last write of anybody was seen.
+    /// When a write from any instance was last seen.
     moved: Option<Now>,
 }
 
@@ -30,7 +29,7 @@ impl Writes {
         self.patience = patience;
     }
 
-    /// Our own heartbeat was taken, or not.
+    /// Records whether a local heartbeat was accepted.
     pub(super) fn own(&mut self, taken: bool, now: Now) {
         self.refused = !taken;
         if taken || self.moved.is_none() {
@@ -38,12 +37,12 @@ impl Writes {
         }
     }
 
-    /// Somebody's heartbeat arrived; or the store was out of reach until now, and everybody gets another chance.
+    /// Restarts the timeout, because a heartbeat arrived or the store became reachable again.
     pub(super) const fn moved(&mut self, now: Now) {
         self.moved = Some(now);
     }
 
-    /// Since when no write arrives, if none does.
+    /// Returns the time of the last write, if writes have stopped.
     pub(super) fn stopped(&self, now: Now) -> Option<Now> {
         let moved = self.moved.filter(|_| self.refused)?;
         (now.mono.saturating_duration_since(moved.mono) > self.patience).then_some(moved)

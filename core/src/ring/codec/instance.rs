@@ -1,9 +1,8 @@
-//! The bytes of one instance: dskit's `InstanceDesc`.
+//! The wire format of one instance: dskit's `InstanceDesc`.
 //!
-//! Written by hand, not by a protobuf library: nearly all of a ring's bytes are tokens, and nearly all entries that
-//! arrive are of instances that are known, with the tokens that they have had for days. So tokens are read five bytes
-//! at a time, into one buffer for all instances, and what an entry has in common with the known one is taken from
-//! there. A test compares with the library.
+//! This is hand-written for speed. Nearly all of a ring's bytes are tokens, and nearly all incoming entries are known
+//! instances with unchanged tokens. Tokens are therefore read five bytes at a time into one reused buffer, and
+//! unchanged data is shared with the known entry. A test compares the result with a protobuf library.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +26,7 @@ mod tag {
     pub(super) const VERSIONS: u32 = 12;
 }
 
-/// Appends the fields of an instance, in the order of their numbers, each unless it is empty.
+/// Appends the non-empty fields of an instance in field number order.
 pub(super) fn write(out: &mut Vec<u8>, id: &str, instance: &Instance) {
     let text = |out: &mut Vec<u8>, tag, text: &str| {
         if !text.is_empty() {
@@ -59,8 +58,8 @@ fn put_number(out: &mut Vec<u8>, tag: u32, number: u64) {
     }
 }
 
-/// All but the smallest tokens take five bytes: fifteen of sixteen. They are sorted, so these come last, and nothing
-/// has to be decided for each.
+/// Appends packed tokens. Fifteen in sixteen take five bytes, and sorting puts those last, so they are written without
+/// branching.
 fn put_tokens(out: &mut Vec<u8>, tokens: &[u32]) {
     if tokens.is_empty() {
         return;
@@ -75,7 +74,7 @@ fn put_tokens(out: &mut Vec<u8>, tokens: &[u32]) {
     let start = out.len();
     out.resize(start + 5 * long.len(), 0);
     for ([low @ .., high], token) in out[start..].as_chunks_mut::<5>().0.iter_mut().zip(long) {
-        // 28 bits become two times 14, and these four times 7.
+        // Split 28 bits into two groups of 14, then four groups of 7.
         let halves = token & 0x3FFF | token << 2 & 0x3FFF_0000;
         *low = ((halves + (halves & 0x3F80_3F80)) | 0x8080_8080).to_le_bytes();
         *high = (token >> 28) as u8;
@@ -86,8 +85,8 @@ fn put_tokens(out: &mut Vec<u8>, tokens: &[u32]) {
 fn take_tokens(mut bytes: &[u8], tokens: &mut Vec<u32>) -> Result<(), String> {
     tokens.reserve(bytes.len() / 4);
     while let Some(fourth) = bytes.get(3) {
-        // From the first long one on all have five bytes, unless somebody did not sort them: that is seen when they are
-        // read.
+        // In a sorted list, every token from the first long one on has five bytes. Unsorted input is detected below and
+        // falls back to the slow path.
         if fourth & 0x80 != 0
             && let (long, []) = bytes.as_chunks::<5>()
         {
@@ -114,7 +113,7 @@ fn take_tokens(mut bytes: &[u8], tokens: &mut Vec<u32>) -> Result<(), String> {
     Ok(())
 }
 
-/// What is read of an instance before any of it is kept.
+/// The decoded fields of an instance, before validation.
 #[derive(Default)]
 struct Fields<'a> {
     addr: &'a str,
@@ -129,19 +128,19 @@ struct Fields<'a> {
     unknown: UnknownFields,
 }
 
-/// What reading one instance leaves to the next one of the same ring.
+/// Buffers reused across the instances of one ring.
 #[derive(Default)]
 pub(super) struct Buffers {
-    /// Room for the tokens.
+    /// Scratch space for tokens.
     tokens: Vec<u32>,
     /// The first zones that were read.
     zones: Vec<Arc<str>>,
 }
 
-/// So many zones are shared by the instances that are in them. Mostly there are three.
+/// Maximum number of zone names shared between instances. Most rings have three.
 const SHARED_ZONES: usize = 8;
 
-/// The text of a zone, which is that of an earlier instance if it was among the first.
+/// Returns the zone name, shared with an earlier instance if possible.
 fn zone(zones: &mut Vec<Arc<str>>, text: &str) -> Arc<str> {
     if let Some(known) = zones.iter().find(|known| ***known == *text) {
         return known.clone();
@@ -153,7 +152,7 @@ fn zone(zones: &mut Vec<Arc<str>>, text: &str) -> Arc<str> {
     zone
 }
 
-/// Reads an instance. What it has in common with the `known` one of this id is shared with it.
+/// Decodes an instance, sharing unchanged data with `known`, the stored entry for this id.
 pub(super) fn read(
     id: &str,
     bytes: &[u8],
@@ -166,7 +165,7 @@ pub(super) fn read(
     let tokens = &mut buffers.tokens;
     tokens.clear();
     let fields = Fields::read(bytes, tokens)?;
-    // Old writers leave the copy of the id out. A different one would make two readers see two rings.
+    // Old writers omit the inner id. A different inner id would make readers disagree about the ring.
     if !fields.id.is_empty() && fields.id != id {
         return Err(bad(format!(
             "instance {} has a different id in its entry: {}",
@@ -187,7 +186,7 @@ pub(super) fn read(
         )));
     }
     let state = InstanceState::from_number(fields.state);
-    // As `Instance::normalize` has them.
+    // Apply the same rules as `Instance::normalize`.
     if state.is_left() {
         tokens.clear();
     } else if !are_normal(tokens) {
@@ -216,8 +215,8 @@ pub(super) fn read(
 }
 
 impl<'a> Fields<'a> {
-    /// Of a field that occurs twice the later one counts, lists and maps grow, and numbers lose the bits that they have
-    /// too many: as in every protobuf library.
+    /// Follows protobuf rules: the last occurrence of a scalar wins, repeated fields and maps accumulate, and oversized
+    /// numbers are truncated.
     fn read(mut bytes: &'a [u8], tokens: &mut Vec<u32>) -> Result<Self, CodecError> {
         let mut fields = Self::default();
         while let Some(field) = Field::next(&mut bytes).map_err(bad)? {
@@ -252,7 +251,7 @@ fn utf8(bytes: &[u8]) -> Result<&str, CodecError> {
     std::str::from_utf8(bytes).map_err(|_| bad("a string field of an instance is not UTF-8"))
 }
 
-/// An entry of the map of feature versions.
+/// Decodes an entry of the feature version map.
 fn version(mut entry: &[u8]) -> Result<(u64, u64), CodecError> {
     let (mut feature, mut version) = (0, 0);
     while let Some(field) = Field::next(&mut entry).map_err(bad)? {

@@ -1,4 +1,4 @@
-//! Many keys at once.
+//! Fan-out for a batch of keys.
 //!
 //! Source: dskit de1ec7541c44, ring/batch.go, `DoBatchWithOptions`.
 
@@ -18,32 +18,32 @@ use crate::ring::replication::{Chosen, RingError};
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::snapshot::{Shard, Snapshot};
 
-/// Calls to all instances that have a key of a batch. As a future it is ready when every key has its quorum, or when
-/// one cannot have it any more.
+/// A future that calls every instance holding a key of the batch. It resolves when every key has its quorum, or when
+/// any key can no longer reach one.
 ///
-/// An error says that some key cannot have a quorum any more, and not which: other keys may have theirs. Repeat the
-/// whole batch; writes must bear that.
+/// An error does not identify the failed key, and other keys may have succeeded. Retry the whole batch; writes must
+/// tolerate being repeated.
 ///
-/// The calls that are under way then go on in [`Rest`]: a write that reached two of three replicas should reach the
-/// third. Spawn it, or drop it and end them.
+/// Calls still in flight are returned in [`Rest`], so that a write that reached two of three replicas can also reach
+/// the third. Spawn it to let them finish, or drop it to cancel them.
 #[must_use = "futures do nothing unless polled"]
 pub struct Batch<F, E> {
     calls: FuturesUnordered<Call<F>>,
     groups: Groups,
     tally: Tally,
-    /// By call.
+    /// Instance ids, indexed by call.
     ids: Vec<Arc<str>>,
     errors: Vec<Option<E>>,
     is_callers: fn(&E) -> bool,
     refused: Option<RingError>,
 }
 
-/// The calls of a [`Batch`] that were under way when it was decided. As a future it is ready when all have ended; what
-/// they return is dropped.
+/// The calls still in flight when a [`Batch`] resolved. As a future, it resolves when all have finished, and discards
+/// their results.
 #[must_use = "dropping this cancels the calls still in flight; spawn or await it"]
 pub struct Rest<F>(FuturesUnordered<Call<F>>);
 
-/// A call, with its place among the others.
+/// A call and its index.
 struct Call<F> {
     place: usize,
     future: Pin<Box<F>>,
@@ -59,8 +59,8 @@ impl<F: Future> Future for Call<F> {
 }
 
 impl Snapshot {
-    /// Asks all instances that have some of these keys, each once for all of its keys: `call` is given the instance and
-    /// the places of its keys in `keys`. dskit's `DoBatch`.
+    /// Calls each instance that is a replica of any of `keys`, once. `call` receives the instance and the indices of
+    /// its keys in `keys`. Equivalent to dskit's `DoBatch`.
     ///
     /// ```
     /// # use annulus_core::ring::{Desc, Instance, Operation, RingOptions, Snapshot, key_hash};
@@ -78,7 +78,7 @@ impl Snapshot {
     ///         write(address, request)
     ///     })
     ///     .await;
-    /// // Two of three have each series. Let the third have it as well: with tokio, `tokio::spawn(rest)`.
+    /// // Two of three replicas have each series. Let the third finish too, e.g. with `tokio::spawn(rest)`.
     /// rest.await;
     /// written
     /// # }).unwrap()?;
@@ -99,7 +99,7 @@ impl Snapshot {
 }
 
 impl Snapshot {
-    /// [`Snapshot::batch`] where each key goes to the one instance that [`Snapshot::owner`] names.
+    /// Like [`Snapshot::batch`], but sends each key only to its [`Snapshot::owner`].
     pub(in crate::ring) fn batch_to_owners<F, E>(
         &self,
         op: Operation,
@@ -117,7 +117,7 @@ impl Snapshot {
 }
 
 impl Shard {
-    /// [`Snapshot::batch`] among the instances of the shard.
+    /// Like [`Snapshot::batch`], restricted to the shard's instances.
     pub fn batch<F, E>(
         &self,
         op: Operation,
@@ -153,9 +153,9 @@ impl<F: Future<Output = Result<(), E>>, E> Batch<F, E> {
         Self { calls, tally: Tally::new(&groups.replicas), groups, ids, errors, is_callers: |_| false, refused }
     }
 
-    /// Which errors are the caller's own fault, as a status between 400 and 499 is: others have the same if they are
-    /// asked. When a key has no quorum because of those, one of them is returned, and else none. By default no error
-    /// is.
+    /// Sets the predicate for client errors, such as HTTP 4xx, which every replica would return alike. They are counted
+    /// separately from other errors, so that a key that fails because of client errors reports one of them. By default
+    /// no error is a client error.
     pub fn client_errors(mut self, are: fn(&E) -> bool) -> Self {
         self.is_callers = are;
         self
@@ -166,7 +166,7 @@ impl<F: Future<Output = Result<(), E>>, E> Batch<F, E> {
     }
 }
 
-/// Nothing in it is pinned but the calls, each in a box of its own.
+/// Only the calls are pinned, and each is boxed.
 impl<F, E> Unpin for Batch<F, E> {}
 
 impl<F: Future<Output = Result<(), E>>, E> Future for Batch<F, E> {
@@ -205,13 +205,13 @@ impl<F: Future> Future for Rest<F> {
 }
 
 impl<F> Rest<F> {
-    /// How many calls are under way.
+    /// Returns the number of calls in flight.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether all have ended.
+    /// Returns `true` if no calls are in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -1,25 +1,25 @@
-//! Which keys to send to whom.
+//! Groups the keys of a batch by instance.
 
 use crate::ring::replication::{Chosen, RingError};
 
-/// The keys of a batch by instance, and what each key needs.
+/// The keys of a batch grouped by instance, and each key's quorum.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// By call: the number of the instance, and where the places of its keys end in the list.
+    /// By call: the instance's number and the end of its key indices in `places`.
     ends: Vec<(u32, usize)>,
     places: Vec<usize>,
-    /// By key: how many replicas it has, and how many of them may fail.
+    /// By key: the number of replicas, and how many may fail.
     pub(super) replicas: Vec<(u16, u16)>,
 }
 
 impl Groups {
-    /// `instances`: the numbers in use are below this.
+    /// `instances` is an exclusive upper bound on instance numbers.
     pub(super) fn of(
         keys: impl ExactSizeIterator<Item = u32>,
         instances: usize,
         choose: impl Fn(u32) -> Result<Chosen, RingError>,
     ) -> Result<Self, RingError> {
-        // Counted first, so that each place is written once, where it belongs.
+        // Count first, so that each index is written once, in its final position.
         let mut counts = vec![0; instances];
         let (mut owners, mut replicas) = (Vec::with_capacity(keys.len() * 3), Vec::with_capacity(keys.len()));
         for key in keys {
@@ -35,7 +35,7 @@ impl Groups {
             if *count > 0 {
                 ends.push((number, end));
             }
-            // From here on: where the next place of this instance goes.
+            // From here on, the count is this instance's next write position.
             *count = start;
         }
         let mut places = vec![0; end];
@@ -50,12 +50,12 @@ impl Groups {
         Ok(Self { ends, places, replicas })
     }
 
-    /// The numbers of the instances, by call.
+    /// Iterates over the instance numbers, by call.
     pub(super) fn instances(&self) -> impl ExactSizeIterator<Item = u32> {
         self.ends.iter().map(|(number, _)| *number)
     }
 
-    /// The places of the keys of a call, in order.
+    /// Returns the key indices of a call, in order.
     pub(super) fn keys(&self, call: usize) -> &[usize] {
         let start = call.checked_sub(1).map_or(0, |before| self.ends[before].1);
         &self.places[start..self.ends[call].1]

@@ -1,4 +1,4 @@
-//! One question to a set of instances.
+//! Fan-out of one request to a set of instances.
 //!
 //! Source: dskit de1ec7541c44, ring/replication_set.go, `DoUntilQuorum`.
 
@@ -17,8 +17,8 @@ use crate::ring::replication::RingError;
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::snapshot::ReplicationSet;
 
-/// The same question to the instances of a [`ReplicationSet`]. As a future it is ready when enough have answered, with
-/// their answers in the order of the set, or when too many have failed. Calls that are not needed any more end.
+/// A future that sends the same request to the instances of a [`ReplicationSet`]. It resolves with the responses, in
+/// set order, once enough have succeeded, or with an error once too many have failed. Remaining calls are cancelled.
 #[must_use = "futures do nothing unless polled"]
 pub struct Quorum<C, F, T, E> {
     set: ReplicationSet,
@@ -30,7 +30,7 @@ pub struct Quorum<C, F, T, E> {
     running: Option<Running<F, T>>,
 }
 
-/// Asks more when those who were asked are slow.
+/// Calls further instances when responses are slow.
 struct Hedge {
     delay: Duration,
     sleep: Box<dyn FnMut(Duration) -> BoxFuture<'static, ()> + Send>,
@@ -39,12 +39,12 @@ struct Hedge {
 
 struct Running<F, T> {
     turns: Turns,
-    /// By unit: the places of its instances in the set.
+    /// By unit: the indices of its instances in the set.
     units: Vec<Vec<usize>>,
     calls: FuturesUnordered<Abortable<Call<F>>>,
-    /// Ends the calls of a unit.
+    /// By unit: handles that cancel its calls.
     ends: Vec<Vec<AbortHandle>>,
-    /// By place in the set.
+    /// Responses, by index in the set.
     answers: Vec<Option<T>>,
 }
 
@@ -64,9 +64,9 @@ impl<F: Future> Future for Call<F> {
 }
 
 impl ReplicationSet {
-    /// Asks the instances of this set, until so many have answered that nothing can be missing: all but
-    /// [`max_errors`](Self::max_errors), or all of all zones but
-    /// [`max_unavailable_zones`](Self::max_unavailable_zones). dskit's `DoUntilQuorum`.
+    /// Calls the instances of this set until the responses cover all data. That requires all but
+    /// [`max_errors`](Self::max_errors) instances, or every instance in all but
+    /// [`max_unavailable_zones`](Self::max_unavailable_zones) zones. Equivalent to dskit's `DoUntilQuorum`.
     ///
     /// ```
     /// # use annulus_core::ring::{Desc, Instance, Operation, RingOptions, Snapshot};
@@ -78,7 +78,7 @@ impl ReplicationSet {
     /// # futures_util::FutureExt::now_or_never(async {
     /// let all = ring.get_all(Operation::Read)?;
     /// let answers = all.quorum(|instance| count_series(instance.addr.clone())).minimize().await?;
-    /// // One of ten may be missing: each series is on three.
+    /// // Nine of ten responses are enough, because each series has three replicas.
     /// assert_eq!(answers.len(), 9);
     /// # Ok::<(), annulus_core::ring::CallError<String>>(())
     /// # }).unwrap()?;
@@ -98,7 +98,7 @@ impl ReplicationSet {
         self.snapshot.at(self.chosen.members[place])
     }
 
-    /// The places of the instances by what has to answer as a whole, and how many of those may fail.
+    /// Groups instance indices into units that must respond together. Also returns how many units may fail.
     fn units(&self) -> (Vec<Vec<usize>>, usize) {
         if self.max_unavailable_zones() == 0 {
             return ((0..self.len()).map(|place| vec![place]).collect(), self.max_errors());
@@ -115,15 +115,15 @@ impl ReplicationSet {
 }
 
 impl<C, F, T, E> Quorum<C, F, T, E> {
-    /// Asks no more than have to answer, in turn, and another one only where one of those fails. By default all are
-    /// asked, and the slowest are not waited for.
+    /// Calls only as many instances as the quorum needs, and another only when one fails. Successive requests rotate
+    /// through the instances. By default, all instances are called and the slowest are not awaited.
     pub fn minimize(mut self) -> Self {
         self.few = true;
         self
     }
 
-    /// With [`minimize`](Self::minimize): asks another one whenever this time has passed without enough answers.
-    /// `sleep` is that of the runtime, such as `tokio::time::sleep`.
+    /// Enables [`minimize`](Self::minimize), and calls another instance each time `delay` passes without a quorum.
+    /// `sleep` is the runtime's sleep function, such as `tokio::time::sleep`.
     pub fn hedge<S>(mut self, delay: Duration, mut sleep: impl FnMut(Duration) -> S + Send + 'static) -> Self
     where
         S: Future<Output = ()> + Send + 'static,
@@ -133,14 +133,14 @@ impl<C, F, T, E> Quorum<C, F, T, E> {
         self.minimize()
     }
 
-    /// With [`minimize`](Self::minimize): begins with the instances of this zone.
+    /// With [`minimize`](Self::minimize), calls the instances in this zone first.
     pub fn nearest(mut self, zone: &str) -> Self {
         self.nearest = Some(zone.to_owned());
         self
     }
 
-    /// Errors after which nobody else needs to be asked, such as a malformed question: the first one is returned. By
-    /// default no error is.
+    /// Sets the predicate for errors that fail the whole request immediately, such as a malformed query. By default no
+    /// error is terminal.
     pub fn terminal_errors(mut self, are: fn(&E) -> bool) -> Self {
         self.is_terminal = are;
         self
@@ -184,7 +184,7 @@ impl<F: Future, T> Running<F, T> {
         }
     }
 
-    /// The answers of all units that have answered as a whole.
+    /// Returns the responses of the units in which every instance responded.
     fn into_answers(mut self) -> Vec<T> {
         for (unit, places) in self.units.iter().enumerate() {
             if !self.turns.has_answered(unit) {
@@ -195,7 +195,7 @@ impl<F: Future, T> Running<F, T> {
     }
 }
 
-/// Nothing in it is pinned but the calls and the timer, each in a box of its own.
+/// Only the calls and the timer are pinned, and each is boxed.
 impl<C, F, T, E> Unpin for Quorum<C, F, T, E> {}
 
 impl<C, F, T, E> Future for Quorum<C, F, T, E>
@@ -213,7 +213,7 @@ where
         let mut running = this.running.take().unwrap_or_else(|| this.begin());
         loop {
             while let Poll::Ready(Some(ended)) = running.calls.poll_next_unpin(cx) {
-                // One that we ended ourselves.
+                // Skip calls that were cancelled.
                 let Ok((unit, place, result)) = ended else { continue };
                 let step = match result {
                     Ok(answer) => {
@@ -236,7 +236,7 @@ where
                     Step::Wait | Step::Failed => {}
                 }
             }
-            // Nobody answers now. Whoever is asked because of that is polled at once.
+            // No response is ready. If the hedge starts another call, the loop polls it immediately.
             let has_more = running.turns.has_more();
             match this.hedge.as_mut().filter(|_| has_more).map(|hedge| hedge.poll(cx)) {
                 Some(Poll::Ready(())) => {
@@ -254,7 +254,7 @@ where
 }
 
 impl Hedge {
-    /// Ready each time the delay has passed.
+    /// Resolves each time the delay elapses.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let timer = self.timer.get_or_insert_with(|| (self.sleep)(self.delay));
         let ready = timer.as_mut().poll(cx);

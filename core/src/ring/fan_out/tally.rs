@@ -1,23 +1,23 @@
-//! Who has answered for each key of a batch, and what follows from it.
+//! Tracks the responses for each key of a batch and decides the outcome.
 //!
-//! A key is done when a majority of its replicas took it. It has failed when that is out of reach *and* it is certain
-//! whose fault that is: an error of the caller (a malformed request), which it must not send again, or one of the
-//! instances. dskit waits in the same way; it goes on waiting where neither can win any more, and this does not.
+//! A key succeeds when a majority of its replicas accept it. It fails when that is impossible *and* the cause is clear:
+//! a client error, which the caller must not retry, or an instance error. dskit waits in the same way, but keeps
+//! waiting when neither kind of error can prevail; this implementation does not.
 
-/// Whose fault an error is.
+/// The party responsible for an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Caller,
     Instance,
 }
 
-/// What is known of a batch after an answer.
+/// The state of a batch after a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyVerdict {
     Open,
     /// Every key has its quorum.
     Done,
-    /// A key has none. The error of this call says why.
+    /// A key cannot reach its quorum. This call's error is the cause.
     Failed {
         call: usize,
     },
@@ -25,26 +25,26 @@ pub(super) enum KeyVerdict {
 
 #[derive(Clone, Debug)]
 struct Key {
-    /// Successes that are missing; 0: it is done.
+    /// Successes still needed; 0 when the key is done.
     missing: u16,
-    /// How many may fail.
+    /// The number of replicas that may fail.
     spare: u16,
-    /// Who has not answered.
+    /// The number of replicas that have not responded.
     waiting: u16,
     faults: [u16; 2],
     last_error: u32,
 }
 
-/// See the file.
+/// See the module documentation.
 #[derive(Debug)]
 pub(super) struct Tally {
     keys: Vec<Key>,
-    /// Keys without a quorum.
+    /// The number of keys without a quorum.
     open: usize,
 }
 
 impl Tally {
-    /// For each key: how many replicas, and how many of them may fail.
+    /// `replicas` holds, for each key, the number of replicas and how many may fail.
     pub(super) fn new(replicas: &[(u16, u16)]) -> Self {
         let key = |(count, spare): &(u16, u16)| Key {
             missing: count - spare,
@@ -60,7 +60,7 @@ impl Tally {
         self.open == 0
     }
 
-    /// Notes how a call for these keys ended.
+    /// Records the result of a call for these keys.
     pub(super) fn note(&mut self, call: usize, keys: &[usize], fault: Option<Fault>) -> KeyVerdict {
         for place in keys {
             let key = &mut self.keys[*place];
@@ -90,7 +90,7 @@ impl Key {
     fn has_failed(&self) -> bool {
         let [caller, instance] = self.faults;
         let most = caller.max(instance);
-        // One side has won, or none can while it is too late for the key.
+        // Either one kind of error has prevailed, or the quorum is lost and neither kind can prevail.
         most > self.spare || (caller + instance > self.spare && most + self.waiting <= self.spare)
     }
 }

@@ -1,57 +1,57 @@
-//! Whom of a set to ask, whom to ask in place of one who fails or is slow, and when enough have answered.
+//! Decides which instances of a set to call, when to call more, and when a quorum is reached.
 //!
-//! What has to answer is a *unit*: an instance, or a whole zone where zones may fail. One instance that fails fails its
-//! unit, and then the answers of the others in it are of no use.
+//! Responses are counted by *unit*: an instance, or a whole zone if zone failures are tolerated. One failed instance
+//! fails its unit, and the unit's other responses are discarded.
 
-/// What follows from an answer.
+/// The next step after a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Wait,
-    /// Ask this unit as well.
+    /// Call this unit as well.
     Ask(usize),
-    /// Enough units have answered.
+    /// Enough units have responded.
     Done,
-    /// Too many have failed.
+    /// Too many units have failed.
     Failed,
 }
 
-/// See the file. Units are asked in the order of their numbers.
+/// See the module documentation. Units are called in index order.
 #[derive(Debug)]
 pub(super) struct Turns {
-    /// By unit: calls that have not answered; `None`: one failed.
+    /// By unit: the number of pending calls, or `None` if one failed.
     waiting: Vec<Option<usize>>,
     asked: usize,
-    /// Units that must answer yet, and how many may fail yet.
+    /// How many more units must respond, and how many more may fail.
     missing: usize,
     spare: usize,
 }
 
 impl Turns {
-    /// `units`: how many instances each has. So many of them may fail.
+    /// `units` yields the size of each unit. `spare` units may fail.
     pub(super) fn new(units: impl Iterator<Item = usize>, spare: usize) -> Self {
         let waiting: Vec<_> = units.map(Some).collect();
         Self { asked: 0, missing: waiting.len().saturating_sub(spare).max(1), spare, waiting }
     }
 
-    /// The units to begin with: all, or as few as are needed. They are asked from now on.
+    /// Returns the units to call first (all, or the minimum if `few`) and marks them as called.
     pub(super) fn begin(&mut self, few: bool) -> std::ops::Range<usize> {
         self.asked = if few { self.missing } else { self.waiting.len() };
         0..self.asked
     }
 
-    /// The next unit that was not asked, because those that were are slow.
+    /// Returns the next uncalled unit and marks it as called.
     pub(super) fn ask_another(&mut self) -> Option<usize> {
         let next = (self.asked < self.waiting.len()).then_some(self.asked)?;
         self.asked += 1;
         Some(next)
     }
 
-    /// Whether there is one who was not asked.
+    /// Returns `true` if some unit has not been called.
     pub(super) fn has_more(&self) -> bool {
         self.asked < self.waiting.len()
     }
 
-    /// Whether all instances of a unit have answered.
+    /// Returns `true` if all instances of the unit have responded.
     pub(super) fn has_answered(&self, unit: usize) -> bool {
         self.waiting[unit] == Some(0)
     }

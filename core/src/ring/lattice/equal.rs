@@ -1,11 +1,11 @@
-//! Whether two entries are the same: most of them are, where nodes exchange all that they hold.
+//! Fast entry comparison for full state exchanges, in which most entries are equal.
 
 use std::sync::Arc;
 
 use crate::kv::digest_map::Named;
 use crate::ring::desc::Instance;
 
-/// As `==`, without a look at what they share, and with the heartbeat first, which differs most often.
+/// Like `==`, but skips shared data and compares the heartbeat first, because it differs most often.
 pub(super) fn is_equal((id, one): &Named<Instance>, (its, other): &Named<Instance>) -> bool {
     (Arc::ptr_eq(one, other) || one.timestamp == other.timestamp && one.same_content(other))
         && (Arc::ptr_eq(id, its) || id == its)
@@ -19,7 +19,7 @@ mod tests {
     use crate::kv::Codec;
     use crate::ring::{Desc, InstanceState, RingCodec, UnknownFields};
 
-    /// An entry with one field changed, for each that there is; and the entry itself.
+    /// Returns an entry and, for each field, a copy with that field changed.
     fn variants() -> Vec<Instance> {
         let entry = Instance {
             addr: "a:1".into(),
@@ -57,7 +57,7 @@ mod tests {
         changed.collect()
     }
 
-    /// The fields that this version does not know, of an instance with these bytes.
+    /// Returns the unknown fields of an instance encoded with these bytes.
     fn unknown(bytes: &[u8]) -> UnknownFields {
         let value = [&[0x0A, 1, b'a', 0x12, bytes.len() as u8][..], bytes].concat();
         let proto = [&[0x0A, value.len() as u8][..], &value].concat();

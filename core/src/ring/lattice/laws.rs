@@ -1,7 +1,7 @@
-//! One test for each law of the ring's merge: exhaustive on small rings, at random on large ones.
+//! One test for each law of the ring's merge: exhaustive on small rings, randomised on large ones.
 //!
-//! The merge treats each instance by itself, which [`merging_rings_is_merging_their_instances`] shows. So what holds
-//! for every triple of entries of one instance holds for every triple of rings.
+//! The merge treats each instance independently, as [`merging_rings_is_merging_their_instances`] shows. A law that
+//! holds for all triples of entries of one instance therefore holds for all triples of rings.
 
 #![allow(clippy::unwrap_used)]
 
@@ -23,7 +23,7 @@ fn entry(timestamp: i64, state: InstanceState, tokens: &[u32]) -> Instance {
     entry
 }
 
-/// An instance that is absent, or any of: all states, three heartbeats, its own tokens or contested ones.
+/// Returns `None` and every combination of state, three heartbeats, and exclusive or contested tokens.
 fn entries() -> Vec<Option<Instance>> {
     let mut entries = vec![None];
     for timestamp in 1..4 {
@@ -128,7 +128,7 @@ fn law_5_a_delta_has_exactly_the_entries_that_differ() {
             let result = delta.as_ref().map_or_else(|| old.clone(), |delta| joined(&old, delta));
             let differs = result != old;
             assert_eq!(delta.is_some_and(|delta| delta.instances.len() == 1), differs);
-            // Everything of the new ring is in.
+            // The result contains all of the new ring.
             assert_eq!(joined(&result, &new), result);
         }
     }
@@ -174,12 +174,11 @@ fn equal_digests_mean_equal_owners_and_heartbeats_are_not_in_them() {
         let owners = owner_map(ring);
         assert_eq!(*by_digest.entry(ring.digest()).or_insert_with(|| owners.clone()), owners);
     }
-    // Absent or LEFT, or five states with one of two token lists: eleven of each instance that differ.
+    // Each instance has eleven distinct forms: absent or LEFT, or five states with one of two token lists.
     assert_eq!(by_digest.len(), 11 * 11);
 }
 
-/// All fields but the heartbeat, and those that this version does not know. A new field belongs here: the pattern names
-/// them all.
+/// Covers every field except the heartbeat and unknown fields. The exhaustive pattern forces an update for new fields.
 #[test]
 fn any_field_that_changes_changes_the_digest() {
     let before = entry(5, Active, &[7]);
@@ -266,7 +265,7 @@ proptest! {
         prop_assert_eq!(changed, delta.map_or(0, |delta| delta.instances.len()));
     }
 
-    /// A token list never shrinks, and no heartbeat advances, unless the instance itself wrote that.
+    /// Every merged entry is identical to one that the instance wrote.
     #[test]
     fn a_merge_invents_nothing(updates in prop::collection::vec(any_large(), 1..5)) {
         let all = updates.iter().fold(Desc::default(), |sum, update| joined(&sum, update));

@@ -1,10 +1,9 @@
-//! Which of our tokens others claim, too: they were drawn from the same file, or on two sides of a network that was
-//! cut.
+//! Detects tokens that other instances also claim, because of a copied tokens file or a network partition.
 //!
-//! Readers give such a token to one of them, so an instance whose tokens are all others' owns nothing while it looks
-//! healthy. Who comes new gives way to whoever lives; between two that both serve, the one that readers do not give
-//! the token to ([`super::super::tokens`]) draws another. So of two one redraws, and never both for ever. The dead
-//! are not given way to: the next life of an instance under a new name goes on with its tokens.
+//! Readers assign a contested token to one claimant, so an instance can appear healthy while owning nothing. A joining
+//! instance yields to any live one. Between two serving instances, the one that loses the token
+//! ([`super::super::tokens`]) generates a replacement, so they cannot both keep regenerating. An instance does not
+//! yield to dead ones, so that a restart under a new name can keep its tokens.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,23 +14,23 @@ use crate::ring::ahead::MAX_CLOCK_SKEW;
 use crate::ring::desc::{Desc, Instance, InstanceState};
 use crate::shared_map::Change;
 
-/// Most names that are kept of those who claim something.
+/// Maximum number of claimant ids recorded.
 const NAMES: usize = 8;
 
-/// Who is given way to.
+/// The instances to yield contested tokens to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Yield {
-    /// Every living instance that stays.
+    /// Every live instance that is not LEAVING.
     ToAll,
-    /// Those living that readers give the token to.
+    /// Only live instances to which readers assign the token.
     ByRight,
 }
 
-/// What some others claim of our tokens.
+/// Local tokens that a group of other instances also claims.
 #[derive(Debug, Default)]
 pub(super) struct Claim {
     pub(super) tokens: BTreeSet<u32>,
-    /// Some of them by name.
+    /// The ids of some of those instances.
     pub(super) by: Vec<Arc<str>>,
 }
 
@@ -44,22 +43,22 @@ impl Claim {
     }
 }
 
-/// What the others claim of our tokens.
+/// Other instances' claims on the local tokens.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     living: Claim,
     living_by_right: Claim,
-    /// What readers give to others, the dead included.
+    /// Tokens that readers assign to other instances, including dead ones.
     pub(super) by_right: Claim,
 }
 
 impl Claims {
-    /// Looks at all others in the ring; `own` is our entry as we know it.
+    /// Computes the claims of all other instances in the ring. `own` is the local entry.
     pub(super) fn of(desc: &Desc, id: &str, own: &Instance, heartbeat_timeout: Duration, now: Now) -> Self {
         Self::among(desc.live(), id, own, heartbeat_timeout, now)
     }
 
-    /// Looks at these entries, among which are all others that share tokens with us.
+    /// Computes the claims of `entries`, which must include every instance that shares a token with `own`.
     fn among<'a>(
         entries: impl Iterator<Item = (&'a Arc<str>, &'a Instance)>,
         id: &str,
@@ -90,7 +89,7 @@ impl Claims {
         claims
     }
 
-    /// What living others have that are to be given way to.
+    /// Returns the claims of the live instances to yield to.
     pub(super) fn to_living(&self, to: Yield) -> &Claim {
         match to {
             Yield::ToAll => &self.living,
@@ -98,7 +97,7 @@ impl Claims {
         }
     }
 
-    /// Whether an entry's heartbeat is recent. One that is dated far ahead is no sign of life.
+    /// Returns `true` if the entry's heartbeat is recent. A timestamp far in the future does not count.
     pub(super) fn alive(entry: &Instance, heartbeat_timeout: Duration, now: Now) -> bool {
         let secs = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
         let age = now.unix_secs().saturating_sub(entry.timestamp);
@@ -106,18 +105,17 @@ impl Claims {
     }
 }
 
-/// Who shares tokens with us, kept up from one ring to the next: tokens are compared when they change, and not with
-/// each heartbeat.
+/// Tracks which instances share tokens with this one, so that tokens are compared only when they change.
 #[derive(Debug, Default)]
 pub(super) struct Sharers {
-    /// Our tokens, and the ring, of the last look.
+    /// The local tokens and the ring at the last check.
     tokens: Arc<[u32]>,
     seen: Desc,
     ids: BTreeSet<Arc<str>>,
 }
 
 impl Sharers {
-    /// What the others claim of our tokens in this ring.
+    /// Returns other instances' claims on the local tokens in this ring.
     pub(super) fn claims(&mut self, desc: &Desc, id: &str, own: &Instance, timeout: Duration, now: Now) -> Claims {
         if *self.tokens != *own.tokens {
             *self = Self { tokens: own.tokens.clone(), ..Self::default() };
@@ -136,7 +134,7 @@ impl Sharers {
     }
 }
 
-/// What two sorted lists have in common.
+/// Returns the intersection of two sorted lists.
 fn shared(ours: &[u32], theirs: &[u32]) -> Vec<u32> {
     let (mut ours, mut theirs) = (ours.iter().peekable(), theirs.iter().peekable());
     let mut shared = Vec::new();

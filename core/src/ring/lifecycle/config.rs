@@ -1,4 +1,4 @@
-//! What an instance is told about its life in a ring.
+//! Configuration of an instance's lifecycle in a ring.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,54 +8,53 @@ use crate::ring::tokens::TokenGenerator;
 /// The settings of one instance in one ring. [`LifecycleConfig::new`] has the defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LifecycleConfig {
-    /// The instance's id: its key in the ring. It stays the same over restarts.
+    /// The instance's id, which is its key in the ring. It must be stable across restarts.
     pub id: String,
-    /// Where others reach it, `host:port`.
+    /// The advertised address, as `host:port`.
     pub addr: String,
-    /// Its failure domain; empty for none.
+    /// The failure domain, or empty for none.
     pub zone: String,
-    /// How many tokens it wants. Default 128.
+    /// The number of tokens. Default 128.
     pub num_tokens: usize,
-    /// How it chooses them. Default at random.
+    /// How tokens are generated. Default random.
     pub generator: TokenGenerator,
-    /// Versions of application features, by feature id, that it tells the others. Default none.
+    /// Advertised versions of application features, by feature id. Default none.
     pub versions: BTreeMap<u64, u64>,
-    /// How often it writes a heartbeat; each pause is up to a tenth longer or shorter. Default 5 s; zero writes none.
+    /// The interval between heartbeats, with ±10 % jitter. Zero disables heartbeats. Default 5 s.
     pub heartbeat_period: Duration,
-    /// After how long without a heartbeat an instance counts as unhealthy. Default one minute.
+    /// The heartbeat age at which an instance becomes unhealthy. Default one minute.
     pub heartbeat_timeout: Duration,
-    /// How long what others write may take to reach this node, where that is longer than a heartbeat timeout and
-    /// period: with gossip, a few push/pulls, since a node whose name another one bears hears of it by those alone.
+    /// How long remote writes may take to arrive, if that exceeds the heartbeat timeout plus period. With gossip this
+    /// is a few push/pull intervals, because nodes with the same name see each other's writes only by push/pull.
     /// Default zero.
     pub news_delay: Duration,
-    /// How long it stays JOINING to see whether somebody else chose the same tokens. Default zero: not at all.
+    /// How long the instance stays JOINING to detect token conflicts. Default zero, which skips the check.
     pub observe_period: Duration,
-    /// How long it stays PENDING before it takes tokens. Default zero.
+    /// How long the instance stays PENDING before it takes tokens. Default zero.
     pub join_after: Duration,
-    /// The instance that has to have tokens before it takes some, for five minutes at most. Default none.
+    /// An instance that must have tokens before this one takes any. The wait is limited to five minutes. Default none.
     pub join_behind: Option<String>,
-    /// How long a hand-over may take, if the application wants any: then it is told to fetch what it needs while it is
-    /// JOINING, and to give away what it has while it is LEAVING ([`Output::HandOver`](super::Output::HandOver)).
-    /// Default none.
+    /// The time limit for a hand-over. If set, [`Output::HandOver`](super::Output::HandOver) asks the application to
+    /// fetch its data while JOINING and to transfer it while LEAVING. Default none.
     pub hand_over: Option<Duration>,
-    /// How long it must have been ACTIVE, and shown by its own node's view of the ring, before it is ready. Default
-    /// 15 s.
+    /// How long the instance must be ACTIVE and visible in its node's view of the ring before it is ready. Default 15
+    /// s.
     pub min_ready_duration: Duration,
-    /// How long it stays LEAVING before it is gone. Default zero.
+    /// How long the instance stays LEAVING before shutdown completes. Default zero.
     pub final_sleep: Duration,
-    /// Whether it takes itself out of the ring at the end. If not, its entry stays as LEAVING, and a restart goes on
-    /// with the same tokens. Default yes.
+    /// Whether the instance removes its entry on shutdown. If not, the entry stays LEAVING and a restart reuses its
+    /// tokens. Default `true`.
     pub unregister_on_shutdown: bool,
-    /// The tokens of its last life, from the tokens file. They count only when the ring has no entry of it.
+    /// Tokens from the tokens file. Used only if the ring has no entry for the instance.
     pub tokens: Vec<u32>,
-    /// Removes other instances whose heartbeat is older than this many heartbeat timeouts, as long as a majority of
-    /// the ring, this instance included, is fresh, or something else shows that they are gone
-    /// ([`Forget`](super::Forget)). Default 0: never.
+    /// Removes other instances whose heartbeat is older than this many heartbeat timeouts. This requires that a
+    /// majority of the ring, counting this instance, has recent heartbeats, or other evidence that they are gone
+    /// ([`Forget`](super::Forget)). Default 0, which disables removal.
     pub auto_forget_unhealthy_periods: u32,
 }
 
 impl LifecycleConfig {
-    /// The defaults for an instance.
+    /// Returns the default settings for an instance.
     #[must_use]
     pub fn new(id: impl Into<String>, addr: impl Into<String>) -> Self {
         Self {
@@ -80,13 +79,14 @@ impl LifecycleConfig {
         }
     }
 
-    /// How long a sign of somebody else who writes our entry counts: until the next one must have come.
+    /// Returns how long a foreign write to this instance's entry counts as evidence of a duplicate id. A live duplicate
+    /// writes again within this time.
     #[must_use]
     pub fn rival_window(&self) -> Duration {
         (self.heartbeat_timeout + self.heartbeat_period).max(self.news_delay)
     }
 
-    /// The age of a heartbeat from which an entry is forgotten, if any is.
+    /// Returns the heartbeat age at which other instances are removed, if auto-forget is enabled.
     pub(super) fn forget_after(&self) -> Option<Duration> {
         let periods = self.auto_forget_unhealthy_periods;
         (periods > 0).then(|| self.heartbeat_timeout.saturating_mul(periods))

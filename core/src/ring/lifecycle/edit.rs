@@ -1,8 +1,8 @@
-//! What an instance writes into the ring value: plain data, applied inside a store's compare-and-swap.
+//! An instance's changes to the ring, as plain data that is applied inside a compare-and-swap.
 //!
-//! A compare-and-swap may call back many times and elsewhere, so an [`Edit`] carries all it needs, random seed
-//! included, and applying it twice to the same value gives the same result. An edit touches the instance's own entry
-//! only; forgetting the dead is the one exception.
+//! A compare-and-swap may run its callback several times and on another task. An [`Edit`] therefore carries all its
+//! inputs, including the random seed, and is deterministic. It changes only the instance's own entry, except when it
+//! removes dead instances.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,58 +21,58 @@ use crate::ring::tokens::{TokenGenerator, lost_tokens, taken_tokens};
 /// A change of one instance's entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Edit {
-    /// Whose entry.
+    /// The instance's id.
     pub id: Arc<str>,
-    /// The entry as the instance remembers it. Its timestamp is the one last written.
+    /// The instance's local copy of its entry. The timestamp is the last one written.
     pub entry: Instance,
-    /// What to do with it.
+    /// The operation to perform.
     pub action: Action,
-    /// How many tokens the instance wants.
+    /// The configured number of tokens.
     pub num_tokens: usize,
-    /// How it chooses them.
+    /// How tokens are generated.
     pub generator: TokenGenerator,
-    /// Whether it has to fetch its data before it serves.
+    /// Whether the instance must fetch its data before serving.
     pub hands_over: bool,
-    /// The Unix time in seconds by a clock that does not go back: the latest time ever read, and what has passed since.
+    /// Unix time in seconds that never goes back: the latest wall-clock reading plus the time elapsed since.
     pub passed: i64,
-    /// Others with a heartbeat younger than this are alive.
+    /// Instances with a heartbeat younger than this are alive.
     pub heartbeat_timeout: Duration,
-    /// Seed for drawing tokens.
+    /// The seed for generating tokens.
     pub seed: u64,
 }
 
-/// What came out of an [`Edit`].
+/// The result of applying an [`Edit`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
     /// The ring to write, or `None` when there is nothing to write.
     pub desc: Option<Desc>,
-    /// What was noticed on the way.
+    /// Observations made while applying the edit.
     pub findings: Findings,
 }
 
-/// What an [`Edit`] noticed in the value that it was applied to.
+/// Observations that an [`Edit`] made about the ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// An entry under our id with another address, which we are writing over.
+    /// An entry with this instance's id and a different address, which the edit overwrites.
     pub foreign: Option<Foreign>,
-    /// Tokens of ours that were given up because others have them.
+    /// Tokens that were given up because other instances claim them.
     pub given_up: Option<GivenUp>,
-    /// Instances that were forgotten.
+    /// Dead instances that were removed.
     pub forgotten: Vec<Arc<str>>,
-    /// Instances that are dead and were not forgotten, and why.
+    /// Dead instances that were not removed, and the reason.
     pub held_back: Option<HeldBack>,
 }
 
-/// An entry under our id that is not from us.
+/// An entry with this instance's id that another process wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Foreign {
-    /// The address in it.
+    /// The entry's address.
     pub addr: Arc<str>,
-    /// Its heartbeat.
+    /// The entry's heartbeat.
     pub timestamp: i64,
-    /// Since when it says that it is registered.
+    /// The entry's registration time.
     pub registered_timestamp: i64,
-    /// Whether it has our tokens.
+    /// Whether the entry has the same tokens as this instance.
     pub same_tokens: bool,
 }
 
@@ -87,32 +87,32 @@ impl Foreign {
     }
 }
 
-/// Tokens that an instance had, or wanted, and gave up.
+/// Tokens that an instance gave up because of a conflict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenUp {
-    /// How many.
+    /// The number of tokens.
     pub tokens: usize,
-    /// The living instances that have them; a few of them.
+    /// Some of the live instances that claim them.
     pub to: Vec<Arc<str>>,
 }
 
-/// What an [`Edit`] does.
+/// The operation that an [`Edit`] performs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Enter the ring, or take up the entry of an earlier life.
+    /// Enter the ring, or reuse the entry left by a previous run.
     Register,
-    /// Draw the missing tokens and go on to this state.
+    /// Generate any missing tokens and move to the given state.
     Join {
         /// JOINING or ACTIVE.
         to: InstanceState,
     },
-    /// ACTIVE if nobody else has our tokens; else new ones for those that are lost, and JOINING as before.
+    /// Become ACTIVE if the instance owns all its tokens. Otherwise replace the lost ones and stay JOINING.
     Verify,
-    /// Keep the state, and draw anew the tokens that living instances have by right.
+    /// Keep the state and replace the tokens that readers assign to other live instances.
     Redraw,
-    /// Write the remembered entry: a heartbeat, a new state, or the entry again after it vanished.
+    /// Write the local copy of the entry: as a heartbeat, a state change or a repair.
     Publish {
-        /// Also remove others that are long dead.
+        /// If set, also remove long-dead instances.
         forget: Option<Forget>,
     },
     /// Leave the ring.
@@ -120,18 +120,18 @@ pub enum Action {
 }
 
 impl Edit {
-    /// The ring with the edit applied, or `None` when there is nothing to write. `current` may hold tombstones; the
-    /// result keeps them. What it lacks is to be removed.
+    /// Returns the edited ring, or `None` if there is nothing to write. Tombstones in `current` are kept. Entries
+    /// missing from the result are to be removed.
     #[must_use]
     pub fn apply(&self, current: Option<&Desc>, now: Now) -> Option<Desc> {
         self.run(current, now).desc
     }
 
-    /// As [`Edit::apply`], and says what it noticed.
+    /// Like [`Edit::apply`], but also returns the findings.
     #[must_use]
     pub fn run(&self, current: Option<&Desc>, now: Now) -> Outcome {
         let stored = current.and_then(|desc| desc.instances.get(&self.id));
-        // A tombstone is not an entry, but what is written must be newer than it.
+        // A tombstone does not count as an entry, but the new entry must be newer than it.
         let live = stored.filter(|entry| !entry.state.is_left());
         let mut findings = Findings { foreign: self.foreign(current, live, now), ..Findings::default() };
         let wanted = match &self.action {
@@ -163,8 +163,8 @@ impl Edit {
 
         let mut desc = current.cloned().unwrap_or_default();
         if let Action::Publish { forget: Some(forget) } = &self.action {
-            // By the time at which this was decided: whatever stopped us since then stopped the heartbeats that we
-            // know, too.
+            // Use the time at which the edit was created. If the process was suspended since, the heartbeats that it
+            // knows are out of date too.
             let clock = now.unix_secs().min(self.passed);
             (findings.forgotten, findings.held_back) = forget.apply(&mut desc, &self.id, clock);
         }
@@ -176,20 +176,20 @@ impl Edit {
         Outcome { desc: Some(desc), findings }
     }
 
-    /// The entry that is stored under our id, if somebody else wrote it. A new life finds the address of the one
-    /// before, which is as it should be; whether that one is still alive shows when it writes again.
+    /// Returns the stored entry if another process wrote it. Finding the previous run's address after a restart is
+    /// normal; that process is known to be alive only if it writes again.
     fn foreign(&self, current: Option<&Desc>, live: Option<&Instance>, now: Now) -> Option<Foreign> {
         let seen = live.filter(|seen| seen.addr != self.entry.addr && seen.timestamp >= self.entry.timestamp)?;
         if horizon(current, now, seen.timestamp).is_ahead(seen.timestamp) {
-            // The memory of a life in which our clock was wrong.
+            // Left over from a run in which this instance's clock was wrong.
             return None;
         }
-        // Nobody goes on who says that it leaves.
+        // A LEAVING entry belongs to a process that is shutting down.
         let gone = self.action == Action::Register && seen.state == InstanceState::Leaving;
         (!gone).then(|| Foreign::of(seen, &self.entry))
     }
 
-    /// Gives up the tokens that living others have.
+    /// Gives up the tokens that other live instances claim.
     fn give_up(&self, entry: &mut Instance, current: Option<&Desc>, now: Now, to: Yield, findings: &mut Findings) {
         let Some(current) = current else { return };
         let claims = Claims::of(current, &self.id, entry, self.heartbeat_timeout, now);
@@ -201,7 +201,7 @@ impl Edit {
         findings.given_up = Some(GivenUp { tokens: lost.tokens.len(), to: lost.by.clone() });
     }
 
-    /// The entry of a new life, given what the last one left.
+    /// Returns the entry to register, based on any entry left by the previous run.
     fn registered(
         &self,
         current: Option<&Desc>,
@@ -211,7 +211,7 @@ impl Edit {
     ) -> Instance {
         let mut entry = self.entry.clone();
         let Some(old) = live else {
-            // From a file that may be the copy of another instance's.
+            // The tokens file may be a copy of another instance's.
             self.give_up(&mut entry, current, now, Yield::ToAll, findings);
             self.drop_surplus(&mut entry);
             entry.registered_timestamp = now.unix_secs();
@@ -219,24 +219,24 @@ impl Edit {
             entry.state = if complete { self.serving() } else { InstanceState::Pending };
             return entry;
         };
-        // Known as 0 is known: an unknown start must not become "now", which would move tenants.
+        // Keep the time even if it is 0 (unknown). Changing it to now would move tenants between shards.
         entry.registered_timestamp = old.registered_timestamp;
         entry.read_only = old.read_only;
         entry.read_only_updated_timestamp = old.read_only_updated_timestamp;
         entry.unknown.clone_from(&old.unknown);
         entry.tokens = old.tokens.clone();
         entry.state = match old.state {
-            // It stopped on its way in and begins the way again, with the tokens that it had chosen.
+            // The previous run stopped while joining. Start over with the same tokens.
             InstanceState::Joining | InstanceState::Unknown(_) => InstanceState::Pending,
-            // What it had it may have given away.
+            // The previous run may have handed over its data.
             InstanceState::Leaving => {
                 self.adjust(&mut entry, current);
                 self.serving()
             }
-            // Nothing later gives an ACTIVE instance tokens, so a new number of them counts from here on.
+            // No later step changes an ACTIVE instance's tokens, so apply a new token count here.
             InstanceState::Active => {
                 self.adjust(&mut entry, current);
-                // The data of keys that it did not have is fetched first.
+                // Data for newly gained keys must be fetched before serving.
                 if entry.tokens.len() > old.tokens.len() { self.serving() } else { InstanceState::Active }
             }
             state => state,
@@ -244,7 +244,7 @@ impl Edit {
         entry
     }
 
-    /// Keeps the tokens that are ours alone, replaces the others.
+    /// Keeps the tokens that this instance owns and replaces the rest.
     fn verified(&self, current: Option<&Desc>, live: Option<&Instance>) -> Instance {
         let mut entry = self.entry.clone();
         let lost = current.map_or_else(Vec::new, |desc| {
@@ -252,7 +252,7 @@ impl Edit {
             seen.instances.insert(self.id.clone(), entry.clone());
             lost_tokens(&seen, &self.id)
         });
-        // Others saw other tokens than these, or none: they get the time to object to these.
+        // If the ring does not have these tokens yet, stay JOINING so that conflicts have time to appear.
         let others_saw = live.is_some_and(|stored| stored.tokens == entry.tokens);
         if lost.is_empty() && others_saw {
             entry.state = InstanceState::Active;
@@ -263,7 +263,7 @@ impl Edit {
         entry
     }
 
-    /// Draws the tokens that are missing.
+    /// Generates any missing tokens.
     fn top_up(&self, entry: &mut Instance, current: Option<&Desc>) {
         let missing = self.num_tokens.saturating_sub(entry.tokens.len());
         if missing == 0 {
@@ -278,13 +278,13 @@ impl Edit {
         entry.tokens = tokens.into();
     }
 
-    /// Draws the tokens that are missing, or drops some.
+    /// Adds or drops tokens to match the configured count.
     fn adjust(&self, entry: &mut Instance, current: Option<&Desc>) {
         self.drop_surplus(entry);
         self.top_up(entry, current);
     }
 
-    /// Drops tokens that are too many, at random: without the greatest alone the ring would be uneven.
+    /// Drops surplus tokens at random. Dropping only the largest would unbalance the ring.
     fn drop_surplus(&self, entry: &mut Instance) {
         if entry.tokens.len() > self.num_tokens {
             let mut tokens = entry.tokens.to_vec();
@@ -295,16 +295,16 @@ impl Edit {
         }
     }
 
-    /// The state of an instance that has its tokens: one that has to fetch its data first goes all the way.
+    /// Returns the state for an instance that already has tokens. With hand-over, it must go through the full join.
     const fn serving(&self) -> InstanceState {
         if self.hands_over { InstanceState::Pending } else { InstanceState::Active }
     }
 
-    /// Dates the entry: not before now, and after what is stored if it says something else. Two writes within a
-    /// second, or a clock that went back, would otherwise lose.
+    /// Timestamps the entry: no earlier than now, and later than the stored entry if the content differs. Otherwise a
+    /// second write within one second, or a write after the clock went back, would lose the merge.
     ///
-    /// What our clock wrote when it was ahead is no reason to go on from there: the entry is dated back, and the one
-    /// that is stored yields to it ([`crate::ring::ahead`]).
+    /// A stored timestamp from when the clock was ahead is ignored. The new entry gets the correct time and replaces
+    /// the stored one ([`crate::ring::ahead`]).
     fn stamped(&self, mut entry: Instance, stored: Option<&Instance>, current: Option<&Desc>, now: Now) -> Instance {
         entry.normalize();
         let is_ahead = |stored: &Instance| horizon(current, now, stored.timestamp).is_ahead(stored.timestamp);
@@ -313,18 +313,18 @@ impl Edit {
         let now = clock.max(self.reached(current, now));
         entry.timestamp = match stored {
             None => now,
-            // Who is dated ahead shows by each new date that it lives (`ring/sightings.rs`).
+            // While the stored timestamp is in the future, only a new one shows liveness (`ring/sightings.rs`).
             Some(stored) if stored.same_content(&entry) && stored.timestamp <= clock => now.max(stored.timestamp),
             Some(stored) => now.max(stored.timestamp.saturating_add(1)),
         };
         entry
     }
 
-    /// How far time has come at least, whatever our clock says: not behind what we wrote last.
+    /// Returns a lower bound for the next timestamp, normally the last one written.
     ///
-    /// When our clock has gone back behind that, either it was wrong before or it is wrong now. The heartbeats of the
-    /// others tell: as far as they have come, ours go on by the time that has really passed, or the others would see
-    /// us die. If ours are ahead of them all, they stay where they are until the clock gets there.
+    /// If the clock has gone back, it was either wrong before or is wrong now. Other instances' heartbeats decide: the
+    /// local heartbeat follows real elapsed time up to the newest of them, or peers would consider this instance dead.
+    /// If it is ahead of them all, it stays unchanged until the clock catches up.
     fn reached(&self, current: Option<&Desc>, now: Now) -> i64 {
         let written = self.entry.timestamp;
         if now.unix_secs() >= written {
@@ -341,8 +341,7 @@ impl Edit {
     }
 }
 
-/// Which dates of the ring lie ahead, to judge dates up to `latest` by. The ring is looked at only if that could be
-/// one.
+/// Returns the horizon for checking timestamps up to `latest`. Scans the ring only if `latest` is in the future.
 pub(super) fn horizon(desc: Option<&Desc>, now: Now, latest: i64) -> Horizon {
     let plain = Horizon::of_dates(std::iter::empty(), now.unix_secs(), MAX_CLOCK_SKEW);
     match desc.filter(|_| plain.is_ahead(latest)) {

@@ -1,10 +1,13 @@
-//! Forgetting others that are long dead, and when not to: a node that was frozen, whose clock jumped, or that nobody
-//! reaches any more sees everybody dead, and it is its own view that is wrong.
+//! Automatic removal of long-dead instances. A node that was suspended, had a clock jump or is isolated sees every
+//! other instance as dead, so the local clock alone is not enough evidence.
 //!
-//! So what looks dead is removed only where something else than our own clock says so: most of the ring has recent
-//! heartbeats (we ourselves count, and ours come through), or there is evidence against this very instance: gossip
-//! declared its member dead or gone, or we watched for the whole time, with our own heartbeats going through, and
-//! none of its came. While our own do not go through, and for a heartbeat timeout after, nobody is removed at all.
+//! An instance that appears dead is removed only if one of these also holds:
+//!
+//! - Most of the ring, counting this instance, has recent heartbeats.
+//! - Gossip reported its member as dead or departed.
+//! - It sent no heartbeat during the whole period, while local heartbeats were succeeding.
+//!
+//! No instance is removed while local heartbeats fail, or for a heartbeat timeout afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,44 +17,44 @@ use crate::ring::ahead::{Horizon, MAX_CLOCK_SKEW};
 use crate::ring::desc::Desc;
 use crate::shared_map::Change;
 
-/// Most names that are told of those that stay.
+/// Maximum number of ids listed in [`HeldBack`].
 const NAMES: usize = 8;
 
-/// Whom to forget: part of an [`Edit`](super::Edit).
+/// The criteria by which an [`Edit`](super::Edit) removes dead instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forget {
-    /// The age of a heartbeat from which an instance is long dead.
+    /// The heartbeat age above which an instance is long dead.
     pub after: Duration,
-    /// The age of a heartbeat up to which an instance is alive.
+    /// The heartbeat age up to which an instance is alive.
     pub timeout: Duration,
-    /// Instances that are known to be gone otherwise, with their last heartbeats. A later one disproves it.
+    /// Instances that other evidence shows to be gone, with their last heartbeats. A later heartbeat overrides this.
     pub gone: BTreeMap<Arc<str>, i64>,
-    /// Instances of which nothing came for longer than `after`, with their last heartbeats: what counts for those whose
-    /// heartbeats are dated ahead of the clock, and have no age.
+    /// Instances silent for longer than `after`, with their last heartbeats. Used when a heartbeat is in the future and
+    /// so has no age.
     pub silent: BTreeMap<Arc<str>, i64>,
-    /// Nobody is forgotten now: this node was cut off from the store, or stopped, a moment ago.
+    /// If `true`, no instance is removed, because this node was recently suspended or cut off from the store.
     pub wait: bool,
 }
 
-/// Instances that are dead for long enough and were not forgotten.
+/// Long-dead instances that were not removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldBack {
-    /// Some of them by name.
+    /// The ids of some of them.
     pub dead: Vec<Arc<str>>,
-    /// How many there are.
+    /// The total number.
     pub count: usize,
-    /// Instances with a recent heartbeat, this one included.
+    /// The number of instances with a recent heartbeat, including this one.
     pub fresh: usize,
-    /// All instances of the ring, this one included.
+    /// The number of instances in the ring, including this one.
     pub all: usize,
-    /// It is because this node was cut off, or stopped, a moment ago.
+    /// Whether the reason is that this node was recently suspended or cut off.
     pub waits: bool,
 }
 
 impl Forget {
-    /// Removes whom there is reason to remove; says who that was, and who is left. `clock` is in Unix seconds.
+    /// Removes the instances that qualify. Returns their ids and those held back. `clock` is in Unix seconds.
     pub(super) fn apply(&self, desc: &mut Desc, own: &str, clock: i64) -> (Vec<Arc<str>>, Option<HeldBack>) {
-        // A date ahead says nothing about life. That it does not change does.
+        // A future timestamp does not show liveness, but one that stops changing shows that the instance is dead.
         let horizon = Horizon::of(desc.live().map(|(_, entry)| entry), clock, MAX_CLOCK_SKEW);
         let secs = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
         let (mut fresh, mut all, mut dead) = (1, 1, Vec::new());
@@ -83,21 +86,21 @@ impl Forget {
     }
 }
 
-/// What is known of others besides the age of their heartbeats.
+/// Evidence about other instances, beyond the age of their heartbeats.
 #[derive(Debug)]
 pub(super) struct Evidence {
     period: Duration,
     timeout: Duration,
-    /// Members that gossip declared dead or gone, and has not seen alive since.
+    /// Members that gossip reported as dead or departed and has not seen alive since.
     gone: BTreeSet<Arc<str>>,
-    /// The last heartbeat of each instance, and how long we had watched when it was first seen.
+    /// Each instance's last heartbeat, and the value of `watched` when it was first seen.
     heard: BTreeMap<Arc<str>, (i64, Duration)>,
-    /// The ring as the watch showed it last.
+    /// The last ring delivered by the watch.
     seen: Desc,
-    /// For how long we have watched: while our own heartbeats went through.
+    /// Total observation time, counting only periods in which local heartbeats succeeded.
     watched: Duration,
     confirmed: Option<Instant>,
-    /// Nobody is forgotten before.
+    /// No instance is removed before this time.
     wait_until: Option<Instant>,
 }
 
@@ -116,7 +119,7 @@ impl Evidence {
         }
     }
 
-    /// A write of ours went through.
+    /// Records a successful local write.
     pub(super) fn confirmed(&mut self, now: Instant) {
         if self.overdue(now) {
             self.failed(now);
@@ -125,19 +128,19 @@ impl Evidence {
         self.confirmed = Some(now);
     }
 
-    /// A write of ours did not: others' may not have, either, and need time to after we can write again.
+    /// Records a failed local write. Other instances' writes may have failed too, and need time to recover.
     pub(super) fn failed(&mut self, now: Instant) {
         self.wait_until = Some(now + self.timeout + self.period);
     }
 
-    /// What gossip says of its members. It forgets the dead after a while, and we do not.
+    /// Records gossip membership. Dead members are remembered here even after gossip drops them.
     pub(super) fn verdicts(&mut self, gone: BTreeSet<Arc<str>>, live: &BTreeSet<Arc<str>>) {
         self.gone.retain(|id| !live.contains(id));
-        // As many as there are instances: others have no place in the ring.
+        // Track only members that are in the ring, which bounds the set.
         self.gone.extend(gone.into_iter().filter(|id| self.heard.contains_key(id)));
     }
 
-    /// The ring as the watch shows it.
+    /// Records the ring delivered by the watch.
     pub(super) fn observed(&mut self, now: Instant, desc: &Desc, own: &str) {
         let watched = self.watched(now);
         let seen = std::mem::replace(&mut self.seen, desc.clone());
@@ -154,10 +157,10 @@ impl Evidence {
         }
     }
 
-    /// Whom the next heartbeat is to forget.
+    /// Returns the removal criteria for the next heartbeat.
     pub(super) fn forget(&self, now: Instant, after: Duration) -> Forget {
         let watched = self.watched(now);
-        // More than the age alone asks for: a pause of ours that was too short to be noticed is no silence of theirs.
+        // Add a margin, so that a local pause too short to detect does not count as remote silence.
         let silence = after + 2 * self.period;
         let silent = |since: Duration| watched.saturating_sub(since) > silence;
         let gone = self.heard.iter().filter(|(id, (_, since))| self.gone.contains(*id) || silent(*since));
@@ -171,13 +174,13 @@ impl Evidence {
         }
     }
 
-    /// For how long we have watched by now. A pause counts for no more than one period.
+    /// Returns the observation time so far. A pause counts as at most one period.
     fn watched(&self, now: Instant) -> Duration {
         let since = self.confirmed.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         self.watched + since.min(self.period.mul_f64(1.1))
     }
 
-    /// Whether our last write is longer ago than it should be: this process was stopped, or the store did not answer.
+    /// Returns `true` if the last successful write is overdue because the process was suspended or the store hung.
     fn overdue(&self, now: Instant) -> bool {
         let limit = self.period.mul_f64(1.5) + Duration::from_secs(1);
         self.confirmed.is_some_and(|at| now.saturating_duration_since(at) > limit)

@@ -1,11 +1,11 @@
-//! The life of one instance in one ring: PENDING → JOINING → ACTIVE → LEAVING → gone.
+//! The lifecycle of one instance in one ring: PENDING → JOINING → ACTIVE → LEAVING → removed.
 //!
-//! A core without I/O: it asks for compare-and-swaps ([`Output::Cas`]) and is told how they ended
-//! ([`Input::CasDone`]); there is at most one at a time. A store that fails never stops it: writes are tried again with
-//! growing pauses, each later state follows from what was last written, and a shutdown ends in bounded time.
+//! This is a state machine without I/O. It requests one compare-and-swap at a time ([`Output::Cas`]) and receives the
+//! result ([`Input::CasDone`]). Store failures never stop it: writes are retried with backoff, each state follows from
+//! the last successful write, and shutdown takes bounded time.
 //!
-//! The instance alone is the authority on its entry. What somebody else did to it, up to removing it, the next
-//! heartbeat writes back, with the tokens and the registration time that it remembers.
+//! The instance is the sole authority on its entry. If anything else changes or removes the entry, the next heartbeat
+//! restores it with the same tokens and registration time.
 //!
 //! Source: dskit de1ec7541c44, ring/basic_lifecycler.go, `registerInstance`, `unregisterInstance`.
 
@@ -37,185 +37,185 @@ use super::desc::{Desc, Instance, InstanceState};
 use crate::backoff::Backoff;
 use crate::clock::Now;
 
-/// The first pause after a failed write.
+/// The initial backoff after a failed write.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
-/// The longest pause after failed writes of an instance that writes no heartbeats.
+/// The maximum backoff when heartbeats are disabled.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// How long an instance waits for the one before it.
+/// The maximum wait for the instance named in `join_behind`.
 const LONGEST_QUEUE: Duration = Duration::from_secs(300);
-/// How long a shutdown at least tries to write before it goes on without.
+/// The minimum time for which a shutdown retries a write before giving up.
 const MIN_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What the core is told.
+/// An event for the lifecycle to process.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time has passed.
     Tick,
-    /// A compare-and-swap ended. Every [`Output::Cas`] is answered by exactly one of these.
+    /// A compare-and-swap finished. Send exactly one for each [`Output::Cas`].
     CasDone {
-        /// Which.
+        /// The id from [`Output::Cas`].
         id: u64,
-        /// The instance's own entry as it is stored now, whether the write changed it or not (`None`: there is none),
-        /// or why the store failed. After a failure the write may still have happened.
+        /// The instance's stored entry after the operation (`None` if it has none), or the store's error. A failed
+        /// write may still have been applied.
         result: Result<Option<Instance>, String>,
-        /// What the edit noticed in the value that it was applied to last.
+        /// The findings from the last application of the edit.
         findings: Box<Findings>,
     },
-    /// The ring as the store's watch delivers it.
+    /// The store's watch delivered the ring.
     Observed {
         /// The value, with or without tombstones.
         desc: Desc,
     },
-    /// What gossip says of its members, whose names are the ids of their instances: whole lists.
+    /// The complete gossip membership. Member names are instance ids.
     Members {
-        /// Those that are dead or have left.
+        /// Members that are dead or have left.
         gone: BTreeSet<Arc<str>>,
-        /// Those that are alive.
+        /// Members that are alive.
         live: BTreeSet<Arc<str>>,
     },
-    /// Switch reads-only.
+    /// Set or clear the read-only flag.
     SetReadOnly(bool),
-    /// The hand-over of this number is done.
+    /// The hand-over with this id has finished.
     HandedOver(u64),
     /// Leave the ring. Ends with [`Output::Finished`].
     Shutdown,
 }
 
-/// What the core wants or tells.
+/// An action for the caller to perform, or an event to report.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Run this edit in a compare-and-swap of the ring's key: [`Edit::apply`] to the current value, write what it
-    /// returns (`None`: keep), and answer with [`Input::CasDone`].
+    /// Run a compare-and-swap on the ring's key. Call [`Edit::apply`] on the current value, write the result unless it
+    /// is `None`, and respond with [`Input::CasDone`].
     Cas {
-        /// To be given back.
+        /// The id to pass back.
         id: u64,
-        /// What to apply.
+        /// The edit to apply.
         edit: Box<Edit>,
     },
-    /// The instance is in another state. It is what the instance goes by; the store may learn it later.
+    /// The instance changed state. The store may not reflect the change yet.
     StateChanged {
-        /// The state before.
+        /// The previous state.
         from: InstanceState,
-        /// The state now.
+        /// The new state.
         to: InstanceState,
     },
-    /// The tokens to keep for the next life.
+    /// Persist these tokens for the next run.
     SaveTokens(Vec<u32>),
-    /// Tokens were drawn anew, because living instances have those that we had or wanted.
+    /// Tokens were regenerated because they conflicted with those of live instances.
     Redrawn(GivenUp),
-    /// Somebody else writes our entry. Told with each of its writes that is noticed.
+    /// Another process is writing this instance's entry. Emitted for each such write that is detected.
     Rival {
-        /// The address that it writes.
+        /// The other process's address.
         addr: String,
-        /// Whether it was there before us.
+        /// Whether the other process registered first.
         earlier: bool,
     },
-    /// The application has something to do before the instance goes on: to fetch the data of its tokens, or to give it
-    /// away. Answer with [`Input::HandedOver`].
+    /// The application must fetch or transfer its data before the instance proceeds. Respond with
+    /// [`Input::HandedOver`].
     HandOver {
-        /// To be given back.
+        /// The id to pass back.
         id: u64,
-        /// Whether it is LEAVING; else it is JOINING.
+        /// `true` if the instance is LEAVING, `false` if it is JOINING.
         leaving: bool,
     },
-    /// The hand-over was not done in time, and the instance goes on without.
+    /// The hand-over timed out, and the instance proceeds without it.
     HandOverLate,
-    /// The instance is ready, once and for all.
+    /// The instance became ready. Emitted once.
     Ready,
-    /// The end, after a shutdown: the entry is removed, or kept as configured, or the store stayed out of reach, which
-    /// [`Lifecycle::unwritten`] tells.
+    /// Shutdown is complete. The entry was removed or kept as configured, unless [`Lifecycle::unwritten`] reports that
+    /// the store was unreachable.
     Finished,
 }
 
-/// Where on its way the instance is.
+/// The current phase of the lifecycle.
 #[derive(Clone, Debug, PartialEq)]
 enum Phase {
-    /// Not in the ring as yet.
+    /// Not yet in the ring.
     Registering,
-    /// PENDING until the time is up, then it takes tokens.
+    /// PENDING until the deadline, then takes tokens.
     Waiting { until: Instant },
-    /// JOINING until the time is up, then it looks whether its tokens are its own.
+    /// JOINING until the deadline, then checks its tokens for conflicts.
     Observing { until: Instant },
     /// ACTIVE.
     Active,
-    /// LEAVING, which the store does not know yet. Not waited for beyond `give_up`.
+    /// LEAVING, but not yet written to the store. Stops trying at `give_up`.
     Leaving { give_up: Instant },
     /// LEAVING, until the final sleep is over.
     Sleeping { until: Instant },
-    /// Removing itself; not tried beyond `give_up`.
+    /// Removing its entry. Stops trying at `give_up`.
     Unregistering { give_up: Instant },
     /// Done.
     Finished,
 }
 
-/// What survives a restart of the actor that runs the core, within the same process. See [`Lifecycle::resume`].
+/// State that survives a restart of the lifecycle's actor within one process. See [`Lifecycle::resume`].
 #[derive(Clone, Debug)]
 pub struct LifecycleDurable {
     phase: Phase,
-    /// The own entry as last decided; its timestamp is the one last known to be stored.
+    /// The intended entry. Its timestamp is the last one known to be stored.
     own: Instance,
-    /// The tokens last given out by [`Output::SaveTokens`], or read from the file.
+    /// The tokens last emitted in [`Output::SaveTokens`], or read from the file.
     saved: Arc<[u32]>,
     next_id: u64,
-    /// The time by a clock that does not go back.
+    /// A wall-clock time that never goes back.
     clock: Now,
-    /// When the store last confirmed our entry as it is.
+    /// When the store last confirmed the entry.
     confirmed: Option<Instant>,
-    /// The ring as the watch showed it last.
+    /// The last ring delivered by the watch.
     seen: Option<Desc>,
-    /// Who has all of our tokens before us, if anybody does.
+    /// If this instance owns none of its tokens, the instances that own them.
     robbed_by: Vec<Arc<str>>,
     ready_since: Option<Instant>,
     ready: bool,
-    /// What a goodbye wanted to write and could not, so far.
+    /// A description of the shutdown write that has not succeeded, if any.
     unwritten: Option<&'static str>,
-    /// The number of the hand-over that is under way, and until when it may be.
+    /// The id and deadline of the current hand-over.
     hand_over: Option<(u64, Instant)>,
-    /// Whether it was ACTIVE when it was told to go: only then others need its data.
+    /// Whether the instance was ACTIVE when shutdown began. Only then does it have data to hand over.
     served: bool,
 }
 
 impl LifecycleDurable {
-    /// The instance's own entry as it was last decided.
+    /// Returns the instance's intended entry.
     #[must_use]
     pub const fn entry(&self) -> &Instance {
         &self.own
     }
 }
 
-/// The lifecycle core.
+/// The lifecycle state machine.
 #[derive(Debug)]
 pub struct Lifecycle {
     config: LifecycleConfig,
     id: Arc<str>,
     rng: SmallRng,
     life: LifecycleDurable,
-    /// The compare-and-swap that runs, and what it writes.
+    /// The id and edit of the running compare-and-swap.
     in_flight: Option<(u64, Edit)>,
     /// When the next heartbeat is due.
     heartbeat_at: Option<Instant>,
-    /// When what others did to our entry is repaired.
+    /// Schedules repairs of the entry after foreign changes.
     repairs: Repairs,
-    /// When tokens that living others have are drawn anew.
+    /// Schedules the regeneration of contested tokens.
     redraws: Repairs,
     redraw: bool,
     rivals: Rivals,
     sharers: Sharers,
-    /// What is known of others that are to be forgotten.
+    /// Evidence for removing dead instances.
     evidence: Evidence,
-    /// This core has written our entry, so it knows what it should be.
+    /// Whether this state machine has written the entry, and so knows its expected content.
     wrote: bool,
-    /// Something other than a heartbeat waits to be written.
+    /// Whether a change other than a heartbeat is waiting to be written.
     dirty: bool,
     failures: u32,
     retry_at: Option<Instant>,
-    /// When the core was made or last handled something, as the floor of deadlines.
+    /// The time of creation or of the last input. Serves as the deadline for immediate work.
     last: Instant,
     outputs: VecDeque<Output>,
 }
 
 impl Lifecycle {
-    /// A new life. It wants to be driven at once: [`Lifecycle::next_deadline`] is `now`.
+    /// Creates a lifecycle. Its first [`Lifecycle::next_deadline`] is `now`.
     #[must_use]
     pub fn new(config: LifecycleConfig, rng: SmallRng, now: Now) -> Self {
         let mut own = Instance {
@@ -245,8 +245,7 @@ impl Lifecycle {
         Self::resume(config, rng, now, life)
     }
 
-    /// Goes on with a life whose actor died. Whatever was being written is decided anew; a late answer to it is
-    /// ignored.
+    /// Resumes a lifecycle whose actor died. An interrupted write is planned again, and its late result is ignored.
     #[must_use]
     pub fn resume(config: LifecycleConfig, rng: SmallRng, now: Now, durable: LifecycleDurable) -> Self {
         let registered = durable.phase != Phase::Registering;
@@ -254,7 +253,7 @@ impl Lifecycle {
         let (repairs, redraws) = (repairs(), repairs());
         let rivals = Rivals::new(config.rival_window());
         let evidence = Evidence::new(config.heartbeat_period, config.heartbeat_timeout);
-        // Whoever did it may have died with the actor.
+        // Request the hand-over again, because its task may have died with the actor.
         let leaving = durable.own.state == InstanceState::Leaving;
         let outputs = durable.hand_over.iter().map(|(id, _)| Output::HandOver { id: *id, leaving }).collect();
         Self {
@@ -279,13 +278,13 @@ impl Lifecycle {
         }
     }
 
-    /// What to hand to [`Lifecycle::resume`].
+    /// Returns the state to pass to [`Lifecycle::resume`].
     #[must_use]
     pub fn durable(&self) -> LifecycleDurable {
         self.life.clone()
     }
 
-    /// Takes one input. Read [`Lifecycle::poll_output`] and [`Lifecycle::next_deadline`] afterwards.
+    /// Processes an input. Check [`Lifecycle::poll_output`] and [`Lifecycle::next_deadline`] afterwards.
     pub fn handle(&mut self, now: Now, input: Input) {
         self.last = now.mono;
         let clock = self.life.clock + now.mono.saturating_duration_since(self.life.clock.mono);
@@ -303,7 +302,7 @@ impl Lifecycle {
                 }
             }
             Input::HandedOver(id) => {
-                // One whose time is over says so when it is given up.
+                // Leave an expired hand-over in place, so that it is reported as late.
                 let _ = self.life.hand_over.take_if(|(known, until)| *known == id && now.mono < *until);
             }
             Input::Shutdown => self.shutdown(now),
@@ -312,43 +311,43 @@ impl Lifecycle {
         self.watch_readiness(now);
     }
 
-    /// The next thing that the core wants.
+    /// Returns the next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// The instance's state. LEFT before it registered and after it unregistered is PENDING and LEAVING here.
+    /// Returns the instance's state. It is never LEFT: it is PENDING before registration and LEAVING after removal.
     #[must_use]
     pub fn state(&self) -> InstanceState {
         self.life.own.state
     }
 
-    /// The instance's tokens, sorted.
+    /// Returns the instance's tokens, sorted.
     #[must_use]
     pub fn tokens(&self) -> &[u32] {
         &self.life.own.tokens
     }
 
-    /// The instance's own entry as it was last decided.
+    /// Returns the instance's intended entry.
     #[must_use]
     pub fn entry(&self) -> &Instance {
         &self.life.own
     }
 
-    /// Whether [`Output::Finished`] was reached.
+    /// Returns `true` once [`Output::Finished`] has been emitted.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.life.phase == Phase::Finished
     }
 
-    /// What the goodbye could not write, in words: others take the instance for alive, or wait for it. `None` when
-    /// all was written.
+    /// Describes the write that failed during shutdown, or returns `None` if all succeeded. After such a failure, peers
+    /// may treat the instance as alive or wait for it.
     #[must_use]
     pub fn unwritten(&self) -> Option<&'static str> {
         self.life.unwritten
     }
 
-    /// Whether the instance was told to leave.
+    /// Returns `true` once shutdown has been requested.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         use Phase::{Finished, Leaving, Sleeping, Unregistering};
@@ -362,14 +361,13 @@ impl Lifecycle {
         }
     }
 
-    /// The pause until the next heartbeat: within a tenth of the period, so that instances that started together do
-    /// not write together for ever.
+    /// Returns the time until the next heartbeat, with ±10 % jitter to spread out instances that started together.
     fn heartbeat_pause(&mut self) -> Option<Duration> {
         let period = self.config.heartbeat_period;
         (!period.is_zero()).then(|| period.mul_f64(self.rng.random_range(0.9..=1.1)))
     }
 
-    /// The pause after a failed write: grows up to the heartbeat period, and differs between instances.
+    /// Returns the randomised backoff after a failed write. It grows up to the heartbeat period.
     fn backoff(&mut self) -> Duration {
         let most = Some(self.config.heartbeat_period)
             .filter(|period| !period.is_zero())
@@ -380,7 +378,7 @@ impl Lifecycle {
         self.rng.random_range(MIN_BACKOFF..=bound)
     }
 
-    /// How long a shutdown tries one write.
+    /// Returns how long a shutdown retries one write.
     fn patience(&self) -> Duration {
         self.config.heartbeat_period.max(MIN_PATIENCE)
     }

@@ -1,4 +1,4 @@
-//! How an instance gets on: what it writes next, and what follows from what was written.
+//! The lifecycle's transitions: choosing the next write and handling its result.
 
 use std::time::Instant;
 
@@ -11,10 +11,10 @@ use crate::clock::Now;
 use crate::ring::desc::{Desc, Instance, InstanceState};
 
 impl Lifecycle {
-    /// When to call [`Lifecycle::handle`] with [`super::Input::Tick`] at the latest.
+    /// Returns the latest time at which to call [`Lifecycle::handle`] with [`super::Input::Tick`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        // What needs the store: not while it is busy, not before the pause after a failure is over.
+        // Writes wait for the running operation and for any backoff.
         let write = match self.life.phase {
             Phase::Finished => return None,
             Phase::Registering | Phase::Leaving { .. } | Phase::Unregistering { .. } => Some(self.last),
@@ -28,7 +28,7 @@ impl Lifecycle {
         let write = write.into_iter().chain(self.repairs.due()).chain(self.redraws.due()).min();
         let write =
             write.filter(|_| self.in_flight.is_none()).map(|at| self.retry_at.map_or(at, |retry| retry.max(at)));
-        // What does not.
+        // These deadlines do not depend on the store.
         let end = match self.life.phase {
             Phase::Leaving { give_up } | Phase::Unregistering { give_up } => Some(give_up),
             Phase::Sleeping { until } => Some(self.over_at(until)),
@@ -37,7 +37,7 @@ impl Lifecycle {
         [write, end, self.ready_deadline()].into_iter().flatten().min()
     }
 
-    /// When a phase is over that lasts until then: later where a hand-over is not done, or others go first.
+    /// Returns when a phase ends: at `until`, or later while waiting for a hand-over or for `join_behind`.
     fn over_at(&self, until: Instant) -> Instant {
         if let Some((_, give_up)) = self.life.hand_over {
             return until.max(give_up);
@@ -50,7 +50,7 @@ impl Lifecycle {
         if behind.is_some_and(|id| !has_joined(id)) { until + LONGEST_QUEUE } else { until }
     }
 
-    /// Has the application fetch or give away its data, if it wants to.
+    /// Asks the application to fetch or transfer its data, if hand-over is enabled.
     fn hand_over(&mut self, now: Now, leaving: bool) {
         self.life.hand_over = self.config.hand_over.map(|longest| (self.life.next_id, now.mono + longest));
         if let Some((id, _)) = self.life.hand_over {
@@ -59,14 +59,14 @@ impl Lifecycle {
         }
     }
 
-    /// Goes on, whatever became of the hand-over.
+    /// Abandons an unfinished hand-over and reports it as late.
     fn end_hand_over(&mut self) {
         if self.life.hand_over.take().is_some() {
             self.outputs.push_back(Output::HandOverLate);
         }
     }
 
-    /// Moves on as far as time allows, and starts the next write.
+    /// Performs all transitions that are due and starts the next write.
     pub(super) fn advance(&mut self, now: Now) {
         match self.life.phase {
             Phase::Leaving { give_up } if now.mono >= give_up => {
@@ -152,13 +152,13 @@ impl Lifecycle {
             }
             return;
         }
-        // The entry must be there after each of the others. If it is not, somebody removed it meanwhile.
+        // Every other action leaves an entry. If there is none, it was removed concurrently.
         let Some(stored) = stored.filter(|stored| !stored.state.is_left()) else {
             return self.cas_failed(now);
         };
         match findings.foreign {
             Some(foreign) if edit.action == Action::Register => self.rivals.found(now.mono, foreign.addr),
-            // Not before this core knew what our entry should be: the actor before it may have written something else.
+            // Only after this state machine's first write, because the previous actor may have written other content.
             Some(foreign) if self.wrote => self.foreign(now, &foreign),
             _ => {}
         }
@@ -184,24 +184,24 @@ impl Lifecycle {
                 self.sleep(now);
                 self.advance(now);
             }
-            // A shutdown came in between; what was written then is not what is wanted now.
+            // A shutdown began during the write, so its result is obsolete.
             _ => {}
         }
         if !matches!(edit.action, Action::Publish { .. }) {
-            // The watch may have been faster than this answer.
+            // The watch may have delivered the new ring before this result.
             self.look_for_claims(now);
         }
     }
 
     fn cas_failed(&mut self, now: Now) {
         self.evidence.failed(now.mono);
-        // A failed publish may have been more than a heartbeat.
+        // The failed write may have carried more than a heartbeat.
         self.dirty = self.life.phase != Phase::Registering;
         let pause = self.backoff();
         self.retry_at = Some(now.mono + pause);
     }
 
-    /// Takes over what an edit decided inside the compare-and-swap. A heartbeat decides nothing.
+    /// Adopts the values that an edit chose inside the compare-and-swap. A heartbeat chooses none.
     fn adopt(&mut self, edit: &Edit, stored: &Instance) {
         if matches!(edit.action, Action::Publish { .. }) {
             return;
@@ -211,7 +211,7 @@ impl Lifecycle {
         if edit.action == Action::Register {
             own.registered_timestamp = stored.registered_timestamp;
             own.unknown.clone_from(&stored.unknown);
-            // Unless it was switched while the registration ran.
+            // Keep the local flag if it changed during registration.
             if own.read_only_updated_timestamp == edit.entry.read_only_updated_timestamp {
                 own.read_only = stored.read_only;
                 own.read_only_updated_timestamp = stored.read_only_updated_timestamp;
@@ -223,7 +223,7 @@ impl Lifecycle {
         }
     }
 
-    /// Goes on from the state that was written.
+    /// Enters the phase for the state that was written.
     fn enter(&mut self, now: Now, state: InstanceState) {
         self.life.phase = match state {
             InstanceState::Active => Phase::Active,
@@ -236,7 +236,7 @@ impl Lifecycle {
         }
     }
 
-    /// The ring as the watch shows it: who is in it, whose tokens are ours, too, and what became of our entry.
+    /// Processes a ring from the watch: updates the evidence, and checks for damage and token conflicts.
     pub(super) fn observed(&mut self, now: Now, desc: Desc) {
         if self.config.forget_after().is_some() {
             self.evidence.observed(now.mono, &desc, &self.id);
@@ -246,7 +246,7 @@ impl Lifecycle {
         self.look_for_claims(now);
     }
 
-    /// Whether we own something, and have no token that a living instance should have.
+    /// Checks whether this instance owns any token, and whether a live instance owns one that it claims.
     fn look_for_claims(&mut self, now: Now) {
         let (own, Some(desc)) = (&self.life.own, &self.life.seen) else { return };
         let claims = self.sharers.claims(desc, &self.id, own, self.config.heartbeat_timeout, now);
@@ -260,9 +260,9 @@ impl Lifecycle {
         }
     }
 
-    /// Somebody else wrote our entry.
+    /// Handles a write to this instance's entry by another process.
     fn foreign(&mut self, now: Now, foreign: &Foreign) {
-        // One that is about to go may have its successor already.
+        // A leaving instance may already have a successor.
         let serves = matches!(self.life.phase, Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active);
         if !serves {
             return;
@@ -272,27 +272,26 @@ impl Lifecycle {
         }
     }
 
-    /// Somebody may have changed or removed our entry: then it is written again, as often as
-    /// [`Repairs`](super::repair::Repairs) allows.
+    /// Schedules a rewrite if the entry was changed or removed, as often as [`Repairs`](super::repair::Repairs) allows.
     fn look_for_damage(&mut self, now: Now, desc: &Desc) {
         let registered = !matches!(self.life.phase, Phase::Registering | Phase::Unregistering { .. } | Phase::Finished);
         if !registered {
             return self.repairs.whole();
         }
         let is_ahead = |seen: &Instance| horizon(Some(desc), now, seen.timestamp).is_ahead(seen.timestamp);
-        // What is dated ahead is our own doing, of a time when our clock was wrong, and somebody's memory.
+        // A future timestamp is not foreign: this instance wrote it while its clock was wrong, and a peer kept it.
         let seen = desc.instances.get(&self.id);
         let seen = seen.filter(|seen| !seen.state.is_left() && !is_ahead(seen));
         if let Some(seen) = seen.filter(|_| self.wrote && self.failures == 0) {
             let (own, quiet) = (&self.life.own, self.in_flight.is_none());
             let moved = seen.addr != own.addr && seen.timestamp >= own.timestamp;
-            // From our own address: nobody but us writes our heartbeats.
+            // Even with the same address, a heartbeat newer than the last one written is foreign.
             if moved || (quiet && seen.timestamp > own.timestamp) {
                 self.foreign(now, &Foreign::of(seen, own));
             }
         }
         let damaged = match desc.instances.get(&self.id) {
-            // A watch that lags behind our last write shows an older entry of ours, which is as it should be.
+            // An older entry is not damage, because the watch may lag behind the last write.
             Some(seen) => {
                 is_ahead(seen) || (seen.timestamp >= self.life.own.timestamp && !seen.same_content(&self.life.own))
             }
@@ -308,16 +307,16 @@ impl Lifecycle {
     pub(super) fn shutdown(&mut self, now: Now) {
         match self.life.phase {
             Phase::Leaving { .. } | Phase::Sleeping { .. } | Phase::Unregistering { .. } | Phase::Finished => {}
-            // Nothing was asked of the store as yet, so nothing is in it.
+            // No write has been started, so there is nothing to remove.
             Phase::Registering if self.life.next_id == 1 => self.finish(),
-            // The registration may have happened, whatever we were told.
+            // The registration may have been applied even if it was reported as failed.
             Phase::Registering if self.config.unregister_on_shutdown => self.unregister(now),
             Phase::Registering => self.finish(),
             Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active => {
                 self.life.served = self.life.own.state == InstanceState::Active;
                 self.set_state(InstanceState::Leaving);
                 self.life.phase = Phase::Leaving { give_up: now.mono + self.patience() };
-                // A pause after failures was for a life that goes on.
+                // Reset the backoff, so that shutdown writes immediately.
                 self.retry_at = None;
                 self.failures = 0;
             }

@@ -1,4 +1,4 @@
-//! When an instance is ready to be given work.
+//! Readiness of an instance to receive work.
 
 use std::time::Instant;
 
@@ -7,15 +7,15 @@ use crate::clock::Now;
 use crate::ring::desc::{Instance, InstanceState};
 
 impl Lifecycle {
-    /// Whether the instance is ready: it has been ACTIVE in the ring, with tokens of which it owns some and a recent
-    /// heartbeat, and shown by this node's own view of the ring, for `min_ready_duration`. Once ready it stays
-    /// ready, until it is told to leave.
+    /// Returns `true` if the instance is ready. For `min_ready_duration`, it must have been ACTIVE, owned at least one
+    /// token, had a recent heartbeat and been visible in this node's view of the ring. It then stays ready until
+    /// shutdown.
     #[must_use]
     pub fn is_ready(&self, now: Now) -> bool {
         self.not_ready_reason(now).is_none()
     }
 
-    /// Why it is not ready, for people. `None` when it is.
+    /// Returns a human-readable reason why the instance is not ready, or `None` if it is.
     #[must_use]
     pub fn not_ready_reason(&self, now: Now) -> Option<String> {
         if self.is_leaving() {
@@ -35,7 +35,7 @@ impl Lifecycle {
         })
     }
 
-    /// Keeps track of how long nothing has been in the way.
+    /// Tracks how long the readiness conditions have held.
     pub(super) fn watch_readiness(&mut self, now: Now) {
         if self.life.ready {
             return;
@@ -51,7 +51,7 @@ impl Lifecycle {
         }
     }
 
-    /// When readiness comes if nothing gets in its way.
+    /// Returns when the instance becomes ready if the conditions continue to hold.
     pub(super) fn ready_deadline(&self) -> Option<Instant> {
         let since = self.life.ready_since.filter(|_| !self.life.ready)?;
         Some(since + self.config.min_ready_duration)
@@ -74,7 +74,7 @@ impl Lifecycle {
         }
     }
 
-    /// What is written, but does not show in lookups.
+    /// Returns the reason why the written entry does not appear in lookups, if any.
     fn invisible(&self) -> Option<String> {
         let id = &self.id;
         let seen = self.life.seen.as_ref().and_then(|desc| desc.instances.get(id));
@@ -88,8 +88,7 @@ impl Lifecycle {
         (!others.is_empty()).then(|| format!("instance {id} owns nothing: all of its tokens are owned by {others}"))
     }
 
-    /// Who has all of the instance's tokens before it, so that it owns nothing; a few of them. Empty when it owns
-    /// something.
+    /// If this instance owns none of its tokens, returns some of the instances that own them. Otherwise empty.
     #[must_use]
     pub fn robbed_by(&self) -> &[std::sync::Arc<str>] {
         &self.life.robbed_by

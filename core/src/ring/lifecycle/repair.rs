@@ -1,22 +1,21 @@
-//! When an entry that others changed or removed is written again.
+//! Schedules the rewrite of an entry that another writer changed or removed.
 //!
-//! The first time at once: until then the instance is missing to everybody. But whoever did it may do it again, such as
-//! a store that mirrors whole values, or a second instance with the same id, which repairs, too. So between repairs
-//! that follow each other are pauses, from one second, doubling up to the heartbeat period: by then the heartbeat
-//! repairs it anyway.
+//! The first repair is immediate, because the instance is missing from the ring until then. The damage may recur, for
+//! example from a store that mirrors whole values or a second instance with the same id. Consecutive repairs therefore
+//! back off from one second up to the heartbeat period, at which point heartbeats repair the entry anyway.
 
 use std::time::{Duration, Instant};
 
 use crate::backoff::Backoff;
 
-/// The first pause.
+/// The initial backoff.
 const FIRST: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Repairs {
     longest: Duration,
     pauses: Backoff,
-    /// Between the last repair and the next.
+    /// The minimum time between the last repair and the next.
     pause: Duration,
     last: Option<Instant>,
     /// When the next repair is due.
@@ -29,7 +28,7 @@ impl Repairs {
         Self { longest, pauses: Backoff::new(FIRST, longest), pause: FIRST, last: None, due: None }
     }
 
-    /// Our entry is damaged. `busy`: it is being written, which may repair it.
+    /// Schedules a repair. `busy` means that a running write may already repair the entry.
     pub(super) fn damaged(&mut self, now: Instant, busy: bool) {
         if self.due.is_some() {
             return;
@@ -38,7 +37,7 @@ impl Repairs {
         self.due = Some(self.last.map_or(earliest, |last| earliest.max(last + self.pause)));
     }
 
-    /// Our entry is as it should be.
+    /// Cancels any scheduled repair, because the entry is intact.
     pub(super) fn whole(&mut self) {
         self.due = None;
     }
@@ -47,13 +46,13 @@ impl Repairs {
         self.due
     }
 
-    /// Whether to repair now; if so, the next pause begins.
+    /// Returns `true` if a repair is due, and starts the next backoff.
     pub(super) fn begin(&mut self, now: Instant) -> bool {
         if self.due.is_none_or(|at| now < at) {
             return false;
         }
         self.due = None;
-        // After a quiet while it begins anew.
+        // Reset the backoff after a quiet period.
         let recent = self.last.is_some_and(|last| now.saturating_duration_since(last) <= 2 * self.longest);
         if !recent {
             self.pauses.reset();

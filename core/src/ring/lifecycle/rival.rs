@@ -1,8 +1,8 @@
-//! Somebody else who writes our entry: another process with the same id, from another address or the same one.
+//! Detects a rival: another process that uses the same instance id, from any address.
 //!
-//! That an entry is not ours happens once when an instance comes back at a new address, or when an old copy is
-//! written over ours; such a copy is older than what we wrote, or LEFT, and is [repaired](super::repair) without a
-//! word. An entry that is newer than what we wrote, and then another one, has an author who is alive.
+//! A single foreign entry is normal when an instance restarts at a new address, or when an old copy overwrites the
+//! entry. Such a copy is older or LEFT, and is [repaired](super::repair) silently. Two different entries that are newer
+//! than the local writes show that another writer is alive.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,21 +10,21 @@ use std::time::{Duration, Instant};
 use super::edit::Foreign;
 use crate::ring::desc::Instance;
 
-/// So many different foreign entries make a rival.
+/// Number of distinct foreign entries that indicate a rival.
 const SIGNS: u32 = 2;
-/// For so many windows after our registration, whoever writes from the address that we found is who was there before.
-/// More than one: what a new member hears first may be late.
+/// For this many windows after registration, a writer at the previous entry's address counts as the earlier instance.
+/// More than one, because a new member's first updates may be delayed.
 const FOUND_WINDOWS: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Rivals {
-    /// Signs that are further apart have nothing to do with each other.
+    /// Foreign writes further apart than this are unrelated.
     window: Duration,
     signs: u32,
-    /// The heartbeat of the last sign, and when it was seen.
+    /// The heartbeat of the last foreign write, and when it was seen.
     last: Option<(i64, Instant)>,
-    /// The address in the entry that was found at our registration, and until when a sign from there is one of its
-    /// author. However old its heartbeat looked: the news of it may have been late.
+    /// The address found at registration, and until when writes from it count as the earlier instance's. The age of its
+    /// heartbeat is ignored, because the update may have been delayed.
     found: Option<(Arc<str>, Instant)>,
 }
 
@@ -33,13 +33,12 @@ impl Rivals {
         Self { window, signs: 0, last: None, found: None }
     }
 
-    /// We registered, and took up an entry from another address: of our last life, or of somebody who is alive.
+    /// Records that registration replaced an entry with another address, from a previous run or a live process.
     pub(super) fn found(&mut self, now: Instant, addr: Arc<str>) {
         self.found = Some((addr, now + self.window * FOUND_WINDOWS));
     }
 
-    /// An entry that is not from us and newer than ours. Whether that makes a rival, and if so whether it was there
-    /// before us.
+    /// Records a newer foreign entry. Returns `Some` if it confirms a rival, with `true` if the rival came first.
     pub(super) fn sign(&mut self, now: Instant, foreign: &Foreign, own: &Instance) -> Option<bool> {
         let recent = |at: Instant| now.saturating_duration_since(at) <= self.window;
         let earlier = match &mut self.found {
@@ -58,8 +57,8 @@ impl Rivals {
     }
 }
 
-/// Of two that did not find each other when they registered: who stands back. Whoever took up the other's entry has
-/// its tokens.
+/// Breaks the tie if neither process found the other at registration. Returns `true` if this one came later. Equal
+/// tokens mean that one process took over the other's entry.
 fn comes_later(own: &Instance, foreign: &Foreign) -> bool {
     match own.registered_timestamp.cmp(&foreign.registered_timestamp) {
         std::cmp::Ordering::Greater => true,

@@ -1,7 +1,7 @@
-//! The bytes of a partition ring: dskit's `partition_ring_desc.proto`, in one raw snappy block.
+//! The partition ring's wire format: dskit's `partition_ring_desc.proto` in one raw snappy block.
 //!
-//! As with instance rings, sizes are checked before anything is allocated, equal rings have equal bytes, and fields
-//! that this version does not know are written again.
+//! As with instance rings, sizes are checked before allocating, the encoding is canonical, and unknown fields are
+//! preserved.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::ring::MergeStrategy;
 use crate::ring::codec::{MAX_DECLARED, MAX_TEXT, MAX_TOKENS, MAX_UNKNOWN};
 use crate::ring::fields::{Field, Payload, UnknownFields, put_bytes, put_varint, take_varint};
 
-/// The codec's name on the wire.
+/// The codec's id on the wire.
 pub const PARTITION_RING_CODEC_ID: &str = "partitionRingDesc";
 
-/// Most partitions, and most owners, of one ring, removed ones included.
+/// Maximum number of partitions, and of owners, per ring, including tombstones.
 const MAX_ENTRIES: usize = 100_000;
 
-/// The codec of partition rings, `partitionRingDesc`.
+/// The codec for partition rings, with the id `partitionRingDesc`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PartitionRingCodec {
     /// How updates are merged.
@@ -97,7 +97,7 @@ fn ring_of(value: &Value) -> Result<&PartitionRingDesc, CodecError> {
     value.downcast_ref().ok_or_else(|| bad("the value is not a partition ring"))
 }
 
-/// Both maps of the ring are like this: the key, and a message.
+/// Appends a map entry with a key and a message, the layout of both maps.
 fn put_entry(out: &mut Vec<u8>, tag: u32, key: impl FnOnce(&mut Vec<u8>), message: &[u8]) {
     let mut entry = Vec::with_capacity(message.len() + 32);
     key(&mut entry);
@@ -105,7 +105,7 @@ fn put_entry(out: &mut Vec<u8>, tag: u32, key: impl FnOnce(&mut Vec<u8>), messag
     put_bytes(out, tag, &entry);
 }
 
-/// A number, unless it is zero.
+/// Appends a varint field unless it is zero.
 fn put_number(out: &mut Vec<u8>, tag: u32, number: i64) {
     if number != 0 {
         put_varint(out, u64::from(tag) << 3);
@@ -186,7 +186,7 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
         match (field.tag, &field.payload) {
             (1, Payload::Bytes(packed)) => {
                 let mut packed = *packed;
-                // One too many says that there are too many.
+                // Stop one token past the limit, which is enough to trigger the error.
                 while !packed.is_empty() && tokens.len() <= MAX_TOKENS {
                     tokens.push(take_varint(&mut packed).map_err(bad)? as u32);
                 }
@@ -207,7 +207,7 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
     if let Some(id) = id.filter(|id| *id != number) {
         return Err(bad(format!("partition {number} has a different number in its entry: {id}")));
     }
-    // dskit sorts them when it reads a ring.
+    // dskit also sorts the tokens when it reads a ring.
     tokens.sort_unstable();
     tokens.dedup();
     partition.tokens = tokens.into();

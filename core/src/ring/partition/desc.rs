@@ -1,4 +1,4 @@
-//! The ring of partitions as one store key holds it, and what may be changed in it.
+//! The stored value of a partition ring and the changes allowed on it.
 
 use std::sync::Arc;
 
@@ -9,80 +9,81 @@ use crate::ring::fields::UnknownFields;
 use crate::ring::tokens::spread_tokens;
 use crate::shared_map::SharedMap;
 
-/// All partitions, and who owns them. Copies share what they have in common.
+/// The stored form of a partition ring: all partitions and their owners. Clones share structure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionRingDesc {
-    /// The partitions by number, removed ones included.
+    /// The partitions by number, including tombstones.
     pub partitions: SharedMap<i32, Partition>,
-    /// By id: an instance, or `instance/partition` where instances own several. Removed ones included.
+    /// The owners by id, including tombstones. An id is an instance id, or `instance/partition` if instances own
+    /// several partitions.
     pub owners: SharedMap<Arc<str>, PartitionOwner>,
-    /// Fields of the ring itself that this version does not know.
+    /// Ring-level protobuf fields that this version does not recognise.
     pub unknown: UnknownFields,
 }
 
-/// One partition. Its number is the key under which [`PartitionRingDesc`] keeps it.
+/// One partition. Its number is its key in [`PartitionRingDesc`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Partition {
-    /// Its tokens, sorted. They never change.
+    /// The partition's tokens, sorted. They never change.
     pub tokens: Arc<[u32]>,
-    /// Its state.
+    /// The partition's state.
     pub state: PartitionState,
-    /// When that was last changed, in Unix seconds.
+    /// When the state last changed, in Unix seconds.
     pub state_timestamp: i64,
-    /// Whether the state may not be changed. It may be removed all the same.
+    /// Whether state changes are blocked. A locked partition can still be removed.
     pub state_change_locked: bool,
-    /// When that was last switched, in Unix seconds.
+    /// When the lock last changed, in Unix seconds.
     pub state_change_locked_timestamp: i64,
-    /// Fields that this version does not know.
+    /// Protobuf fields that this version does not recognise.
     pub unknown: UnknownFields,
 }
 
-/// Who owns a partition.
+/// An instance's ownership of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartitionOwner {
     /// The number of the partition.
     pub partition: i32,
-    /// Whether it still does.
+    /// Whether the ownership is current or removed.
     pub state: OwnerState,
-    /// When this was last changed, in Unix seconds.
+    /// When this entry last changed, in Unix seconds.
     pub updated_timestamp: i64,
-    /// Fields that this version does not know.
+    /// Protobuf fields that this version does not recognise.
     pub unknown: UnknownFields,
 }
 
-/// What a partition is used for. Numbers as on the wire.
+/// The state of a partition. Each variant lists its number on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum PartitionState {
-    /// Any other number, as it came: neither read nor written.
+    /// Any other number, which is preserved. The partition is neither read nor written.
     Unknown(i32),
-    /// 1: neither read nor written; waits for its owners.
+    /// 1: waiting for owners; neither read nor written.
     #[default]
     Pending,
     /// 2: read and written.
     Active,
-    /// 3: read only, until what is in it is not needed any more.
+    /// 3: read-only, until its data is no longer needed.
     Inactive,
-    /// 4: removed. The entry is a tombstone, and readers leave it out.
+    /// 4: removed. The entry is a tombstone, which readers ignore.
     Deleted,
 }
 
-/// Whether an owner still is one. Numbers as on the wire.
+/// The state of a partition owner. Each variant lists its number on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum OwnerState {
-    /// Any other number, as it came.
+    /// Any other number, which is preserved.
     Unknown(i32),
-    /// 1.
+    /// 1: the instance owns the partition.
     #[default]
     Active,
-    /// 2: the entry is a tombstone.
+    /// 2: removed. The entry is a tombstone.
     Deleted,
 }
 
 impl PartitionState {
-    /// The states that people can ask for.
+    /// The states that a user can request.
     pub const ALL: [Self; 3] = [Self::Pending, Self::Active, Self::Inactive];
 
-    /// The state with this number on the wire.
+    /// Returns the state with this wire number.
     #[must_use]
     pub const fn from_number(number: i32) -> Self {
         match number {
@@ -94,7 +95,7 @@ impl PartitionState {
         }
     }
 
-    /// The number on the wire.
+    /// Returns the wire number.
     #[must_use]
     pub const fn number(self) -> i32 {
         match self {
@@ -106,8 +107,8 @@ impl PartitionState {
         }
     }
 
-    /// Whether a partition in this state may go to another one. What was written once has to be read, so nothing goes
-    /// back to PENDING.
+    /// Returns `true` if a partition may change from this state to `to`. It can never return to PENDING, because
+    /// written data must stay readable.
     #[must_use]
     pub const fn may_become(self, to: Self) -> bool {
         match to {
@@ -118,7 +119,7 @@ impl PartitionState {
 }
 
 impl OwnerState {
-    /// The state with this number on the wire.
+    /// Returns the state with this wire number.
     #[must_use]
     pub const fn from_number(number: i32) -> Self {
         match number {
@@ -128,7 +129,7 @@ impl OwnerState {
         }
     }
 
-    /// The number on the wire.
+    /// Returns the wire number.
     #[must_use]
     pub const fn number(self) -> i32 {
         match self {
@@ -151,11 +152,11 @@ impl std::fmt::Display for PartitionState {
     }
 }
 
-/// A name that no state of a partition has which people can ask for.
+/// The error for a name other than PENDING, ACTIVE or INACTIVE.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name:?} is not a valid partition state: it must be one of PENDING, ACTIVE, INACTIVE")]
 pub struct UnknownPartitionState {
-    /// The name.
+    /// The unrecognised name.
     pub name: String,
 }
 
@@ -168,7 +169,7 @@ impl std::str::FromStr for PartitionState {
     }
 }
 
-/// By the name that it is shown with.
+/// Deserialises from the display name.
 impl<'de> Deserialize<'de> for PartitionState {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let name = String::deserialize(deserializer)?;
@@ -187,50 +188,50 @@ impl Serialize for PartitionState {
     }
 }
 
-/// Why a partition was not changed.
+/// An error from changing a partition.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PartitionError {
-    /// It is not in the ring.
+    /// The partition is not in the ring.
     #[error("there is no partition {partition}")]
     Missing {
-        /// Its number.
+        /// The partition's number.
         partition: i32,
     },
-    /// Its state does not allow it.
+    /// The state transition is not allowed.
     #[error("partition {partition} is {from} and cannot become {to}")]
     NotAllowed {
-        /// Its number.
+        /// The partition's number.
         partition: i32,
-        /// Its state.
+        /// The current state.
         from: PartitionState,
-        /// The state that was asked for.
+        /// The requested state.
         to: PartitionState,
     },
-    /// Somebody locked its state.
+    /// The partition's state is locked.
     #[error("the state of partition {partition} is locked")]
     Locked {
-        /// Its number.
+        /// The partition's number.
         partition: i32,
     },
 }
 
 impl Partition {
-    /// A new partition at `now` (Unix seconds), with the tokens that dskit gives it: those of an instance of its number
-    /// ([`spread_tokens`]).
+    /// Creates a PENDING partition at `now` (Unix seconds). As in dskit, it gets the spread-minimizing tokens of an
+    /// instance with the same number.
     #[must_use]
     pub fn new(number: i32, now: i64) -> Self {
         let tokens = u32::try_from(number).map(|number| spread_tokens(number, 0)).unwrap_or_default();
         Self { tokens: tokens.into(), state_timestamp: now, ..Self::default() }
     }
 
-    /// Whether it was removed.
+    /// Returns `true` if the partition is a tombstone.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.state == PartitionState::Deleted
     }
 
-    /// Changes the state at `now`, which is later than the last change whatever the clocks say.
+    /// Sets the state. The timestamp is `now`, or just after the previous change if that is later.
     pub(super) fn set_state(&mut self, state: PartitionState, now: i64) {
         self.state = state;
         self.state_timestamp = now.max(self.state_timestamp.saturating_add(1));
@@ -238,7 +239,7 @@ impl Partition {
 }
 
 impl PartitionOwner {
-    /// Whether it was removed.
+    /// Returns `true` if the owner is a tombstone.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.state == OwnerState::Deleted
@@ -246,20 +247,21 @@ impl PartitionOwner {
 }
 
 impl PartitionRingDesc {
-    /// The partitions that are in the ring, in the order of their numbers.
+    /// Iterates over all partitions except tombstones, in numeric order.
     pub fn live(&self) -> impl Iterator<Item = (i32, &Partition)> {
         self.partitions.iter().filter(|(_, one)| !one.is_deleted()).map(|(number, one)| (*number, one))
     }
 
-    /// The owners of all partitions, in the order of their ids.
+    /// Iterates over all owners except tombstones, in id order.
     pub fn live_owners(&self) -> impl Iterator<Item = (&Arc<str>, &PartitionOwner)> {
         self.owners.iter().filter(|(_, owner)| !owner.is_deleted())
     }
 
-    /// Changes the state of a partition at `now` (Unix seconds). Returns whether it was another one.
+    /// Changes a partition's state at `now` (Unix seconds). Returns `false` if it was already in that state.
     ///
     /// # Errors
-    /// [`PartitionError`]; nothing is changed then.
+    /// Returns [`PartitionError`] and changes nothing if the partition is missing or locked, or the transition is not
+    /// allowed.
     pub fn change_state(&mut self, partition: i32, to: PartitionState, now: i64) -> Result<bool, PartitionError> {
         let known = self.partition_mut(partition)?;
         let from = known.state;
@@ -276,10 +278,10 @@ impl PartitionRingDesc {
         Ok(true)
     }
 
-    /// Locks the state of a partition at `now` (Unix seconds), or unlocks it. Returns whether it was otherwise.
+    /// Locks or unlocks a partition's state at `now` (Unix seconds). Returns `true` if the lock changed.
     ///
     /// # Errors
-    /// [`PartitionError::Missing`].
+    /// Returns [`PartitionError::Missing`] if the partition is not in the ring.
     pub fn lock_state(&mut self, partition: i32, locked: bool, now: i64) -> Result<bool, PartitionError> {
         let known = self.partition_mut(partition)?;
         if known.state_change_locked == locked {

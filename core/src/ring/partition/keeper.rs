@@ -1,32 +1,32 @@
-//! What an instance does for the partitions that it owns: dskit's `PartitionInstanceLifecycler`, as one function of the
-//! ring. It is asked again and again, so what somebody undid, or a store lost, is done again.
+//! Maintains an instance's partitions, like dskit's `PartitionInstanceLifecycler`, as a function of the ring. It runs
+//! repeatedly, so it restores changes that another writer undid or a store lost.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::desc::{OwnerState, Partition, PartitionOwner, PartitionRingDesc, PartitionState};
 
-/// The part of an instance in a partition ring.
+/// An instance's settings for a partition ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionConfig {
     /// The id of the instance, as in its instance ring.
     pub instance: String,
-    /// The numbers of the partitions that it owns.
+    /// The numbers of the partitions that the instance owns.
     pub partitions: Vec<i32>,
-    /// Whether instances may own several. Then the id of an owner is `instance/partition`. Every instance should say
-    /// the same.
+    /// Whether instances may own several partitions. If so, owner ids are `instance/partition`. All instances should
+    /// use the same setting.
     pub several: bool,
-    /// A partition is PENDING until so many instances own it. Default 1.
+    /// The number of owners that a partition needs to leave PENDING. Default 1.
     pub min_partition_owners_count: usize,
-    /// And have done so for this long. Default 10 s.
+    /// How long those instances must have owned the partition. Default 10 s.
     pub min_partition_owners_duration: Duration,
-    /// An INACTIVE partition that nobody owns is removed after this long: by then nobody must need what was written to
-    /// it. Zero: never. Default 13 hours.
+    /// How long a partition must be INACTIVE before it is removed, if it has no owners. Its data must no longer be
+    /// needed by then. Zero disables removal. Default 13 hours.
     pub delete_inactive_partition_after: Duration,
 }
 
 impl PartitionConfig {
-    /// The defaults for an instance that owns one partition.
+    /// Returns the default settings for an instance that owns one partition.
     #[must_use]
     pub fn new(instance: impl Into<String>, partition: i32) -> Self {
         Self {
@@ -40,27 +40,27 @@ impl PartitionConfig {
     }
 }
 
-/// Keeps the partitions of an instance.
+/// Maintains an instance's partitions.
 #[derive(Clone, Debug)]
 pub struct PartitionKeeper {
     config: PartitionConfig,
-    /// As they are when they are new: their tokens take time.
+    /// The initial entries of the partitions, cached because their tokens are slow to compute.
     fresh: Vec<(i32, Partition)>,
 }
 
 impl PartitionKeeper {
-    /// Works out the tokens of the partitions, which takes a tenth of a millisecond for each number below theirs.
+    /// Creates a keeper and computes its partitions' tokens, which takes about 0.1 ms times the partition number.
     #[must_use]
     pub fn new(config: PartitionConfig) -> Self {
         let fresh = config.partitions.iter().map(|number| (*number, Partition::new(*number, 0))).collect();
         Self { config, fresh }
     }
 
-    /// The ring as it should be at `now` (Unix seconds), or `None` when it is. `current` may hold removed partitions
-    /// and owners, and the result keeps them.
+    /// Returns the ring as it should be at `now` (Unix seconds), or `None` if no change is needed. Tombstones in
+    /// `current` are kept.
     ///
-    /// Partitions of the instance that are missing are added, and it owns them; they become ACTIVE when they have their
-    /// owners. And partitions of others that nobody needs any more are removed.
+    /// Adds the instance's missing partitions, registers it as their owner, and activates them once they have enough
+    /// owners. Also removes other partitions that are inactive, unowned and expired.
     #[must_use]
     pub fn reconcile(&self, current: Option<&PartitionRingDesc>, now: i64) -> Option<PartitionRingDesc> {
         let nothing = PartitionRingDesc::default();
@@ -76,7 +76,8 @@ impl PartitionKeeper {
                             partition.state_timestamp = buried.state_timestamp;
                             partition.set_state(PartitionState::Pending, now);
                         }
-                        // A node that has not heard of the others yet must not undo what they know of it.
+                        // Use the oldest timestamp, so that a node that has not synced yet cannot overwrite the real
+                        // state.
                         None => (partition.state, partition.state_timestamp) = (PartitionState::Pending, 1),
                     }
                     ring.partitions.insert(*number, partition);
@@ -100,7 +101,7 @@ impl PartitionKeeper {
         (ring != *current).then_some(ring)
     }
 
-    /// The ring without the instance among the owners, or `None` when it is not.
+    /// Returns the ring without this instance's owner entries, or `None` if it has none.
     #[must_use]
     pub fn leave(&self, current: &PartitionRingDesc) -> Option<PartitionRingDesc> {
         let mut ring = current.clone();
@@ -110,7 +111,7 @@ impl PartitionKeeper {
         (ring.owners.len() < current.owners.len()).then_some(ring)
     }
 
-    /// What the instance is called as the owner of a partition.
+    /// Returns the instance's owner id for a partition.
     fn owner_id(&self, partition: i32) -> String {
         let instance = &self.config.instance;
         if self.config.several { format!("{instance}/{partition}") } else { instance.clone() }
@@ -119,7 +120,7 @@ impl PartitionKeeper {
     fn own(&self, ring: &mut PartitionRingDesc, partition: i32, now: i64) {
         let id = self.owner_id(partition);
         let known = ring.owners.get(&*id);
-        // Its date stays: it says for how long the partition has had this owner.
+        // Keep the timestamp, which records how long the instance has owned the partition.
         if known.is_some_and(|known| known.partition == partition && !known.is_deleted()) {
             return;
         }
@@ -129,14 +130,14 @@ impl PartitionKeeper {
         ring.owners.insert(id.into(), owner);
     }
 
-    /// Whether a partition has had enough owners for long enough.
+    /// Returns `true` if a partition has had enough owners for long enough.
     fn has_owners(&self, ring: &PartitionRingDesc, partition: i32, now: i64) -> bool {
         let since = now.saturating_sub(seconds(self.config.min_partition_owners_duration));
         let owners = ring.live_owners().filter(|(_, owner)| owner.partition == partition);
         owners.filter(|(_, owner)| owner.updated_timestamp <= since).count() >= self.config.min_partition_owners_count
     }
 
-    /// What the instance owned under earlier settings.
+    /// Returns this instance's owner entries that the current configuration no longer includes.
     fn given_up(&self, ring: &PartitionRingDesc) -> Vec<Arc<str>> {
         let instance = &*self.config.instance;
         let is_ours = |id: &str, partition: i32| {
@@ -150,7 +151,7 @@ impl PartitionKeeper {
         ours.map(|(id, _)| id.clone()).collect()
     }
 
-    /// INACTIVE partitions of others that nobody owns, and whose time is over.
+    /// Returns the expired INACTIVE partitions that have no owners and are not configured here.
     fn not_needed(&self, ring: &PartitionRingDesc, now: i64) -> Vec<i32> {
         let after = seconds(self.config.delete_inactive_partition_after);
         if after == 0 {

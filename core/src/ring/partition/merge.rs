@@ -1,9 +1,8 @@
-//! How two copies of a partition ring join.
+//! Merging of partition rings.
 //!
-//! A partition has two registers, its state and the lock on it, each with a date of its own; an owner is one. The later
-//! write counts. dskit keeps what it has when both are of the same second, unless the other one is a removal; then two
-//! nodes can differ until somebody writes again. We go on to compare what was written, which means nothing, but is the
-//! same for everybody.
+//! A partition has two last-writer-wins registers, its state and its lock, and an owner is one register. For writes in
+//! the same second, dskit keeps its local value unless the other is a removal, so two nodes can differ until the next
+//! write. Annulus breaks the tie by content, which is arbitrary but the same on every node.
 //!
 //! Source: dskit de1ec7541c44, ring/partition_ring_model.go, `mergeWithTime`.
 
@@ -14,18 +13,17 @@ use crate::clock::Now;
 use crate::kv::Mergeable;
 use crate::shared_map::{Change, SharedMap};
 
-/// What counts of two writes of the same second.
+/// How to break a tie between two writes in the same second.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ties {
-    /// The greater one.
+    /// The greater value wins.
     Greater,
-    /// A removal, or else the one that is there.
+    /// A removal wins; otherwise the stored value stays.
     Dskit,
 }
 
 impl Ties {
-    /// Whether a write counts more than the one that is there. Each is told by its date, whether it is a removal, and
-    /// what it says.
+    /// Returns `true` if `theirs` wins. Each write is given as `(timestamp, is_removal, content)`.
     fn replaces<T: Ord>(self, theirs: (i64, bool, T), ours: (i64, bool, T)) -> bool {
         match self {
             Self::Greater => theirs > ours,
@@ -33,7 +31,7 @@ impl Ties {
         }
     }
 
-    /// Both together, or `None` where that is what is there.
+    /// Returns the joined partition, or `None` if it equals `ours`.
     fn partition(self, ours: &Partition, theirs: &Partition) -> Option<Partition> {
         let state = |one: &Partition| (one.state_timestamp, one.is_deleted(), one.state);
         let lock = |one: &Partition| (one.state_change_locked_timestamp, false, one.state_change_locked);
@@ -46,7 +44,7 @@ impl Ties {
             joined.state_change_locked_timestamp = theirs.state_change_locked_timestamp;
         }
         if self == Self::Greater {
-            // They never change, so both are the same. Unless somebody made a partition by hand.
+            // Tokens never change, so they differ only if a partition was created by hand.
             joined.tokens = ours.tokens.clone().max(theirs.tokens.clone());
             joined.unknown.join(&theirs.unknown);
         }
@@ -60,7 +58,7 @@ impl Ties {
         )
     }
 
-    /// Joins `theirs` into `ours`, and returns what changed, whole entries.
+    /// Joins `theirs` into `ours` and returns the changed entries.
     fn join(self, ours: &mut PartitionRingDesc, theirs: &PartitionRingDesc) -> PartitionRingDesc {
         let mut change = PartitionRingDesc::default();
         for Change { key, before, after } in theirs.partitions.changes_since(&ours.partitions) {
@@ -83,17 +81,17 @@ impl Ties {
         change
     }
 
-    /// Whether an owner is taken over that nobody here knows. dskit compares with one of the year 1970.
+    /// Returns `true` if an unknown owner is accepted. dskit compares it with a zero-valued entry.
     fn accepts(self, theirs: &PartitionOwner) -> bool {
         self == Self::Greater || theirs.updated_timestamp > 0 || (theirs.updated_timestamp == 0 && theirs.is_deleted())
     }
 }
 
-/// Merges `other` into `this` by the rules of dskit's `PartitionRingDesc.Merge`, bit for bit, and returns what it would
-/// gossip; `None`: nothing changed.
+/// Merges `other` into `this` exactly as dskit's `PartitionRingDesc.Merge` does. Returns the change that dskit would
+/// gossip, or `None` if nothing changed.
 ///
-/// `local_cas` says that `other` is the result of a local compare-and-swap: what it lacks is removed at `now` (Unix
-/// seconds). Annulus itself joins by [`Mergeable`], which is the same but for writes of one second.
+/// `local_cas` means that `other` is the result of a local compare-and-swap, so entries missing from it are removed at
+/// `now` (Unix seconds). The default join, [`Mergeable`], differs only for writes in the same second.
 pub fn merge_partitions_dskit(
     this: &mut PartitionRingDesc,
     other: &PartitionRingDesc,
@@ -141,7 +139,7 @@ impl Mergeable for PartitionRingDesc {
                     removed.set_state(PartitionState::Deleted, now.unix_secs());
                     Some(removed)
                 }
-                // An absent tombstone is not a removal: readers are given rings without them.
+                // A missing tombstone is not a removal, because readers receive rings without tombstones.
                 _ => None,
             };
             if let Some(changed) = changed {
@@ -165,8 +163,7 @@ impl Mergeable for PartitionRingDesc {
         (!Mergeable::is_empty(&delta)).then_some(delta)
     }
 
-    /// Numbers of partitions, and ids of owners: with a mark before each, since nothing keeps an owner from being
-    /// called like a number.
+    /// Returns partition numbers and owner ids. Each has a prefix, because an owner id can look like a number.
     fn content(&self) -> Vec<String> {
         let partitions = self.partitions.keys().map(|number| format!("partition {number}"));
         partitions.chain(self.owners.keys().map(|id| format!("owner {id}"))).collect()
@@ -190,7 +187,7 @@ impl Mergeable for PartitionRingDesc {
     }
 }
 
-/// Removes entries, and returns how many.
+/// Removes the entries that fail `keep` and returns their number.
 fn retain<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, keep: impl Fn(&V) -> bool) -> usize {
     let before = map.len();
     map.retain(|_, one| keep(one));

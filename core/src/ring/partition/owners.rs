@@ -1,4 +1,4 @@
-//! Who owns a partition.
+//! An index of owners by partition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

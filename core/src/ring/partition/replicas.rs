@@ -1,4 +1,4 @@
-//! Which owners of a partition serve.
+//! Selects the healthy owners of a partition.
 
 use std::sync::Arc;
 
@@ -9,30 +9,31 @@ use crate::ring::replication::{Chosen, RingError};
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::snapshot::{ReplicationSet, Snapshot};
 
-/// A partition, and who serves it.
+/// A partition and the instances that serve it.
 #[derive(Clone, Debug)]
 pub struct PartitionReplicas {
-    /// Its number.
+    /// The partition's number.
     pub partition: i32,
-    /// Its owners. One of them is enough.
+    /// The healthy owners. A response from one is enough.
     pub replicas: ReplicationSet,
 }
 
 impl PartitionRing {
-    /// The ids of the owners of a partition, in order. Where instances own several partitions each id ends with a slash
-    /// and the number of the partition.
+    /// Returns the ids of a partition's owners, in order. If instances own several partitions, each id has the form
+    /// `instance/partition`.
     #[must_use]
     pub fn owners(&self, partition: i32) -> &[Arc<str>] {
         self.owners.get(partition)
     }
 
-    /// The instances that own a partition and serve the operation, by the instance ring that they are in. Each of them
-    /// has all of it, so all but one may fail: as many zones but one, where they are in different ones. Where instances
-    /// own several partitions one of each zone is named: one that takes writes, too, if there is any, and of those the
-    /// one with the highest number.
+    /// Returns the owners of a partition that can serve `op`, according to the instance ring `instances`.
+    ///
+    /// Each owner holds the whole partition, so all but one may fail, or all but one zone if they span zones. If
+    /// instances own several partitions, one owner per zone is returned. A writable instance is preferred, then the one
+    /// with the highest number at the end of its id.
     ///
     /// # Errors
-    /// [`RingError::NoReplica`] when no owner serves.
+    /// Returns [`RingError::NoReplica`] if no owner can serve the operation.
     pub fn replicas(
         &self,
         partition: i32,
@@ -73,11 +74,10 @@ impl PartitionRing {
         Ok(ReplicationSet { snapshot: instances.clone(), chosen })
     }
 
-    /// The same for all partitions that something was written to, in the order of their numbers: who to ask to read
-    /// everything.
+    /// Returns the replicas of every ACTIVE or INACTIVE partition, in numeric order. Use this to read all data.
     ///
     /// # Errors
-    /// The number of the first partition that nobody serves, with the error.
+    /// Returns the number of the first partition without a healthy owner, and its error.
     pub fn all_replicas(
         &self,
         instances: &Arc<Snapshot>,
@@ -93,7 +93,7 @@ impl PartitionRing {
     }
 }
 
-/// Who is asked first of several in a zone: the greater one.
+/// Returns the sort key among the owners in a zone. The greatest is preferred.
 fn preference(one: &RingInstance) -> (bool, u64) {
     let number = one.id.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
     (!one.read_only, number.unwrap_or(u64::MAX))

@@ -1,7 +1,7 @@
-//! An immutable partition ring for look-ups.
+//! An immutable partition ring for lookups.
 //!
-//! To a [`Snapshot`] a partition is an instance that never misses a heartbeat, and each key has one replica. So all
-//! that makes look-ups and shards of instances fast is there for partitions, too.
+//! Each partition is modelled as an always-healthy instance in a [`Snapshot`] with a replication factor of 1. This
+//! reuses the fast lookups and shards of instance rings.
 //!
 //! Source: dskit de1ec7541c44, ring/partition_ring.go, `ActivePartitionForKey`, `shuffleShard`.
 
@@ -19,17 +19,18 @@ use crate::ring::ring_instance::RingInstance;
 use crate::ring::snapshot::Snapshot;
 use crate::shared_map::Change;
 
-/// ACTIVE partitions serve it, and nothing is added for others.
+/// Only ACTIVE partitions serve writes, and other states do not extend the set.
 pub(super) const WRITE: Operation = Operation::WriteNoExtend;
 
-/// Who reads no clock stands at its beginning, where every heartbeat is recent.
+/// A fixed health time of zero, at which every heartbeat is recent.
 const ALWAYS: Duration = Duration::ZERO;
 
-/// A partition ring at one moment. Cheap to share, and read without a lock.
+/// An immutable snapshot of a partition ring. Cheap to share, and lookups take no lock.
 ///
 /// ```
-/// use annulus_core::ring::partition::{Partition, PartitionRing, PartitionRingDesc, PartitionState};
-/// use annulus_core::ring::key_hash;
+/// # use annulus_core as annulus;
+/// use annulus::ring::partition::{Partition, PartitionRing, PartitionRingDesc, PartitionState};
+/// use annulus::ring::key_hash;
 ///
 /// let mut desc = PartitionRingDesc::default();
 /// for number in 0..3 {
@@ -43,13 +44,13 @@ const ALWAYS: Duration = Duration::ZERO;
 pub struct PartitionRing {
     desc: PartitionRingDesc,
     pub(super) ring: Arc<Snapshot>,
-    /// By the number that it has as an instance: the number of a partition.
+    /// Partition numbers, indexed by instance number in `ring`.
     pub(super) numbers: Arc<[i32]>,
     pub(super) owners: Owners,
 }
 
 impl PartitionRing {
-    /// The ring of this value.
+    /// Builds a ring from its stored value.
     #[must_use]
     pub fn new(desc: &PartitionRingDesc) -> Self {
         let options = RingOptions { replication_factor: 1, ..RingOptions::default() };
@@ -58,7 +59,7 @@ impl PartitionRing {
         Self { desc: PartitionRingDesc::default(), ring, numbers, owners: Owners::default() }.updated(desc)
     }
 
-    /// The ring of another value. It costs what has changed since this one.
+    /// Builds a ring for a new value, reusing the parts of this one that are unchanged.
     #[must_use]
     pub fn updated(&self, desc: &PartitionRingDesc) -> Self {
         let mut instances = self.ring.desc().clone();
@@ -78,34 +79,33 @@ impl PartitionRing {
         Self { desc: desc.clone(), ring, numbers, owners }
     }
 
-    /// The value that this was made of, removed partitions and owners included.
+    /// Returns the stored value, including removed partitions and owners.
     #[must_use]
     pub fn desc(&self) -> &PartitionRingDesc {
         &self.desc
     }
 
-    /// The partition that a key is written to: of the first token behind it whose partition is ACTIVE. `None` when none
-    /// is. dskit's `ActivePartitionForKey`.
+    /// Returns the partition to write a key to: the first ACTIVE one whose token follows the key. Returns `None` if no
+    /// partition is ACTIVE. Equivalent to dskit's `ActivePartitionForKey`.
     #[inline]
     #[must_use]
     pub fn partition_for_key(&self, key: u32) -> Option<i32> {
         self.ring.owner_number(key, WRITE).map(|one| self.numbers[one as usize])
     }
 
-    /// The partitions in this state, in the order of their numbers.
+    /// Iterates over the numbers of the partitions in this state, in order.
     pub fn in_state(&self, state: PartitionState) -> impl Iterator<Item = i32> {
         self.desc.live().filter(move |(_, one)| one.state == state).map(|(number, _)| number)
     }
 
-    /// The keys that belong to a partition, whatever the states: those that it has when all are ACTIVE. In order, and
-    /// none adjoining another; empty for one that is not in the ring. dskit's `GetTokenRangesForPartition`.
+    /// Returns the key ranges that a partition would have if all partitions were ACTIVE. The ranges are sorted and not
+    /// adjacent, and empty for an unknown partition. Equivalent to dskit's `GetTokenRangesForPartition`.
     #[must_use]
     pub fn key_ranges(&self, partition: i32) -> Vec<KeyRange> {
         self.ring.owned(&id_of(partition), WRITE)
     }
 
-    /// Which part of all keys belongs to each partition, from 0 to 1, whatever the states; in the order of their
-    /// numbers.
+    /// Returns each partition's fraction of all keys, from 0 to 1, in numeric order. Ignores states.
     #[must_use]
     pub fn ownership(&self) -> Vec<(i32, f64)> {
         let shares = self.ring.ownership().into_iter();
@@ -114,9 +114,9 @@ impl PartitionRing {
         shares
     }
 
-    /// Sends many keys to their partitions, each partition once for all of its keys: `call` is given its number and the
-    /// places of its keys in `keys`. Ready when all calls have succeeded, or one has failed. dskit's `DoBatch` over an
-    /// `ActivePartitionBatchRing`.
+    /// Calls each partition that has any of `keys`, once. `call` receives the partition's number and the indices of its
+    /// keys in `keys`. Resolves when all calls have succeeded or one has failed. Equivalent to dskit's `DoBatch` over
+    /// an `ActivePartitionBatchRing`.
     ///
     /// ```
     /// # use annulus_core::ring::partition::{Partition, PartitionRing, PartitionRingDesc, PartitionState};
@@ -139,26 +139,26 @@ impl PartitionRing {
     }
 }
 
-/// What a partition is called as an instance.
+/// Returns the instance id that represents a partition.
 pub(super) fn id_of(partition: i32) -> Arc<str> {
     partition.to_string().into()
 }
 
 pub(super) fn number_of(one: &RingInstance) -> i32 {
-    // `id_of` wrote it.
+    // The id comes from `id_of`, so it always parses.
     one.id.parse().unwrap_or(-1)
 }
 
-/// A partition as an instance; `None` for one that was removed.
+/// Converts a partition to an instance, or returns `None` for a tombstone.
 fn instance(partition: &Partition) -> Option<Instance> {
-    // Shards look back to the last change of the state: that is what they go by for instances that came, and for those
-    // that take reads only. 0 would be taken for a date that is not known.
+    // Shard lookback uses the registration and read-only times, so set them to the last state change. Avoid 0, which
+    // means unknown.
     let changed = partition.state_timestamp.max(1);
     let (state, registered_timestamp, reads_only_since) = match partition.state {
         PartitionState::Deleted => return None,
         PartitionState::Active => (InstanceState::Active, changed, None),
         PartitionState::Inactive => (InstanceState::Leaving, changed, Some(changed)),
-        // No shard has them, however far it looks back.
+        // Never part of a shard, whatever the lookback.
         PartitionState::Pending | PartitionState::Unknown(_) => (InstanceState::Joining, 0, Some(1)),
     };
     Some(Instance {

@@ -1,4 +1,4 @@
-//! The partitions that one tenant uses.
+//! A tenant's shard of a partition ring.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,27 +6,27 @@ use std::time::Duration;
 use super::ring::{PartitionRing, WRITE, number_of};
 use crate::ring::snapshot::Shard;
 
-/// Some partitions of a ring, and the keys shared out among them alone: see [`PartitionRing::shuffle_shard`].
+/// A subset of a ring's partitions that divides all keys among itself. See [`PartitionRing::shuffle_shard`].
 #[derive(Clone, Debug)]
 pub struct PartitionShard {
     shard: Shard,
     numbers: Arc<[i32]>,
 }
 
-/// No shard looks back further than to 1970: what is dated before is not known.
+/// The earliest time that a lookback can reach. Earlier timestamps are placeholders for unknown times.
 const EARLIEST: Duration = Duration::from_secs(2);
 
 impl PartitionRing {
-    /// The partitions of a tenant: so many of those that are ACTIVE; 0, or more than there are: all of them. Every
-    /// reader chooses the same, dskit's included (`ShuffleShard`).
+    /// Returns a tenant's shard of `size` ACTIVE partitions, or all of them if `size` is 0 or too large. Every reader
+    /// computes the same shard, including dskit's `ShuffleShard`.
     #[must_use]
     pub fn shuffle_shard(&self, tenant: &str, size: usize) -> PartitionShard {
         PartitionShard { shard: self.ring.shuffle_shard(tenant, size), numbers: self.numbers.clone() }
     }
 
-    /// The same with all partitions that were among them within the `lookback` before `now` (since the Unix epoch), and
-    /// are INACTIVE by now or became ACTIVE since: to read what was written meanwhile. dskit's
-    /// `ShuffleShardWithLookback`.
+    /// Returns the shard with every partition that belonged to it within `lookback` before `now` (since the Unix
+    /// epoch), including those that have become INACTIVE. Use it to read data written in that period. Equivalent to
+    /// dskit's `ShuffleShardWithLookback`.
     #[must_use]
     pub fn shuffle_shard_with_lookback(
         &self,
@@ -42,13 +42,13 @@ impl PartitionRing {
 }
 
 impl PartitionShard {
-    /// The partition that a key of the tenant is written to; `None` when none of them is ACTIVE.
+    /// Returns the partition to write a key to, or `None` if the shard has no ACTIVE partition.
     #[must_use]
     pub fn partition_for_key(&self, key: u32) -> Option<i32> {
         self.shard.owner_number(key, WRITE).map(|one| self.numbers[one as usize])
     }
 
-    /// The numbers of the partitions, in order.
+    /// Returns the partition numbers in order.
     #[must_use]
     pub fn partitions(&self) -> Vec<i32> {
         let mut numbers: Vec<i32> = self.shard.instances().map(number_of).collect();
@@ -56,13 +56,13 @@ impl PartitionShard {
         numbers
     }
 
-    /// How many partitions.
+    /// Returns the number of partitions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.shard.len()
     }
 
-    /// Whether there is none.
+    /// Returns `true` if the shard has no partitions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.shard.is_empty()

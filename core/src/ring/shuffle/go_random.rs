@@ -1,23 +1,23 @@
-//! The numbers that Go's `math/rand` draws from a seeded source: dskit chooses the instances of a shard by them, so who
-//! shares a ring with it has to draw the same.
+//! Reproduces Go's seeded `math/rand` source. dskit selects shard members with it, so nodes that share a ring with
+//! dskit must generate the same sequence.
 //!
-//! It is an additive lagged Fibonacci generator: each number is the sum, modulo 2^64, of those 273 and 607 draws ago.
-//! The 607 from before the first draw follow from the seed. Go works them all out beforehand, which takes far longer
-//! than choosing a shard; here each is worked out when it is needed, two for a draw.
+//! It is an additive lagged Fibonacci generator: each number is the sum, modulo 2^64, of those 273 and 607 steps
+//! earlier. The initial 607 numbers derive from the seed. Go computes them all up front, which takes far longer than
+//! selecting a shard. This implementation computes them on demand, two per output.
 
 mod start;
 
 use self::start::START;
 
-/// How far back the terms of the sum are.
+/// The generator's lags.
 const LONG: usize = 607;
 const SHORT: usize = 273;
 
-/// The seed goes on by `x -> 48271 x modulo 2^31 - 1` (Park and Miller), three steps for each number.
+/// The seed advances by `x -> 48271 x modulo 2^31 - 1` (Park and Miller), three steps per number.
 const FACTOR: u64 = 48_271;
 const MODULUS: u64 = (1 << 31) - 1;
 
-/// What the seed is multiplied with for the first step of each number: the first 20 steps are thrown away.
+/// The multiplier that takes the seed to each number's first step. The first 20 steps are discarded.
 const STEPS: [u32; LONG] = {
     let (mut steps, mut power, mut step) = ([0; LONG], 1, 0);
     while step < 21 + 3 * LONG {
@@ -34,7 +34,7 @@ const STEPS: [u32; LONG] = {
 #[derive(Debug)]
 pub(super) struct GoRandom {
     seed: u64,
-    /// The last numbers, up to 607: the one of draw `n` is at `n % 607`.
+    /// The last 607 outputs. Output `n` is at index `n % 607`.
     drawn: Vec<u64>,
     draws: usize,
 }
@@ -64,13 +64,13 @@ impl GoRandom {
             None => self.drawn.push(number),
         }
         self.draws += 1;
-        // Go takes 63 bits of it for `Int63`, and of those the upper 32.
+        // Go takes the low 63 bits for `Int63`, and the upper 32 of those for `Uint32`.
         (number >> 31) as u32
     }
 
-    /// The number from so many draws before the first one, 1 to 607.
+    /// Returns the initial number `ago` steps (1 to 607) before the first output.
     fn before(&self, ago: usize) -> u64 {
-        // Go keeps them in a circle that it goes through backwards.
+        // Go keeps them in a circular buffer that it walks backwards.
         let place = (LONG - SHORT - 1 + ago) % LONG;
         let first = u64::from(STEPS[place]) * self.seed % MODULUS;
         let second = first * FACTOR % MODULUS;
@@ -103,13 +103,13 @@ mod tests {
         }
     }
 
-    /// Draws that Go made before it kept what its generator had come to.
+    /// The number of steps that Go ran its generator to produce the table.
     const DRAWS_BEFORE: u64 = 7_800_000_000_000;
 
     /// A polynomial of degree below 607, whose coefficients are numbers modulo 2^64.
     type Polynomial = Vec<u64>;
 
-    /// Since x^607 = x^334 + 1, as each number is the sum of two.
+    /// Reduces by x^607 = x^334 + 1, the generator's recurrence.
     fn reduce(mut product: Polynomial) -> Polynomial {
         for degree in (LONG..product.len()).rev() {
             let coefficient = product[degree];
@@ -135,9 +135,8 @@ mod tests {
         reduce(one)
     }
 
-    /// The table is not to be believed: it is what the generator itself comes to when it begins with seed 1 and other
-    /// shifts. Nobody draws that often, but x^n modulo the polynomial of the sum says how the numbers after n draws
-    /// follow from the first ones.
+    /// Derives the table independently: it is the generator's own state, starting from seed 1 with different shifts.
+    /// Running that many steps is infeasible, but x^n modulo the recurrence's polynomial gives the state after n steps.
     #[test]
     fn the_numbers_to_start_from_are_those_of_the_generator_itself_after_long() {
         let mut seed = 1;

@@ -1,4 +1,4 @@
-//! Which instances are in a shard: dskit's choice, draw by draw.
+//! Selects the members of a shard, exactly as dskit does.
 
 use std::iter;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use crate::ring::ring_instance::RingInstance;
 use crate::ring::roster::Roster;
 use crate::ring::topology::Topology;
 
-/// What is known of a ring before a shard is chosen, so that a choice looks at few instances.
+/// Precomputed zone data, so that selecting a shard visits few instances.
 #[derive(Debug)]
 pub(super) struct Zones {
-    /// Those of all instances; one for all where zones do not count.
+    /// All zones, or a single one without zone awareness.
     zones: Vec<Zone>,
-    /// By number: the place of an instance's zone in there.
+    /// By instance number: the index of its zone in `zones`.
     zone_of: Vec<u32>,
-    /// The numbers of those who take reads only.
+    /// The numbers of the read-only instances.
     read_only: Vec<u32>,
-    /// When the first of all registered; 0 where that is not known of one.
+    /// The earliest registration time, or 0 if any is unknown.
     oldest: i64,
 }
 
@@ -28,11 +28,11 @@ pub(super) struct Zones {
 struct Zone {
     name: Arc<str>,
     instances: usize,
-    /// How many of them can be drawn: those who own a token.
+    /// The number of instances that own a token and can therefore be selected.
     owners: usize,
 }
 
-/// The ring that a shard is chosen of.
+/// The ring that a shard is selected from.
 #[derive(Clone, Copy)]
 pub(super) struct Circle<'a> {
     pub(super) zones: &'a Zones,
@@ -40,12 +40,12 @@ pub(super) struct Circle<'a> {
     pub(super) topology: &'a Topology,
 }
 
-/// Who is in a shard, and for how long.
+/// The members of a shard and how long they stay valid.
 #[derive(Debug)]
 pub(super) struct Selection {
-    /// Their numbers in the order of their ids; `None`: everybody.
+    /// Instance numbers in id order, or `None` for all instances.
     pub(super) members: Option<Box<[u32]>>,
-    /// The last `since` for which they are the same, from this one on.
+    /// The latest `since` that gives the same members.
     pub(super) until: i64,
 }
 
@@ -73,15 +73,14 @@ impl Zones {
 }
 
 impl Zones {
-    /// Whether a shard of this size has everybody who may be in one.
+    /// Returns `true` if a shard of this size contains every eligible instance.
     pub(super) fn are_all_in(&self, size: usize) -> bool {
         let in_each = size.div_ceil(self.zones.len().max(1));
         size == 0 || self.zones.iter().all(|zone| in_each >= zone.instances)
     }
 }
 
-/// What dskit seeds its generator with. Each zone has draws of its own, so that a change in one leaves the others
-/// alone.
+/// Returns dskit's seed for a tenant and zone. Each zone has its own sequence, so changes in one do not affect others.
 fn seed(tenant: &str, zone: &str) -> i64 {
     let mut hash = Md5::new_with_prefix(tenant);
     if !zone.is_empty() {
@@ -91,21 +90,21 @@ fn seed(tenant: &str, zone: &str) -> i64 {
     hash.finalize().iter().take(8).fold(0, |seed, byte| seed << 8 | i64::from(*byte))
 }
 
-/// Whether one can be in a shard. Who takes reads only still has what was written before.
+/// Returns `true` if the instance can be in a shard. A read-only instance still holds data written before the switch.
 fn is_eligible(one: &RingInstance, since: Option<i64>) -> bool {
     let changed = one.read_only_updated_timestamp;
     !one.read_only || since.is_some_and(|since| changed <= 0 || changed >= since)
 }
 
-/// Whether another one had the keys of this one at some time since then, so that both are needed.
+/// Returns `true` if another instance may have held this one's keys after `since`, so that both are needed.
 fn came_since(one: &RingInstance, since: Option<i64>) -> bool {
     let changed = |since| one.registered_timestamp >= since || one.read_only_updated_timestamp >= since;
     since.is_some_and(|since| one.read_only || changed(since))
 }
 
 impl Circle<'_> {
-    /// Chooses a shard of so many instances, all for 0. With `since`, in Unix seconds: and all who were in it at some
-    /// time since then.
+    /// Selects a shard of `size` instances, or all for 0. With `since` (Unix seconds), also includes every instance
+    /// that has been a member since then.
     pub(super) fn select(&self, tenant: &str, size: usize, since: Option<i64>) -> Selection {
         let everybody = self.roster.instances().len();
         let mut shard = Choice::new(*self, since);
@@ -132,12 +131,12 @@ impl Circle<'_> {
     }
 }
 
-/// A shard that is being chosen.
+/// A selection in progress.
 struct Choice<'a> {
     circle: Circle<'a>,
     since: Option<i64>,
     members: Vec<u32>,
-    /// The same, one bit for each number.
+    /// `members` as a bit set.
     chosen: SmallVec<[u64; 16]>,
 }
 
@@ -151,7 +150,7 @@ impl<'a> Choice<'a> {
         self.circle.zones.zone_of[number as usize] == zone
     }
 
-    /// All of a zone who are eligible. Only here are those among them who have no tokens.
+    /// Adds all eligible instances of a zone. This is the only way that instances without tokens are selected.
     fn take_all(&mut self, zone: u32) {
         for (number, one) in self.circle.roster.numbered() {
             if self.is_in(zone, number) && is_eligible(one, self.since) {
@@ -160,8 +159,8 @@ impl<'a> Choice<'a> {
         }
     }
 
-    /// So many of a zone: the first one behind each number that is drawn who is not chosen yet; and the next one as
-    /// well where that one came only lately.
+    /// Selects `wanted` instances of a zone. For each random key, takes the next unselected instance on the ring, and
+    /// continues past any that changed within the lookback.
     fn draw(&mut self, zone: u32, mut random: GoRandom, wanted: usize) {
         let (zones, topology) = (self.circle.zones, self.circle.topology);
         let is_out = |number: &&u32| {
@@ -169,11 +168,11 @@ impl<'a> Choice<'a> {
                 && topology.is_owner(**number)
                 && !is_eligible(self.circle.roster.at(**number), self.since)
         };
-        // Where nobody is left, all of the circle would be searched in vain.
+        // Count the candidates, to avoid scanning the whole ring once none is left.
         let mut left = zones.zones[zone as usize].owners - zones.read_only.iter().filter(is_out).count();
         for _ in 0..wanted {
             let draw = random.next_u32();
-            // Mostly the first one is enough, and that is at hand.
+            // The indexed replicas usually suffice, so try them before walking the ring.
             let at_hand = topology.settled(draw).into_iter();
             for number in at_hand.chain(iter::once_with(|| topology.owners_behind(draw)).flatten()) {
                 if left == 0 {

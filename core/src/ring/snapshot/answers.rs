@@ -1,4 +1,4 @@
-//! The answers of a snapshot, which borrow it or keep it alive.
+//! Lookup results, which either borrow their snapshot or keep it alive.
 
 use std::fmt;
 use std::ops::Deref;
@@ -8,14 +8,14 @@ use super::Snapshot;
 use crate::ring::replication::Chosen;
 use crate::ring::ring_instance::RingInstance;
 
-/// The healthy instances that serve a key, or a whole ring. It keeps the [`Snapshot`] it was taken from alive.
+/// The healthy instances that serve a key or a whole ring. Keeps its [`Snapshot`] alive.
 #[derive(Clone)]
 pub struct ReplicationSet {
     pub(in crate::ring) snapshot: Arc<Snapshot>,
     pub(in crate::ring) chosen: Chosen,
 }
 
-/// The healthy instances that serve a key, as a [`ReplicationSet`] has them, borrowed from the [`Snapshot`].
+/// The healthy instances that serve a key. Like [`ReplicationSet`], but borrows the [`Snapshot`].
 #[derive(Clone)]
 pub struct Replicas<'a> {
     pub(in crate::ring) snapshot: &'a Snapshot,
@@ -23,60 +23,60 @@ pub struct Replicas<'a> {
 }
 
 impl ReplicationSet {
-    /// The instances, in the order in which the ring found them.
+    /// Iterates over the instances in the order in which the lookup found them.
     #[inline]
     pub fn instances(&self) -> impl ExactSizeIterator<Item = &RingInstance> {
         self.chosen.instances(&self.snapshot)
     }
 
-    /// The ids of the instances.
+    /// Iterates over the instance ids.
     #[inline]
     pub fn ids(&self) -> impl ExactSizeIterator<Item = &str> {
         self.instances().map(|instance| &*instance.id)
     }
 
-    /// How many instances.
+    /// Returns the number of instances.
     #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
         self.chosen.members.len()
     }
 
-    /// Whether there is none.
+    /// Returns `true` if the set has no instances.
     #[must_use]
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.chosen.members.is_empty()
     }
 
-    /// How many of the instances may fail with the whole still a success.
+    /// Returns how many instances may fail without failing the operation.
     #[must_use]
     #[inline]
     pub fn max_errors(&self) -> usize {
         self.chosen.max_errors
     }
 
-    /// In how many zones all instances may fail with the whole still a success. Only sets of a whole, zone-aware ring
-    /// have it; it takes the place of [`ReplicationSet::max_errors`].
+    /// Returns how many whole zones may fail without failing the operation. When non-zero, it replaces
+    /// [`ReplicationSet::max_errors`]. It is set only for whole zone-aware rings or shards, and for partition owners.
     #[must_use]
     pub fn max_unavailable_zones(&self) -> usize {
         self.chosen.max_unavailable_zones
     }
 
-    /// The same, borrowed.
+    /// Returns a borrowed view of this set.
     #[must_use]
     pub fn replicas(&self) -> Replicas<'_> {
         Replicas { snapshot: &self.snapshot, chosen: self.chosen.clone() }
     }
 
-    /// The ring that this set was taken from.
+    /// Returns the snapshot that this set came from.
     #[must_use]
     pub fn snapshot(&self) -> &Arc<Snapshot> {
         &self.snapshot
     }
 }
 
-/// The instance that [`Snapshot::owner`] names, with the snapshot that it is in.
+/// The instance returned by [`Snapshot::into_owner`]. Keeps its snapshot alive.
 #[derive(Clone)]
 pub struct Owner {
     pub(in crate::ring) snapshot: Arc<Snapshot>,
@@ -99,33 +99,33 @@ impl fmt::Debug for Owner {
 }
 
 impl<'a> Replicas<'a> {
-    /// The instances, in the order in which the ring found them.
+    /// Iterates over the instances in the order in which the lookup found them.
     #[inline]
     pub fn instances(&self) -> impl ExactSizeIterator<Item = &'a RingInstance> {
         self.chosen.instances(self.snapshot)
     }
 
-    /// The ids of the instances.
+    /// Iterates over the instance ids.
     #[inline]
     pub fn ids(&self) -> impl ExactSizeIterator<Item = &'a str> {
         self.instances().map(|instance| &*instance.id)
     }
 
-    /// How many instances.
+    /// Returns the number of instances.
     #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
         self.chosen.members.len()
     }
 
-    /// Whether there is none.
+    /// Returns `true` if the set has no instances.
     #[must_use]
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.chosen.members.is_empty()
     }
 
-    /// How many of the instances may fail with the whole still a success.
+    /// Returns how many instances may fail without failing the operation.
     #[must_use]
     #[inline]
     pub fn max_errors(&self) -> usize {

@@ -1,4 +1,4 @@
-//! How a snapshot is made: from scratch, or out of the one before, at the cost of what has changed.
+//! Builds snapshots, from scratch or incrementally from the previous one.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -17,7 +17,7 @@ use crate::ring::topology::Topology;
 use crate::shared_map::Change;
 
 impl Circle {
-    /// Builds the indexes. What did not change since those `before` is taken from there.
+    /// Builds the indexes, reusing the unchanged parts of `before`.
     fn build(ring: &Desc, options: &RingOptions, before: Option<&Self>) -> Self {
         let roster = match before {
             Some(before) => Roster::of(ring, options, &before.roster),
@@ -43,23 +43,22 @@ impl Circle {
 }
 
 impl Snapshot {
-    /// Builds a snapshot from scratch. Heartbeats are judged by `health_at`, a time since the Unix epoch.
+    /// Builds a snapshot from scratch. Heartbeats are evaluated at `health_at`, a time since the Unix epoch.
     #[must_use]
     pub fn build(ring: &Desc, options: &RingOptions, health_at: Duration) -> Self {
         let times = Times { health: health_at, clock: health_at };
         Self::judge(Arc::new(Circle::build(ring, options, None)), ring, times, &NOTHING_SEEN)
     }
 
-    /// The snapshot of another value of the same ring, or of another moment. It costs what has changed since this one:
-    /// a heartbeat visits no other instance. Only where somebody came, went, or changed are the indexes built anew.
+    /// Builds a snapshot for a new value of the same ring or a new time, reusing this one. A heartbeat touches only its
+    /// own instance. The indexes are updated only if an instance was added, removed or changed.
     #[must_use]
     pub fn with_health(&self, ring: &Desc, health_at: Duration) -> Self {
         self.with_times(ring, health_at, health_at, &NOTHING_SEEN)
     }
 
-    /// [`Snapshot::with_health`] where heartbeats are judged leniently, `health_at` being behind the `clock` (see
-    /// [`HealthClock`](crate::ring::HealthClock)): what is dated ahead is so by the clock, and is no younger than when
-    /// it was seen first.
+    /// Like [`Snapshot::with_health`], for when `health_at` lags the wall `clock`, such as after a store outage. Future
+    /// timestamps are detected against `clock`, and count from when `sightings` first saw them.
     #[must_use]
     pub fn with_times(&self, ring: &Desc, health_at: Duration, clock: Duration, sightings: &Sightings) -> Self {
         let (times, options) = (Times { health: health_at, clock }, &self.circle.options);
@@ -79,11 +78,11 @@ impl Snapshot {
             .unwrap_or_else(|| Self::judge(self.circle.clone(), ring, times, sightings))
     }
 
-    /// How much work the snapshot of this value is, counted in tokens that are arranged: none where only heartbeats
-    /// came. To know beforehand whether that should happen on a thread where somebody waits.
+    /// Estimates the work to build a snapshot of `ring` from this one, in tokens to sort. Returns 0 if only heartbeats
+    /// changed. Use it to decide whether to build on a latency-sensitive thread.
     #[must_use]
     pub fn tokens_to_arrange(&self, ring: &Desc) -> usize {
-        /// One that changes hands in a large ring is as much work as so many that are put in order with all others.
+        /// Updating one token in a large ring costs as much as sorting this many in a full rebuild.
         const CHANGED: usize = 100;
         let options = &self.circle.options;
         let (mut gone, mut new) = (0, 0);
@@ -98,7 +97,7 @@ impl Snapshot {
         ((gone + new) * CHANGED).min(self.circle.topology.tokens() + new)
     }
 
-    /// Takes over heartbeats, by id. `None` when there is more to judge than these.
+    /// Applies heartbeats by id. Returns `None` if all instances must be re-evaluated.
     fn beat(&self, beats: &[(&str, i64)], ring: &Desc, times: Times, sightings: &Sightings) -> Option<Self> {
         let plain = |(_, timestamp): &(&str, i64)| self.health.is_plain(*timestamp, times);
         let goes_on = times.clock >= self.times.clock
@@ -112,21 +111,21 @@ impl Snapshot {
         for (id, timestamp) in beats {
             let end = health::end_of(sightings.judged(id, *timestamp), self.circle.options.heartbeat_timeout);
             let end = end.filter(|end| times.health < *end);
-            // Nearly always all were well and this one still is. Then nobody has to look for it among the others.
+            // Usually all instances were healthy and this one still is, so the lookup by id can be skipped.
             if end.is_none() || !health.are_all_fresh() {
                 let number = self.circle.roster.number_of(id)?;
                 if health.is_fresh(number) != end.is_some() {
                     Arc::make_mut(&mut health).change(number, self.at(number), end.is_some());
                 }
             }
-            // That of an older heartbeat may stay: then we look once too often.
+            // An older heartbeat's expiry may remain here, which only causes one extra check.
             next = next.into_iter().chain(end).min();
         }
         let (circle, ring, sightings) = (self.circle.clone(), ring.clone(), self.sightings);
         Some(Self { circle, ring, health, times, next_health_change: next, sightings })
     }
 
-    /// Judges all instances.
+    /// Evaluates the health of all instances.
     fn judge(circle: Arc<Circle>, ring: &Desc, times: Times, sightings: &Sightings) -> Self {
         let timestamps: Vec<i64> = shown(ring, &circle.options).map(|(_, instance)| instance.timestamp).collect();
         let timeout = circle.options.heartbeat_timeout;

@@ -1,4 +1,4 @@
-//! How many instances there are, by zone.
+//! Instance counts, in total and by zone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::sync::Arc;
 use super::Snapshot;
 use crate::ring::ring_instance::RingInstance;
 
-/// The instances of one zone, or of all, in numbers. Health does not count.
+/// Instance counts for one zone or a whole ring, regardless of health.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InstanceCounts {
-    /// All of them.
+    /// The number of instances.
     pub instances: usize,
-    /// Those who have tokens, and therefore keys.
+    /// The number of instances that have tokens.
     pub with_tokens: usize,
-    /// Those of them who take writes as well as reads.
+    /// The number of instances that have tokens and are not read-only.
     pub writable: usize,
 }
 
@@ -27,7 +27,7 @@ impl InstanceCounts {
 }
 
 impl Snapshot {
-    /// How many instances there are, with how many tokens or none: what a limit for a whole service is divided by.
+    /// Returns the instance counts for the whole ring, for example to divide a service-wide limit among instances.
     #[must_use]
     pub fn counts(&self) -> InstanceCounts {
         let mut all = InstanceCounts::default();
@@ -35,7 +35,7 @@ impl Snapshot {
         all
     }
 
-    /// The same by zone, in the order of their names. Those without a zone are under the empty name.
+    /// Returns the instance counts by zone. Instances without a zone are listed under the empty name.
     #[must_use]
     pub fn counts_by_zone(&self) -> BTreeMap<Arc<str>, InstanceCounts> {
         let mut zones: BTreeMap<Arc<str>, InstanceCounts> = BTreeMap::new();

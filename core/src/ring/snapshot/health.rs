@@ -1,7 +1,7 @@
-//! Which instances of a snapshot are healthy, one bit for each number.
+//! The health of a snapshot's instances, as one bit per instance number.
 //!
-//! Bits, because a heartbeat arrives for every instance every few seconds and nearly always says what is known already:
-//! then the next snapshot has the same bits, and no other instance is looked at.
+//! Each instance sends a heartbeat every few seconds, and it rarely changes the instance's health. The next snapshot
+//! then shares the same bits, and no other instance is visited.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use crate::ring::ring_instance::RingInstance;
 use crate::ring::roster::Roster;
 use crate::ring::sightings::Sightings;
 
-/// By which times heartbeats are judged, both since the Unix epoch.
+/// The times at which heartbeats are evaluated, both since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Times {
-    /// Which heartbeats are too old. Stands still while the store is lost.
+    /// Decides which heartbeats have expired. Stops during a store outage.
     pub(super) health: Duration,
-    /// Which ones are dated ahead.
+    /// Decides which heartbeats are in the future.
     pub(super) clock: Duration,
 }
 
@@ -28,42 +28,40 @@ impl Times {
     }
 }
 
-/// How the last heartbeat of an instance was judged.
+/// An instance's last heartbeat and its evaluation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Its date, in Unix seconds.
+    /// The heartbeat's timestamp, in Unix seconds.
     pub timestamp: i64,
-    /// Whether it was recent enough when the snapshot was made.
+    /// Whether the heartbeat was recent when the snapshot was built.
     pub fresh: bool,
-    /// Whether it is dated further ahead than clocks may differ ([`MAX_CLOCK_SKEW`]). Then it is no sign of life, and
-    /// not fresh. Never so when most instances of the ring are dated ahead: then it is the reader's clock that is
-    /// wrong.
+    /// Whether the timestamp is more than 30 minutes in the future. Such a heartbeat is not fresh. Always `false` if
+    /// most of the ring's heartbeats are in the future, because the local clock is then assumed to be wrong.
     pub dated_ahead: bool,
 }
 
-/// What the heartbeats of one moment say.
+/// The health of all instances at one moment.
 #[derive(Clone, Debug)]
 pub(super) struct Health {
     fresh: Bits,
-    /// By operation: whose heartbeat is recent, and whose state serves it.
+    /// By operation: the instances with a recent heartbeat and a state that serves it.
     serving: [Bits; Operation::ALL.len()],
-    /// By operation: who does not serve it, or adds a replica to the sets that it is in; and how many of those there
-    /// are.
+    /// By operation: the instances that do not serve it or that extend replica sets, and their count.
     odd: [Bits; Operation::ALL.len()],
     odd_count: [usize; Operation::ALL.len()],
-    /// The places of those dated ahead, in the order of ids.
+    /// The indices, in id order, of instances with future heartbeats.
     pub(super) ahead: Vec<u32>,
-    /// Most are, so that it is our clock that seems to be wrong.
+    /// Whether most heartbeats are in the future, which suggests that the local clock is wrong.
     pub(super) own_clock: bool,
-    /// By operation: the set for all of the ring, once somebody has asked for it.
+    /// By operation: the whole-ring replication set, computed on first use.
     whole: [OnceLock<Result<Chosen, RingError>>; Operation::ALL.len()],
 }
 
-/// When something changes next if no heartbeat comes, on the clock by which health is judged.
+/// The health-clock time of the next health change if no heartbeat arrives.
 pub(super) type NextChange = Option<Duration>;
 
 impl Health {
-    /// Judges the last heartbeats of all instances, given in the order of ids.
+    /// Evaluates the last heartbeats of all instances, given in id order.
     pub(super) fn judge(
         roster: &Roster,
         timestamps: &[i64],
@@ -82,14 +80,14 @@ impl Health {
             own_clock: horizon.own_clock(),
             whole: Default::default(),
         };
-        // How far the clock by which health is judged is behind.
+        // How far the health clock lags the wall clock.
         let lag = times.clock.saturating_sub(times.health);
         let mut next: NextChange = None;
         for (place, ((number, instance), timestamp)) in (0_u32..).zip(roster.numbered().zip(timestamps)) {
             let change = if horizon.is_ahead(*timestamp) {
                 health.ahead.push(place);
                 health.set(number, instance, false);
-                // When its date is near enough.
+                // Re-evaluate when the timestamp comes within the allowed skew.
                 let near = u64::try_from(*timestamp).map(Duration::from_secs).unwrap_or_default();
                 Some(near.saturating_sub(MAX_CLOCK_SKEW).saturating_sub(lag))
             } else {
@@ -103,13 +101,12 @@ impl Health {
         (health, next)
     }
 
-    /// Whether the heartbeat of one instance can be judged by itself: nothing is odd about the dates of this ring, and
-    /// not about this one.
+    /// Returns `true` if this heartbeat can be evaluated alone, because neither it nor any other is in the future.
     pub(super) fn is_plain(&self, timestamp: i64, times: Times) -> bool {
         self.ahead.is_empty() && !self.own_clock && timestamp <= latest(times.clock_secs(), MAX_CLOCK_SKEW)
     }
 
-    /// The set for all of the ring.
+    /// Returns the cached whole-ring replication set, computing it if needed.
     pub(super) fn whole(
         &self,
         op: Operation,
@@ -118,13 +115,13 @@ impl Health {
         self.whole[op as usize].get_or_init(choose)
     }
 
-    /// Changes whether the heartbeat of an instance is recent.
+    /// Updates an instance's freshness and clears the cached whole-ring sets.
     pub(super) fn change(&mut self, number: u32, instance: &RingInstance, fresh: bool) {
         self.set(number, instance, fresh);
         self.whole = Default::default();
     }
 
-    /// Notes whether the heartbeat of an instance is recent.
+    /// Records whether an instance's heartbeat is recent.
     fn set(&mut self, number: u32, instance: &RingInstance, fresh: bool) {
         self.fresh.set(number, fresh);
         for op in Operation::ALL {
@@ -141,41 +138,40 @@ impl Health {
         self.fresh.get(number)
     }
 
-    /// Whether the heartbeats of all instances are recent. It may say no where somebody is in a state that we do not
-    /// know.
+    /// Returns `true` if all heartbeats are recent. May return `false` if an instance has an unknown state.
     pub(super) fn are_all_fresh(&self) -> bool {
-        // Whoever is alive serves this one.
+        // Every instance with a recent heartbeat serves `Reporting`.
         self.is_calm(Operation::Reporting)
     }
 
-    /// Whether every instance serves the operation, and none adds a replica.
+    /// Returns `true` if every instance serves the operation and none extends replica sets.
     #[inline]
     pub(super) fn is_calm(&self, op: Operation) -> bool {
         self.odd_count[op as usize] == 0
     }
 
-    /// Whether an instance does not serve the operation, or adds a replica to the sets that it is in.
+    /// Returns `true` if the instance does not serve the operation or extends replica sets.
     #[inline]
     pub(super) fn is_odd(&self, number: u32, op: Operation) -> bool {
         self.odd[op as usize].get(number)
     }
 
-    /// Whether an instance serves the operation.
+    /// Returns `true` if the instance serves the operation.
     #[inline]
     pub(super) fn serves(&self, number: u32, op: Operation) -> bool {
         self.serving[op as usize].get(number)
     }
 
-    /// How many instances serve the operation.
+    /// Returns the number of instances that serve the operation.
     pub(super) fn count(&self, op: Operation) -> usize {
         self.serving[op as usize].0.iter().map(|word| word.count_ones() as usize).sum()
     }
 }
 
-/// The first moment at which a heartbeat is too old. `None` for one from before 1970, which always is.
+/// Returns when a heartbeat expires, or `None` for one before 1970, which is always expired.
 pub(super) fn end_of(heartbeat: i64, timeout: Duration) -> Option<Duration> {
     let heartbeat = u64::try_from(heartbeat).ok().map(Duration::from_secs)?;
-    // It is recent up to the timeout, and not a moment longer.
+    // A heartbeat exactly as old as the timeout is still recent.
     Some(heartbeat.saturating_add(timeout).saturating_add(Duration::from_nanos(1)))
 }
 

@@ -1,4 +1,4 @@
-//! Replication sets where something is wrong or moving, and those of the whole ring.
+//! The slow path for replication sets, and whole-ring sets.
 //!
 //! Source: dskit de1ec7541c44, ring/ring.go, `GetReplicationSetForOperation`.
 
@@ -12,7 +12,7 @@ use crate::ring::ring_instance::RingInstance;
 use crate::ring::topology::{Members, Topology};
 
 impl Snapshot {
-    /// Where one of the replicas does not serve, comes or goes, or there are too few.
+    /// The general lookup, for when a replica is unhealthy, joining or leaving, or there are too few.
     #[cold]
     pub(super) fn choose_healthy(
         &self,
@@ -52,17 +52,18 @@ impl Snapshot {
         }
     }
 
-    /// The instances that together hold all keys: for work on the whole ring. With zone awareness, a zone in which
-    /// one instance is unhealthy is left out whole, and counts against [`ReplicationSet::max_unavailable_zones`].
+    /// Returns instances that together hold all keys, for operations on the whole ring. With zone awareness, a zone
+    /// with any unhealthy instance is omitted entirely and counts against [`ReplicationSet::max_unavailable_zones`].
     ///
-    /// It is worked out once for all who ask while nobody's health changes.
+    /// The result is cached until an instance's health changes.
     ///
     /// # Errors
-    /// [`RingError`] when the ring is empty, or so many instances or zones are unhealthy that keys may be missing.
+    /// Returns [`RingError`] if the ring is empty, or if so many instances or zones are unhealthy that keys may be
+    /// missing.
     pub fn get_all(self: &Arc<Self>, op: Operation) -> Result<ReplicationSet, RingError> {
         match self.health.whole(op, || self.choose_all(op, self.circle.roster.numbered())) {
             Ok(chosen) => {
-                // Not `clone`, which takes them one by one.
+                // `from_slice` copies in bulk, whereas `clone` copies element by element.
                 let chosen = Chosen { members: Members::from_slice(&chosen.members), ..*chosen };
                 Ok(ReplicationSet { snapshot: self.clone(), chosen })
             }
@@ -70,7 +71,7 @@ impl Snapshot {
         }
     }
 
-    /// The set for these instances together, given in the order of ids.
+    /// Returns the set that covers all keys of these instances, which must be in id order.
     pub(super) fn choose_all<'a>(
         &self,
         op: Operation,

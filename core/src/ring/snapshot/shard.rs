@@ -1,4 +1,4 @@
-//! The part of a ring that one tenant uses.
+//! A tenant's shard of a ring.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use crate::ring::ring_instance::RingInstance;
 use crate::ring::shuffle::{Part, Request};
 use crate::ring::topology::Topology;
 
-/// Some instances of a ring, and the keys shared out among them alone: see [`Snapshot::shuffle_shard`]. It is a list
-/// over its [`Snapshot`], and as cheap to clone.
+/// A subset of a ring's instances that divides all keys among itself. See [`Snapshot::shuffle_shard`]. It refers to its
+/// [`Snapshot`] and is cheap to clone.
 #[derive(Clone)]
 pub struct Shard {
     snapshot: Arc<Snapshot>,
@@ -20,13 +20,13 @@ pub struct Shard {
 }
 
 impl Snapshot {
-    /// The shard of a tenant: so many instances, the same number in each zone where zones count, so that `size` is
-    /// rounded up. 0, or more than there are: all. Instances that take reads only are in no shard.
+    /// Returns a tenant's shard of `size` instances, or all of them if `size` is 0 or too large. With zone awareness,
+    /// `size` is rounded up so that each zone contributes equally. Read-only instances are excluded.
     ///
-    /// Every reader of the ring chooses the same, dskit's included (`ShuffleShard`). When an instance comes or goes,
-    /// one member of a shard changes at most; and a larger shard of a tenant contains the smaller ones.
+    /// Every reader of the ring computes the same shard, including dskit's `ShuffleShard`. Adding or removing an
+    /// instance changes at most one member, and a tenant's larger shard contains its smaller ones.
     ///
-    /// The answer is kept for the next time, as long as nothing but heartbeats arrives.
+    /// The result is cached until the ring changes in more than heartbeats.
     ///
     /// ```
     /// # use annulus_core::ring::{Desc, Instance, Operation, RingOptions, Snapshot, key_hash};
@@ -46,10 +46,11 @@ impl Snapshot {
         self.shard(Request { tenant, size, lookback: None })
     }
 
-    /// The shard of a tenant with all instances that were in it within the `lookback` before `now` (since the Unix
-    /// epoch): to read what was written to them meanwhile. Not for writes. dskit's `ShuffleShardWithLookback`.
+    /// Returns a tenant's shard with every instance that belonged to it within `lookback` before `now` (since the Unix
+    /// epoch). Use it to read data written in that period, not for writes. Equivalent to dskit's
+    /// `ShuffleShardWithLookback`.
     ///
-    /// Who came since then is told by the time of registration, and who takes reads only by the time of that switch.
+    /// Past membership is inferred from registration times and read-only change times.
     #[must_use]
     pub fn shuffle_shard_with_lookback(
         self: &Arc<Self>,
@@ -70,15 +71,15 @@ impl Snapshot {
 }
 
 impl Shard {
-    /// The healthy replicas of a key among the instances of the shard, as [`Snapshot::get`] has them for the ring.
+    /// Returns the healthy replicas of a key within the shard, like [`Snapshot::get`].
     ///
     /// # Errors
-    /// [`RingError`] when nobody in the shard has tokens, or too few replicas are healthy.
+    /// Returns [`RingError`] if no instance in the shard has tokens, or too few replicas are healthy.
     pub fn get(&self, key: u32, op: Operation) -> Result<ReplicationSet, RingError> {
         self.choose(key, op).map(|chosen| self.set(chosen))
     }
 
-    /// [`Shard::get`] with another rule of how many replicas must be healthy.
+    /// Like [`Shard::get`], with `strategy` deciding how many replicas must be healthy.
     ///
     /// # Errors
     /// As [`Shard::get`].
@@ -87,17 +88,17 @@ impl Shard {
         Ok(self.set(chosen))
     }
 
-    /// The instances that together hold all keys of the shard, as [`Snapshot::get_all`] has them for the ring.
+    /// Returns instances that together hold all keys of the shard, like [`Snapshot::get_all`].
     ///
     /// # Errors
-    /// [`RingError`] when nobody in the shard has tokens, or so many are unhealthy that keys may be missing.
+    /// Returns [`RingError`] if no instance in the shard has tokens, or so many are unhealthy that keys may be missing.
     pub fn get_all(&self, op: Operation) -> Result<ReplicationSet, RingError> {
         let Some(members) = &self.part.members else { return self.snapshot.get_all(op) };
         let members = members.iter().map(|number| (*number, self.snapshot.at(*number)));
         self.snapshot.choose_all(op, members).map(|chosen| self.set(chosen))
     }
 
-    /// The one instance of the shard to ask for a key, as [`Snapshot::owner`] names it for the ring.
+    /// Returns the single instance responsible for a key within the shard, like [`Snapshot::owner`].
     #[must_use]
     pub fn owner(&self, key: u32, op: Operation) -> Option<&RingInstance> {
         self.owner_number(key, op).map(|number| self.snapshot.at(number))
@@ -109,17 +110,17 @@ impl Shard {
         self.snapshot.first_serving(self.topology(), key, op, somebody)
     }
 
-    /// The instances, in the order of their ids.
+    /// Iterates over the instances in id order.
     pub fn instances(&self) -> impl ExactSizeIterator<Item = &RingInstance> {
         (0..self.len()).map(|place| self.snapshot.at(self.number(place)))
     }
 
-    /// The ids of the instances, in order.
+    /// Iterates over the instance ids in order.
     pub fn ids(&self) -> impl ExactSizeIterator<Item = &str> {
         self.instances().map(|one| &*one.id)
     }
 
-    /// Whether an instance is in the shard.
+    /// Returns `true` if the instance is in the shard.
     #[must_use]
     pub fn contains(&self, id: &str) -> bool {
         let roster = &self.snapshot.circle.roster;
@@ -128,19 +129,19 @@ impl Shard {
         members.is_none_or(|members| members.binary_search_by_key(&place, |one| roster.place_of(*one) as usize).is_ok())
     }
 
-    /// How many instances.
+    /// Returns the number of instances.
     #[must_use]
     pub fn len(&self) -> usize {
         self.part.members.as_ref().map_or(self.snapshot.instances().len(), |members| members.len())
     }
 
-    /// Whether there is none.
+    /// Returns `true` if the shard has no instances.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The ring that this is a part of.
+    /// Returns the snapshot that this shard came from.
     #[must_use]
     pub fn snapshot(&self) -> &Arc<Snapshot> {
         &self.snapshot

@@ -1,18 +1,17 @@
-//! Tokens that share the circle evenly, however few there are and whoever comes and goes: an instance that joins takes
-//! its due from those who have most for their number of tokens.
+//! Generates tokens that keep ownership even, with few tokens and changing membership. A joining instance takes its
+//! fair share from the instances with the largest share per token.
 //!
-//! Unlike [`spread`](super::spread) it goes by the ring as it is, so instances need no numbers, and may have as many
-//! tokens as they are worth: who has twice as many gets twice as much.
+//! Unlike [`spread`](super::spread), this works from the current ring, so instances need no numbers. Token counts act
+//! as weights: twice the tokens gives twice the share.
 
 use std::collections::{BTreeSet, BinaryHeap};
 
 use rand::{Rng, RngExt};
 
-/// How much of what it cuts off an instance leaves to chance, as one part of so many: two that join at once would
-/// otherwise choose the same tokens.
+/// Each cut is reduced at random by up to one part in this many, so that concurrent joiners choose different tokens.
 const CHANCE: u64 = 32;
 
-/// A range that somebody owns: how wide it is, and where it begins.
+/// An owned range, as its width and start.
 type Range = (u64, u32);
 
 struct Donor {
@@ -21,8 +20,8 @@ struct Donor {
     weight: u64,
 }
 
-/// Chooses `count` more tokens for an instance that has `own`; `others` are the tokens of those that it shares the
-/// circle with, none of them twice. None of the new ones is `taken`. Sorted.
+/// Returns `count` more tokens, sorted and not in `taken`, for an instance that has `own`. `others` holds the tokens of
+/// the instances to balance against, without duplicates.
 pub fn balanced_tokens<'a>(
     count: usize,
     own: &[u32],
@@ -47,12 +46,12 @@ pub fn balanced_tokens<'a>(
         let left = (count - chosen.len()) as u64;
         let wanted = due.saturating_sub(share) / left;
         let donor = &mut donors[place];
-        // Who has nothing to cut has no wider one either.
+        // If the widest range cannot be split, none of this donor's ranges can.
         let Some((width, start)) = donor.ranges.pop().filter(|(width, _)| *width > 1) else { continue };
-        // What a range is too narrow for comes from the next ones.
+        // Later tokens make up for a range that is too narrow.
         let cut = wanted.clamp(1, width - 1);
         let cut = cut - rng.random_range(0..=cut / CHANCE);
-        // The new token owns what is before it.
+        // The new token owns the keys before it.
         let token = free(start.wrapping_add(cut as u32), taken, &chosen);
         chosen.insert(token);
         donor.ranges.push((width - cut, start.wrapping_add(cut as u32)));
@@ -63,7 +62,7 @@ pub fn balanced_tokens<'a>(
     chosen.into_iter().collect()
 }
 
-/// Who can give something, and how much `own` has.
+/// Returns the instances that can give up ranges, and the current share of `own`.
 fn donors<'a>(own: &[u32], others: impl IntoIterator<Item = &'a [u32]>) -> (Vec<Donor>, u64) {
     let others = others.into_iter().filter(|tokens| !tokens.is_empty());
     let mut donors = Vec::new();
@@ -91,7 +90,7 @@ fn donors<'a>(own: &[u32], others: impl IntoIterator<Item = &'a [u32]>) -> (Vec<
     (donors, share)
 }
 
-/// The first instance of a circle: at equal distances, from anywhere on.
+/// Returns evenly spaced tokens from a random start, for the first instance of a ring.
 fn alone(count: usize, own: &[u32], taken: &BTreeSet<u32>, rng: &mut impl Rng) -> Vec<u32> {
     let start = rng.random::<u32>();
     let mut chosen: BTreeSet<u32> = own.iter().copied().collect();
@@ -102,7 +101,7 @@ fn alone(count: usize, own: &[u32], taken: &BTreeSet<u32>, rng: &mut impl Rng) -
     chosen.into_iter().filter(|token| own.binary_search(token).is_err()).collect()
 }
 
-/// This token, or the next one that is free.
+/// Returns the first free token at or after `token`.
 fn free(mut token: u32, taken: &BTreeSet<u32>, chosen: &BTreeSet<u32>) -> u32 {
     while taken.contains(&token) || chosen.contains(&token) {
         token = token.wrapping_add(1);
@@ -116,7 +115,7 @@ mod tests {
     use rand::SeedableRng;
     use rand::rngs::SmallRng;
 
-    /// Who has how much of the circle for each of its tokens, the least and the most, where 1 is the due.
+    /// Returns the smallest and largest share per token, where 1 is the fair share.
     fn spread(instances: &[Vec<u32>]) -> (f64, f64) {
         let (donors, _) = donors(&[], instances.iter().map(Vec::as_slice));
         let tokens: u64 = donors.iter().map(|donor| donor.weight).sum();
@@ -160,7 +159,7 @@ mod tests {
         }
         let (least, most) = spread(&instances);
         assert!(least > 0.8 && most < 1.2, "{least:.3} to {most:.3}");
-        // Somebody goes, and its neighbours inherit. Who comes takes it from them.
+        // An instance leaves and its neighbours inherit its ranges. The next to join takes its share from them.
         instances.remove(5);
         let (_, uneven) = spread(&instances);
         let newcomer = join(&instances, 256, &mut rng);

@@ -1,30 +1,29 @@
-//! dskit's spread-minimizing tokens: each instance works out its own from its number alone, and all those from 0 on
-//! share the circle evenly.
+//! dskit's spread-minimizing tokens. Each instance derives its tokens from its number, and instances numbered
+//! consecutively from 0 share the token space evenly.
 //!
-//! Instance 0 has [`SPREAD_TOKENS`] tokens at equal distances. Each further one takes as much as is its due, in equal
-//! pieces, always from the widest range of whoever has most. In the second zone all tokens are one higher than in the
-//! first, and so on, which is why they are multiples of eight to begin with.
-//! (`ring/spread_minimizing_token_generator.go` of dskit.)
+//! Instance 0 has [`SPREAD_TOKENS`] evenly spaced tokens. Each later instance takes its fair share in equal pieces,
+//! each from the widest range of the instance that owns most. Each zone adds its index to the tokens, which is why the
+//! base tokens are multiples of eight.
 //!
 //! Source: dskit de1ec7541c44, ring/spread_minimizing_token_generator.go, `GenerateTokens`.
 
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
-/// How many tokens an instance has.
+/// The number of tokens per instance.
 pub const SPREAD_TOKENS: usize = 512;
 
-/// Most zones.
+/// Maximum number of zones.
 pub const SPREAD_ZONES: u32 = 8;
 
-/// The tokens of the instances before an instance have to be worked out as well: so many take a second. Greater numbers
-/// have none.
+/// Maximum number of instances. Computing an instance's tokens requires those of all earlier ones, and this many take a
+/// second.
 pub const SPREAD_INSTANCES: u32 = 10_000;
 
-/// The tokens of an instance, sorted; none for a number from [`SPREAD_INSTANCES`] on, or a zone from [`SPREAD_ZONES`]
-/// on.
+/// Returns an instance's tokens, sorted. Returns none if `instance` is at least [`SPREAD_INSTANCES`] or `zone` is at
+/// least [`SPREAD_ZONES`].
 ///
-/// Takes time in proportion to the instance's number: 0.1 ms for each.
+/// Takes about 0.1 ms times the instance's number.
 #[must_use]
 pub fn spread_tokens(instance: u32, zone: u32) -> Vec<u32> {
     if instance >= SPREAD_INSTANCES || zone >= SPREAD_ZONES {
@@ -35,7 +34,7 @@ pub fn spread_tokens(instance: u32, zone: u32) -> Vec<u32> {
     tokens
 }
 
-/// The tokens of the instances from 0 on, one after the other, in the first zone.
+/// Iterates over the tokens of instances 0, 1, 2 and so on in the first zone.
 pub fn spread_circle() -> impl Iterator<Item = Vec<u32>> {
     let mut circle = None;
     (0..SPREAD_INSTANCES).map(move |instance| match &mut circle {
@@ -51,20 +50,19 @@ pub fn spread_circle() -> impl Iterator<Item = Vec<u32>> {
     })
 }
 
-/// Between two tokens of instance 0.
+/// The distance between two tokens of instance 0.
 const DISTANCE: u32 = 1 << 23;
 
-/// A range is told by its width and the token at its end. The greater one comes first, and of equally wide ones the one
-/// with the greater token.
+/// Packs a range's width and end token into a number that orders by width, then by token.
 const fn range(width: u32, token: u32) -> u64 {
     (width as u64) << 32 | token as u64
 }
 
-/// Who has what, after so many instances.
+/// The ownership of the token space after adding some instances.
 struct Circle {
-    /// By instance.
+    /// The owned ranges, by instance.
     ranges: Vec<BinaryHeap<u64>>,
-    /// How much each instance has, with its number.
+    /// Each instance's share, with its number.
     shares: BinaryHeap<(u64, u32)>,
 }
 
@@ -74,9 +72,9 @@ impl Circle {
         Self { ranges: vec![first], shares: [(1 << 32, 0)].into() }
     }
 
-    /// Gives the next instance its share. Returns its tokens.
+    /// Gives the next instance its share and returns its tokens.
     fn add(&mut self, newcomer: u32) -> Vec<u32> {
-        // As dskit reckons it: the rest is cut off before it is divided.
+        // Match dskit's arithmetic, which truncates the remaining share before dividing.
         let due = 2_f64.powi(32) / f64::from(newcomer + 1);
         let (mut share, mut tokens) = (0_u64, Vec::with_capacity(SPREAD_TOKENS));
         let (mut own, mut passed_over) = (Vec::with_capacity(SPREAD_TOKENS), Vec::new());
@@ -86,7 +84,7 @@ impl Circle {
                 let donor = &mut self.ranges[most.1 as usize];
                 let widest = donor.peek_mut().filter(|widest| (**widest >> 32) as u32 > wanted);
                 let Some(mut widest) = widest else {
-                    // All that it has is too narrow. It may give to the next instance.
+                    // All of this donor's ranges are too narrow. It may still give to the next instance.
                     passed_over.push(PeekMut::pop(most));
                     continue;
                 };

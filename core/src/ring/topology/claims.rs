@@ -1,4 +1,4 @@
-//! Who owns each token, given who claims it.
+//! Resolves token claims to owners.
 
 use std::sync::Arc;
 
@@ -7,25 +7,24 @@ use crate::ring::ring_instance::RingInstance;
 use crate::ring::roster::Roster;
 use crate::shared_map::{Cursor, SharedMap};
 
-/// All tokens with the numbers of their owners. What did not change is shared with what it was made of.
+/// All tokens with their owners' numbers. Shares unchanged data with the previous version.
 ///
-/// The owners depend on the entries only, not on how they got here, so equal rings have equal owners.
+/// The owners depend only on the entries, not on their history, so equal rings have equal owners.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claims {
     owners: SharedMap<u32, u32>,
-    /// All who claim a token, where those are several.
+    /// The claimants of each contested token.
     contested: SharedMap<u32, Arc<[u32]>>,
-    /// By number: how many tokens each owns.
+    /// By number: how many tokens the instance owns.
     owned: Vec<u32>,
 }
 
-/// Where more than one token in so many changes, all are sorted anew.
+/// If more than one token in this many changes, the map is rebuilt.
 const FEW: usize = 16;
 
 impl Claims {
     pub(super) fn of(roster: &Roster) -> Self {
-        // The token, and behind it the rank among those who claim it: who leaves comes after all others, and then the
-        // place counts.
+        // Each claim packs the token and the claimant's rank: LEAVING instances last, then by index in id order.
         let mut claims: Vec<u64> = Vec::with_capacity(roster.instances().iter().map(|one| one.tokens.len()).sum());
         for (place, one) in (0_u64..).zip(roster.instances()) {
             let rank = u64::from(one.state == InstanceState::Leaving) << 31 | place;
@@ -47,8 +46,8 @@ impl Claims {
         Self { owners: owners.into_iter().collect(), contested: contested.into_iter().collect(), owned }
     }
 
-    /// Takes over who is there `now`. Returns the tokens that may have another owner, or one that is in another zone,
-    /// in order; `None` where so many are claimed by others that beginning anew is less work.
+    /// Updates the claims to match `now`. Returns the sorted tokens whose owner or zone may have changed, or `None` if
+    /// rebuilding is cheaper.
     pub(super) fn follow(&mut self, before: &Roster, now: &Roster) -> Option<Vec<u32>> {
         let numbers = before.numbers().max(now.numbers()) as u32;
         let changed = (0..numbers).filter(|number| !claims_alike(before.get(*number), now.get(*number)));
@@ -61,7 +60,7 @@ impl Claims {
         }
         self.owned.resize(numbers as usize, 0);
         let mut touched = Vec::new();
-        // First who claims something no more: a number may have gone from one to another.
+        // Release old claims first, because a number may have passed to another instance.
         for number in &changed {
             for token in claimed_otherwise(before.get(*number), now.get(*number)) {
                 self.release(token, *number);
@@ -115,28 +114,28 @@ impl Claims {
         }
     }
 
-    /// How many tokens there are.
+    /// Returns the number of tokens.
     pub(super) fn len(&self) -> usize {
         self.owners.len()
     }
 
-    /// Whether an instance owns a token.
+    /// Returns `true` if the instance owns a token.
     pub(super) fn is_owner(&self, number: u32) -> bool {
         self.owned.get(number as usize).is_some_and(|tokens| *tokens > 0)
     }
 
-    /// The tokens from one on with their owners, in order.
+    /// Iterates over the tokens from `first` on, with their owners.
     pub(super) fn from(&self, first: u32) -> Cursor<'_, u32, u32> {
         self.owners.iter_from(&first)
     }
 
-    /// The last token before another one, around the circle, and its owner.
+    /// Returns the token before `token` and its owner, wrapping around the ring.
     pub(super) fn before(&self, token: u32) -> Option<(u32, u32)> {
         let found = self.owners.last_before(&token).or_else(|| self.owners.last());
         found.map(|(token, owner)| (*token, *owner))
     }
 
-    /// The owners of the tokens behind a key, once around the circle; one who owns several comes again.
+    /// Iterates once around the ring over the owners of the tokens after a key. Owners may repeat.
     pub(super) fn owners_behind(&self, key: u32) -> impl Iterator<Item = u32> {
         let behind = key.checked_add(1).map(|first| self.from(first));
         let before = self.from(0).take_while(move |(token, _)| **token <= key);
@@ -144,7 +143,7 @@ impl Claims {
     }
 }
 
-/// Whether two who have the same number, one after the other, are one instance with the same claims in the same place.
+/// Returns `true` if a number refers to the same instance in both rosters, with the same tokens, zone and rank.
 fn claims_alike(before: Option<&RingInstance>, now: Option<&RingInstance>) -> bool {
     match (before, now) {
         (Some(before), Some(now)) => is_the_same(before, now) && now.same_tokens(before),
@@ -158,7 +157,7 @@ fn is_the_same(before: &RingInstance, now: &RingInstance) -> bool {
     before.id == now.id && before.zone == now.zone && leaves(before) == leaves(now)
 }
 
-/// The tokens of one that the other does not claim with the same right, from the same place.
+/// Returns the tokens of `one` that `other` does not claim with the same id, zone and rank.
 fn claimed_otherwise<'a>(
     one: Option<&'a RingInstance>,
     other: Option<&'a RingInstance>,

@@ -1,16 +1,15 @@
-//! Who serves a key while nothing is wrong with anybody: one read of memory for most keys.
+//! An index of each key's replicas in a stable ring. Most lookups take one memory read.
 //!
-//! A look-up in a large ring costs what it waits for memory: a search of the sorted tokens reads some twenty places far
-//! apart, and then there are the owner and its neighbours. So the circle is cut into equal parts, so many that a part
-//! has a handful of tokens, and all that a look-up needs of a part lies in one [`Line`] of 64 bytes, as much as a
-//! processor reads at once.
+//! Lookups in a large ring are bound by memory latency: a binary search of the tokens reads about twenty scattered
+//! locations, and then the owners. The index instead splits the token space into equal parts with a few tokens each.
+//! All data for a part fits in one [`Line`], the size of a 64-byte cache line.
 //!
-//! The fewer lines there are, the more of them a processor has at hand. So a line has each owner once: who else serves
-//! the keys before a token owns one of the next tokens, and is named by its place among them. That takes five bytes a
-//! token. Keys behind the last token that a line has room for are in a short list beside the lines.
+//! Fewer lines mean more cache hits, so a line stores each owner once. A token's other replicas own later tokens and
+//! are stored as indices into the line's owners. That takes five bytes per token. Tokens that do not fit in a line go
+//! in a short overflow list.
 //!
-//! Lines are kept in [`Chunk`]s. When tokens change hands only those lines are made anew that one of them matters to,
-//! in copies of their chunks; all others are shared.
+//! Lines are grouped in [`Chunk`]s. When tokens change owner, only the affected lines are rebuilt, in copies of their
+//! chunks. All other chunks are shared.
 
 use std::sync::Arc;
 
@@ -21,84 +20,82 @@ use super::Members;
 use super::settled::Settled;
 use crate::prefetch::prefetch;
 
-/// Tokens that a line has room for.
+/// Maximum tokens per line.
 const TOKENS: usize = 11;
 
-/// Tokens of a line, on average. With six, one line in fifty has more than eleven; and a key there is as a rule before
-/// the twelfth: one key in 250 is not.
+/// Average tokens per line. With six, one line in fifty overflows, and one key in 250 falls in the overflow.
 const USUAL: usize = 6;
 
-/// Replicas that a line has room for.
+/// Maximum replicas stored in a line.
 pub(super) const INLINE: usize = 3;
 
-/// Most replicas of a key that are kept ready.
+/// Maximum replicas per key that the index supports.
 pub(super) const WIDEST: usize = 16;
 
-/// Lines of a chunk: a page of memory.
+/// Lines per chunk, which makes one memory page.
 const LINES: usize = 64;
 
-/// The end of a part, in place of a token: no key of the part is behind it.
+/// The position stored in unused token slots. No key of the part lies after it.
 const END: u64 = 0x7FFF;
 
-/// A one in each of four numbers of sixteen bits.
+/// A 1 in each of four 16-bit lanes.
 const ONES: u64 = 0x0001_0001_0001_0001;
 
-/// In place of who else serves a key: a line does not know who does. No line has these places, so the check of bounds
-/// that a look-up needs anyway finds it.
+/// A value of `others` for replicas that the line does not hold. Its indices are out of range, so the lookup's bounds
+/// check detects it at no extra cost.
 const UNKNOWN: u8 = 0xFF;
 
-/// Likewise: the replicas are in a list.
+/// Like [`UNKNOWN`], but means that the replicas are in `lists`.
 const LISTED: u8 = 0xEE;
 
-/// A part of the circle.
+/// The index data for one part of the token space.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, align(64))]
 struct Line {
-    /// How far into the part each token lies, in 32 768ths and in order; and [`END`] in the places that are left.
-    /// Each has sixteen bits, one more than it needs, so that four are subtracted at once; the low byte first.
+    /// Each token's position in the part, in 32 768ths and sorted, padded with [`END`]. Positions are little-endian
+    /// 16-bit numbers. The spare bit lets a lookup subtract four at once.
     tokens: [[u8; 2]; TOKENS + 1],
-    /// The owner of each token; and then, in their order, who serves the keys behind the last one.
+    /// The owner of each token, followed by the replicas of the keys after the last token.
     owners: [u16; TOKENS + INLINE],
-    /// Who serves the keys before each token besides its owner, and those behind the last one besides the first: two
-    /// places in `owners`, four bits for each.
+    /// The second and third replicas of the keys before each token, and of those after the last. Each byte holds two
+    /// 4-bit indices into `owners`.
     others: [u8; TOKENS + 1],
 }
 
 const _: () = assert!(size_of::<Line>() == 64);
 
-/// Some lines that lie one after the other.
+/// A run of consecutive lines.
 #[derive(Clone, Debug)]
 struct Chunk {
     lines: [Line; LINES],
-    /// Lists of replicas, one after the other, where a line has no room for them: then the numbers of lists are in
-    /// place of `owners`.
+    /// Concatenated replica lists, used if replicas do not fit in a line. `owners` then holds list indices.
     lists: Vec<u32>,
-    /// Of lines with too many tokens: the last one that they have and all behind it, in order, each with the replicas
-    /// of the keys from there on. Empty where there are `lists`.
+    /// The overflow list: for each full line, its last token and all later ones, sorted. Each has the replicas of the
+    /// keys from that token on. Empty if `lists` is used.
     beyond: Vec<(u32, [u16; INLINE])>,
 }
 
-/// Where a line has the replicas of a key.
+/// The position of a key's replicas in a line.
 struct Found<'a> {
     chunk: &'a Chunk,
     line: &'a Line,
-    /// How many tokens of the line are before the key.
+    /// The number of the line's tokens that precede the key.
     passed: usize,
 }
 
-/// See the file.
+/// See the module documentation.
 #[derive(Clone, Debug)]
 pub(super) struct Index {
     chunks: Vec<Arc<Chunk>>,
-    /// How many lines there are.
+    /// The number of lines.
     lines: usize,
-    /// Replicas of a key: as many for each.
+    /// The number of replicas per key.
     width: usize,
-    /// Whether a line has no room for replicas.
+    /// Whether replicas are stored in lists rather than in the lines.
     is_wide: bool,
 }
 
-/// The first and the last line of a chunk.
+/// Returns the first and last line of a chunk.
 const fn all_of(chunk: usize) -> (usize, usize) {
     (chunk * LINES, chunk * LINES + LINES - 1)
 }
@@ -110,8 +107,8 @@ impl Line {
         others: [UNKNOWN; TOKENS + 1],
     };
 
-    /// Where the replicas are of which the first one is at this place. The others are further on; where there are
-    /// fewer, the first one stands for them.
+    /// Packs the indices of the second and third replicas, searching from the first replica's index `place`. A missing
+    /// replica gets the index of the first.
     fn others(&self, place: usize, replicas: &[u32]) -> u8 {
         let find = |number: usize| {
             let is_it = |owner: &u16| replicas.get(number) == Some(&u32::from(*owner));
@@ -125,13 +122,13 @@ impl Chunk {
     const EMPTY: Self = Self { lines: [Line::EMPTY; LINES], lists: Vec::new(), beyond: Vec::new() };
 }
 
-/// Whether lines have no room for the replicas of a key, or for the number of an instance.
+/// Returns `true` if the replica count or the instance numbers are too large for a line.
 fn is_wide(ring: &Settled<'_>) -> bool {
     ring.width > INLINE || ring.places.len() > 1 << u16::BITS
 }
 
 impl Index {
-    /// The index of a ring; `None` for one without tokens, or with more replicas of a key than are kept.
+    /// Builds the index. Returns `None` if the ring has no tokens or keys have more than [`WIDEST`] replicas.
     pub(super) fn new(ring: &Settled<'_>) -> Option<Self> {
         let (width, tokens) = (ring.width, ring.claims.len());
         if tokens == 0 || width > WIDEST {
@@ -139,7 +136,7 @@ impl Index {
         }
         let chunks = tokens.div_ceil(USUAL * LINES);
         let mut index = Self { chunks: Vec::new(), lines: chunks * LINES, width, is_wide: is_wide(ring) };
-        // Backwards, because who serves the keys before a token follows from who serves those behind it.
+        // Go backwards, because the replicas before a token derive from those after it.
         let mut replicas = ring.replicas(u32::MAX);
         let chunks = (0..chunks).rev().map(|number| {
             let mut chunk = Chunk::EMPTY;
@@ -152,15 +149,14 @@ impl Index {
         Some(index)
     }
 
-    /// The index of a ring in which some tokens were `touched` since this one was made. `None` where it is better made
-    /// anew.
+    /// Returns an updated index after the `touched` tokens changed, or `None` if it should be rebuilt instead.
     pub(super) fn follow(&self, ring: &Settled<'_>, touched: &[u32]) -> Option<Self> {
         let usual = self.lines * USUAL;
         let grown = ring.claims.len() > usual * 4 / 3 || ring.claims.len() + USUAL * LINES < usual * 2 / 3;
         if grown || (ring.width, is_wide(ring)) != (self.width, self.is_wide) {
             return None;
         }
-        // By chunk: the first and the last line to be made anew.
+        // By chunk: the first and last line to rebuild.
         let mut stale: Vec<Option<(usize, usize)>> = vec![None; self.chunks.len()];
         let mut touch = |first: usize, last: usize| {
             for (number, stale) in stale.iter_mut().enumerate().take(last / LINES + 1).skip(first / LINES) {
@@ -183,7 +179,7 @@ impl Index {
         for (number, (chunk, stale)) in next.chunks.iter_mut().zip(stale).enumerate() {
             let Some(mut lines) = stale else { continue };
             let chunk = Arc::make_mut(chunk);
-            // Lists are not taken out, so they all begin anew.
+            // Lists cannot be removed individually, so rebuild the whole chunk.
             if self.is_wide {
                 (lines, *chunk) = (all_of(number), Chunk::EMPTY);
             }
@@ -193,7 +189,7 @@ impl Index {
         Some(next)
     }
 
-    /// The line of a key, and how far into its part the key lies, as [`Line`] has it.
+    /// Returns a key's line and its position in that part, in the units of [`Line`].
     #[inline(always)]
     fn place_of(&self, key: u32) -> (usize, u64) {
         let at = u64::from(key) * self.lines as u64;
@@ -204,13 +200,13 @@ impl Index {
         self.place_of(key).0
     }
 
-    /// The first key of a line; `None` behind the last one.
+    /// Returns the first key of a line, or `None` past the last line.
     fn first_key(&self, line: usize) -> Option<u32> {
         u32::try_from(((line as u64) << u32::BITS).div_ceil(self.lines as u64)).ok()
     }
 
-    /// Makes some lines of a chunk anew, from the first to the last. `replicas`: those of the keys behind them, and
-    /// then those of the keys before their first token.
+    /// Rebuilds lines `first` to `last` of a chunk. On entry, `replicas` holds the replicas of the keys after these
+    /// lines. On return, it holds those of the keys before their first token.
     fn fill(&self, chunk: &mut Chunk, (first, last): (usize, usize), ring: &Settled<'_>, replicas: &mut Members) {
         let end = self.first_key(last + 1);
         let mut tokens: Vec<(u32, u32)> = Vec::with_capacity((last + 1 - first) * USUAL * 2);
@@ -247,7 +243,7 @@ impl Index {
             for (owner, replica) in line.owners[here.len()..].iter_mut().zip(replicas.iter()) {
                 *owner = *replica as u16;
             }
-            // Where there are more tokens, the line does not say which keys are before the next one.
+            // If the line overflows, the keys after its last token go in the overflow list.
             if beyond.is_empty() {
                 note(line, here.len(), replicas);
             } else {
@@ -263,32 +259,31 @@ impl Index {
         listed.sort_unstable_by_key(|(token, _)| *token);
     }
 
-    /// The line of this number, and the chunk that it lies in.
+    /// Returns a line and its chunk.
     #[inline(always)]
     fn line(&self, number: usize) -> Option<(&Chunk, &Line)> {
         let chunk = &**self.chunks.get(number / LINES)?;
         Some((chunk, &chunk.lines[number % LINES]))
     }
 
-    /// Where the replicas of a key are to be found. `None` where it lies so near to a token that the line cannot tell
-    /// on which side.
+    /// Locates a key's replicas. Returns `None` if the key is too close to a token for the line's resolution.
     #[inline(always)]
     fn look(&self, key: u32) -> Option<Found<'_>> {
         let (number, part) = self.place_of(key);
         let (chunk, line) = self.line(number)?;
-        // Where a key falls cannot be guessed, so there is no branch for a token. The highest bit of each difference
-        // says whether the token is before the key.
+        // Compare without branches, because a key's position is unpredictable. The top bit of each difference shows
+        // whether the token precedes the key.
         let lanes = (part + END) * ONES;
         let fours = line.tokens.as_flattened().as_chunks().0.iter().map(|four| u64::from_le_bytes(*four));
         let before: u64 = fours.map(|four| (lanes - four) >> 15 & ONES).sum();
-        // The highest of four sums is that of all four.
+        // The multiplication sums all four lanes into the top one.
         let passed = (before.wrapping_mul(ONES) >> 48) as usize;
         let is_near = u16::from_le_bytes(*line.tokens.get(passed)?) == part as u16;
         (!is_near).then_some(Found { chunk, line, passed })
     }
 
-    /// The replicas of a key, if its line has them: nearly always, unless there are more than three or the ring is
-    /// huge. As many count as [`Index::width`] says; the first one stands for those that do not.
+    /// Returns a key's replicas if its line holds them, which is nearly always so unless there are more than three or
+    /// the ring is huge. Only the first [`Index::width`] are valid; the rest repeat the first.
     #[inline(always)]
     pub(super) fn glance(&self, key: u32) -> Option<[u32; INLINE]> {
         let Found { line, passed, .. } = self.look(key)?;
@@ -297,13 +292,13 @@ impl Index {
         Some([owner(passed)?, owner(others & 15)?, owner(others >> 4)?])
     }
 
-    /// Has the lines of these keys fetched from memory, all at once.
+    /// Prefetches the lines of these keys.
     pub(super) fn prefetch(&self, keys: &[u32]) {
         let lines = keys.iter().filter_map(|key| self.line(self.line_of(*key)));
         prefetch(lines.map(|(_, line)| usize::from(line.others[0])));
     }
 
-    /// The replicas of a key that is behind all tokens that its line has room for.
+    /// Looks up a key in the overflow list.
     fn beyond(&self, key: u32) -> Option<[u32; INLINE]> {
         let line = self.line_of(key);
         let listed = &self.chunks[line / LINES].beyond;
@@ -311,13 +306,13 @@ impl Index {
         (self.line_of(*token) == line).then(|| replicas.map(u32::from))
     }
 
-    /// Replicas of a key: as many for each.
+    /// Returns the number of replicas per key.
     #[inline]
     pub(super) const fn width(&self) -> usize {
         self.width
     }
 
-    /// The replicas of a key; `None` where only a walk finds them.
+    /// Returns a key's replicas, or `None` if that requires a ring walk.
     pub(super) fn replicas(&self, key: u32) -> Option<Members> {
         if !self.is_wide {
             let found = self.glance(key).or_else(|| self.beyond(key))?;
@@ -328,7 +323,7 @@ impl Index {
         Some(Members::from_slice(&chunk.lists[list..][..self.width]))
     }
 
-    /// The last key up to which both answer the same from this one on, as far as that is known without work.
+    /// Returns the last key of the range starting at `key` in which both indexes share their chunks, if any.
     pub(super) fn shared_until(&self, other: &Self, key: u32) -> Option<u32> {
         if self.lines != other.lines {
             return None;

@@ -1,22 +1,21 @@
-//! The replicas of keys as if no instance came or went.
+//! The replicas of keys, ignoring joining and leaving states.
 //!
-//! They are the owners of the first tokens behind a key that are in different places: a zone, or the instance itself
-//! where zones do not count or it has none.
+//! A key's replicas are the owners of the next tokens with distinct placements. An instance's placement is its zone, or
+//! the instance itself if it has no zone or zone awareness is off.
 
 use super::Members;
 use super::claims::Claims;
 
-/// Steps that are looked at backwards for each replica. In a ring whose zones have about as many tokens each, few are
-/// needed.
+/// Maximum backward steps per replica in `reach`. Few are needed if zones have similar token counts.
 const STEPS: usize = 64;
 
-/// What the replicas follow from.
+/// The inputs for computing replicas.
 #[derive(Clone, Copy)]
 pub(super) struct Settled<'a> {
     pub(super) claims: &'a Claims,
-    /// By number: where an instance is.
+    /// By number: the instance's placement.
     pub(super) places: &'a [u32],
-    /// Replicas of a key: as many for each, or no replicas at all.
+    /// The number of replicas per key, or 0 if there are none.
     pub(super) width: usize,
 }
 
@@ -25,7 +24,7 @@ impl Settled<'_> {
         self.places[number as usize]
     }
 
-    /// The replicas of a key.
+    /// Returns the replicas of a key.
     pub(super) fn replicas(&self, key: u32) -> Members {
         let mut found = Members::new();
         if self.width == 0 {
@@ -42,8 +41,8 @@ impl Settled<'_> {
         found
     }
 
-    /// Makes of the replicas of the keys behind a token those of the keys before it: its owner, and the others without
-    /// the one in the same place, or else without the last.
+    /// Converts the replicas of the keys after a token into those of the keys before it. The token's owner goes first,
+    /// and displaces the replica with the same placement, or else the last one.
     pub(super) fn pass(&self, owner: u32, replicas: &mut Members) {
         let place = self.place(owner);
         let Some(last) = replicas.len().checked_sub(1) else { return };
@@ -52,13 +51,13 @@ impl Settled<'_> {
         replicas[0] = owner;
     }
 
-    /// The first of the keys before a token whose replicas may depend on who owns it. Keys further back find enough
-    /// others on the way. `None` where that is not found within some steps.
+    /// Returns the first key whose replicas may depend on this token's owner. Earlier keys fill their set before
+    /// reaching it. Returns `None` if the step limit is exceeded.
     pub(super) fn reach(&self, token: u32) -> Option<u32> {
         let (mut seen, mut at, mut passed) = (Members::new(), token, 0_u64);
         for _ in 0..STEPS * self.width {
             let (before, owner) = self.claims.before(at)?;
-            // From a token that is the only one it is all the way around.
+            // With a single token, the distance is the whole ring.
             passed += u64::from(at.wrapping_sub(before).wrapping_sub(1)) + 1;
             if passed >= 1 << u32::BITS {
                 return None;
@@ -67,8 +66,7 @@ impl Settled<'_> {
             if !seen.contains(&place) {
                 seen.push(place);
             }
-            // A key that is a token's own belongs to the next one, so this is the first that may get as far as the
-            // token.
+            // A key equal to a token belongs to the next token, so `before` is the first key that can reach `token`.
             if seen.len() == self.width {
                 return Some(before);
             }

@@ -1,5 +1,5 @@
-//! What Go's generator starts from, before the seed comes in: its own numbers after 7.8 million million draws. A test
-//! beside the generator works them out.
+//! The initial state of Go's generator before seeding: its own output after 7.8 × 10^12 steps. A test in `go_random.rs`
+//! derives it.
 
 #[rustfmt::skip]
 pub(super) const START: [u64; 607] = [
