@@ -1,13 +1,13 @@
-//! A configuration written in code.
+//! Builds a configuration in code.
 //!
-//! The common settings have a method each. Everything else is a public field: [`ConfigBuilder::with`] reaches it.
+//! Common settings have their own methods. Use [`ConfigBuilder::with`] for the others.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::{Config, ConfigError, PartitionRingConfig, Profile, RingConfig, StoreKind, TwoStores};
 
-/// Builds a [`Config`], see [`Config::builder`].
+/// A builder for [`Config`], created by [`Config::builder`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `build` is called"]
 pub struct ConfigBuilder {
@@ -27,25 +27,25 @@ impl ConfigBuilder {
         self
     }
 
-    /// Availability zone.
+    /// Sets the availability zone.
     pub fn zone(self, zone: impl Into<String>) -> Self {
         let zone = zone.into();
         self.with(|c| c.node.zone = zone)
     }
 
-    /// `host:port` that peers of the application dial.
+    /// Sets the `host:port` at which peers reach the application.
     pub fn address(self, address: impl Into<String>) -> Self {
         let address = address.into();
         self.with(|c| c.node.address = address)
     }
 
-    /// Directory for what survives a restart.
+    /// Sets the directory for state that survives a restart.
     pub fn data_dir(self, dir: impl Into<String>) -> Self {
         let dir = dir.into();
         self.with(|c| c.node.data_dir = dir)
     }
 
-    /// Address and port of the gossip protocol; port 0 lets the system choose.
+    /// Sets the address and port to listen on for gossip. Port 0 picks a free port.
     pub fn bind(self, address: IpAddr, port: u16) -> Self {
         self.with(|c| {
             c.memberlist.bind_addr = vec![address];
@@ -53,29 +53,29 @@ impl ConfigBuilder {
         })
     }
 
-    /// Nodes to join through.
+    /// Sets the seed nodes used to join the cluster.
     pub fn join_members<I: IntoIterator<Item: Into<String>>>(self, members: I) -> Self {
         let members = members.into_iter().map(Into::into).collect();
         self.with(|c| c.memberlist.join_members = members)
     }
 
-    /// Label that keeps this cluster apart from others.
+    /// Sets the label that keeps this cluster from merging with others.
     pub fn cluster_label(self, label: impl Into<String>) -> Self {
         let label = label.into();
         self.with(|c| c.memberlist.cluster_label = label)
     }
 
-    /// Timings of the membership protocol.
+    /// Sets the preset for gossip and failure detection.
     pub fn profile(self, profile: Profile) -> Self {
         self.with(|c| c.memberlist.profile = profile)
     }
 
-    /// Store of the rings.
+    /// Sets the store that holds the rings.
     pub fn store(self, store: StoreKind) -> Self {
         self.with(|c| c.kv.store = store)
     }
 
-    /// Two stores, for a migration: `primary` is read until the runtime configuration names the other.
+    /// Configures two stores for a migration. The node reads `primary` until the runtime configuration switches it.
     pub fn multi(self, primary: StoreKind, secondary: StoreKind) -> Self {
         self.with(|c| {
             c.kv.store = StoreKind::Multi;
@@ -83,44 +83,44 @@ impl ConfigBuilder {
         })
     }
 
-    /// `host:port` of Consul.
+    /// Sets Consul's `host:port`.
     pub fn consul_host(self, host: impl Into<String>) -> Self {
         let host = host.into();
         self.with(|c| c.kv.consul.host = host)
     }
 
-    /// Joins a ring of this name, with default settings.
+    /// Joins the ring with the given name, using default settings.
     pub fn ring(self, name: impl Into<String>) -> Self {
         self.ring_with(RingConfig::named(name))
     }
 
-    /// Adds a ring.
+    /// Adds a ring with custom settings.
     pub fn ring_with(self, ring: RingConfig) -> Self {
         self.with(|c| c.rings.push(ring))
     }
 
-    /// Adds a ring of partitions.
+    /// Adds a partition ring.
     pub fn partition_ring_with(self, ring: PartitionRingConfig) -> Self {
         self.with(|c| c.partition_rings.push(ring))
     }
 
-    /// Adds a file of the runtime configuration; later ones win.
+    /// Adds a runtime configuration file. Later files override earlier ones.
     pub fn runtime_config_file(self, path: impl Into<PathBuf>) -> Self {
         let path = path.into().display().to_string();
         self.with(|c| c.runtime_config.file.push(path))
     }
 
-    /// Address and port of pages and API; empty opens none.
+    /// Sets the address and port of the status pages and API. An empty string disables the server.
     pub fn http_listen(self, address: impl Into<String>) -> Self {
         let address = address.into();
         self.with(|c| c.http.listen = address)
     }
 
-    /// Checks and gives the configuration.
+    /// Validates and returns the configuration.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Invalid`] with every combination that cannot work.
+    /// Returns [`ConfigError::Invalid`] with every problem found.
     pub fn build(self) -> Result<Config, ConfigError> {
         self.config.validate()?;
         Ok(self.config)

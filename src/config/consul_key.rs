@@ -1,9 +1,9 @@
-//! Which keys Consul can hold, as far as that is known without asking it.
+//! Detects keys that Consul cannot store, without contacting it.
 //!
-//! Its HTTP server takes a key for a path: it "cleans" dots and empty parts, and so answers for another key, and it
-//! refuses what cannot be printed. A key with such parts can be in gossip and in etcd, and never in Consul.
+//! Consul's HTTP server treats a key as a URL path. It normalises dot segments and empty segments, and so responds for
+//! a different key. It also rejects unprintable characters. Such keys are valid in gossip and etcd.
 
-/// Why Consul can never hold this key; `None` when nothing is known against it.
+/// Returns the reason why Consul cannot store this key, or `None` if no reason is known.
 pub(crate) fn refusal(key: &str) -> Option<&'static str> {
     let mut parts = key.split('/').peekable();
     if key.is_empty() {
@@ -12,20 +12,20 @@ pub(crate) fn refusal(key: &str) -> Option<&'static str> {
     while let Some(part) = parts.next() {
         let last = parts.peek().is_none();
         if part == "." || part == ".." {
-            return Some("a part of it is nothing but dots");
+            return Some("it has a `.` or `..` path segment");
         }
         if part.is_empty() && !last {
-            return Some("it begins with a slash or has an empty part");
+            return Some("it begins with a slash or has an empty path segment");
         }
         if part.contains(unprintable) {
-            return Some("it has characters that cannot be printed");
+            return Some("it contains unprintable characters");
         }
     }
     None
 }
 
-/// What Consul holds for unprintable: everything but letters, marks, numbers, signs and the plain space. Not complete,
-/// as characters are added to Unicode every year; what is missing here is learnt from its answer.
+/// Approximates Consul's rule, which allows only letters, marks, numbers, punctuation, symbols and the plain space. The
+/// list is incomplete because Unicode grows every year. Other cases are detected from Consul's response.
 fn unprintable(c: char) -> bool {
     c.is_control()
         || (c.is_whitespace() && c != ' ')

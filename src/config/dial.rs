@@ -1,54 +1,54 @@
-//! Addresses that others would dial, judged: nobody can reach `0.0.0.0`, a group of receivers, or a link-local address
-//! without the zone that it needs.
+//! Checks the addresses that peers will dial. `0.0.0.0`, multicast addresses and IPv6 link-local addresses without a
+//! zone are unreachable.
 //!
-//! A node that announces such an address sees them all alive and is dead to each of them. A loopback address is
-//! another matter: it is right for several nodes on one machine, so it is warned of where others may be elsewhere.
+//! A node that advertises such an address sees its peers as alive, while they all see it as dead. A loopback address is
+//! valid for several nodes on one machine, so it only causes a warning, and only if peers may be on other machines.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::error::ConfigProblem;
 use super::{Config, StoreKind};
 
-/// Why nobody can dial this address, whatever stands behind it.
+/// Returns the reason why this address can never be dialled, if there is one.
 pub(crate) fn undialable(ip: IpAddr) -> Option<&'static str> {
     match ip.to_canonical() {
         // All of 0.0.0.0/8 is "this network".
-        IpAddr::V4(v4) if v4.octets()[0] == 0 => Some("is no address of a machine; name one that others reach it at"),
-        IpAddr::V6(v6) if v6.is_unspecified() => Some("is no address of a machine; name one that others reach it at"),
-        ip if ip.is_multicast() => Some("is a multicast address; name the address of one machine"),
-        IpAddr::V4(Ipv4Addr::BROADCAST) => Some("is the broadcast address; name the address of one machine"),
-        IpAddr::V6(v6) if v6.is_unicast_link_local() => Some(
-            "is a link-local address, which means another machine on each link and cannot be passed on; name a routable one",
-        ),
+        IpAddr::V4(v4) if v4.octets()[0] == 0 => Some("is not a host address; use an address that can be dialled"),
+        IpAddr::V6(v6) if v6.is_unspecified() => Some("is not a host address; use an address that can be dialled"),
+        ip if ip.is_multicast() => Some("is a multicast address; use the address of a single host"),
+        IpAddr::V4(Ipv4Addr::BROADCAST) => Some("is the broadcast address; use the address of a single host"),
+        IpAddr::V6(v6) if v6.is_unicast_link_local() => {
+            Some("is a link-local address, which is only valid on one link; use a routable address")
+        }
         _ => None,
     }
 }
 
-/// The host of a `host:port`, and what is wrong with it as a place to dial.
+/// Returns the reason why the host of a `host:port` cannot be dialled, if there is one.
 pub(super) fn undialable_host(host_port: &str) -> Option<String> {
     let (host, _) = host_port.rsplit_once(':')?;
     undialable_name(host)
 }
 
-/// What is wrong with a host as a place to dial: a name that is half an address, or an address that nobody reaches.
+/// Returns the reason why a host cannot be dialled: it is a malformed or an unreachable IP address.
 pub(super) fn undialable_name(host: &str) -> Option<String> {
     if let Some(ip) = literal(host) {
         return undialable(ip).map(|reason| format!("`{ip}` {reason}"));
     }
-    // `127.1`, `0` and `10.0.0.256` are no names: resolvers read some of them as addresses, each in its own way.
+    // `127.1`, `0` and `10.0.0.256` are not host names. Some resolvers read them as addresses, in inconsistent ways.
     let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
     let number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let hexadecimal = last.strip_prefix("0x").is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_hexdigit()));
     (number(last) || hexadecimal)
-        .then(|| format!("`{host}` is neither a name nor an IP address; write all four numbers"))
+        .then(|| format!("`{host}` is neither a host name nor an IP address; an IPv4 address needs all four numbers"))
 }
 
-/// A host that is an address, with or without brackets.
+/// Parses a host as an IP address, with or without brackets.
 pub(super) fn literal(host: &str) -> Option<IpAddr> {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host).parse().ok()
 }
 
-/// Whether a host is this machine for whoever dials it.
+/// Returns `true` if the host is a loopback address or name.
 fn is_loopback(host: &str) -> bool {
     let name = host.trim_end_matches('.').to_ascii_lowercase();
     literal(host).is_some_and(|ip| ip.to_canonical().is_loopback())
@@ -56,11 +56,11 @@ fn is_loopback(host: &str) -> bool {
         || name.ends_with(".localhost")
 }
 
-/// Addresses that nobody can dial, and those that cannot be listened on.
+/// Returns a problem for each address that cannot be dialled or bound.
 pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     let mut refuse = |key: String, reason: String| found.push(ConfigProblem { key, reason });
-    // An address without a host is found at the start.
+    // A missing host is filled in at startup.
     if let Some(reason) = undialable_host(&config.node.address).filter(|_| !config.node.address.starts_with(':')) {
         refuse("node.address".to_owned(), reason);
     }
@@ -70,7 +70,10 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
             refuse("memberlist.advertise_addr".to_owned(), format!("`{ip}` {reason}"));
         } else if ip.to_canonical() != ip {
             let canonical = ip.to_canonical();
-            refuse("memberlist.advertise_addr".to_owned(), format!("`{ip}` is IPv4 in disguise; write {canonical}"));
+            refuse(
+                "memberlist.advertise_addr".to_owned(),
+                format!("`{ip}` is an IPv4-mapped address; write {canonical}"),
+            );
         }
     } else if let Some(reason) = undialable_name(&m.advertise_addr).filter(|_| !m.advertise_addr.is_empty()) {
         refuse("memberlist.advertise_addr".to_owned(), reason);
@@ -82,7 +85,7 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     }
     if let Some(listen) = config.http.listen_address() {
         let scope = if let SocketAddr::V6(v6) = listen { v6.scope_id() } else { 0 };
-        // Unlike a socket of gossip, one of HTTP takes IPv4 in the form of IPv6.
+        // Unlike the gossip socket, the HTTP listener accepts IPv4-mapped IPv6 addresses.
         let reason = unbindable(listen.ip(), scope).filter(|_| listen.ip().to_canonical() == listen.ip());
         if let Some(reason) = reason {
             refuse("http.listen".to_owned(), format!("`{}` {reason}", listen.ip()));
@@ -111,20 +114,22 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     found
 }
 
-/// Why a socket cannot be bound to this address, which the system would call an invalid argument.
+/// Returns the reason why this address cannot be bound. The operating system would only report "invalid argument".
 fn unbindable(ip: IpAddr, scope: u32) -> Option<&'static str> {
     match ip {
-        ip if ip.is_multicast() => Some("is a multicast address; name an address of this machine"),
-        IpAddr::V4(Ipv4Addr::BROADCAST) => Some("is the broadcast address; name an address of this machine"),
+        ip if ip.is_multicast() => Some("is a multicast address; use an address of this machine"),
+        IpAddr::V4(Ipv4Addr::BROADCAST) => Some("is the broadcast address; use an address of this machine"),
         IpAddr::V6(v6) if v6.is_unicast_link_local() && scope == 0 => {
-            Some("is a link-local address, which needs a zone that cannot be given here; name another of this machine")
+            Some("is a link-local address and cannot be bound without a zone ID; use another address of this machine")
         }
-        IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some() => Some("is IPv4 in disguise; write it as 10.0.0.1"),
+        IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some() => {
+            Some("is an IPv4-mapped address; write it in the form 10.0.0.1")
+        }
         _ => None,
     }
 }
 
-/// What works, but perhaps not as it was meant.
+/// Returns a warning for each address that is valid but probably unintended.
 pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     let mut warn = |key: String, reason: String| found.push(ConfigProblem { key, reason });
@@ -139,14 +144,15 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
             warn(
                 "node.address".to_owned(),
                 format!(
-                    "`{host}` is this machine for whoever dials it: instances on others reach themselves; name an address that they reach"
+                    "`{host}` is a loopback address, so instances on other machines would connect to themselves; use \
+                     an address that they can reach"
                 ),
             );
         }
         if let Some(ip) = literal(host).filter(|ip| is_v4_link_local(*ip)) {
             warn(
                 "node.address".to_owned(),
-                format!("`{ip}` is a link-local address: only machines on the same link reach it"),
+                format!("`{ip}` is a link-local address: only machines on the same link can reach it"),
             );
         }
     }
@@ -157,21 +163,24 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     match advertised {
         Some(ip) if ip.is_loopback() && !alone => warn(
             "memberlist.advertise_addr".to_owned(),
-            format!("`{ip}` is this machine for whoever dials it: members on others find this one dead; name an address that they reach"),
+            format!(
+                "`{ip}` is a loopback address, so members on other machines will see this node as dead; use an address \
+                 that they can reach"
+            ),
         ),
         None if m.advertise_addr.is_empty() && bound_to_loopback && seeds_elsewhere => warn(
             "memberlist.bind_addr".to_owned(),
-            "is this machine alone, and that is what members elsewhere are told to dial: they find this one dead; bind an \
-             address that they reach, or set memberlist.advertise_addr"
+            "has only loopback addresses, so members on other machines will see this node as dead; bind an address \
+             that they can reach, or set memberlist.advertise_addr"
                 .to_owned(),
         ),
         Some(ip) if is_v4_link_local(ip) => warn(
             "memberlist.advertise_addr".to_owned(),
-            format!("`{ip}` is a link-local address: only machines on the same link reach it"),
+            format!("`{ip}` is a link-local address: only machines on the same link can reach it"),
         ),
         Some(ip) if m.bind_addresses().iter().all(|bound| bound.is_ipv4() != ip.is_ipv4()) => warn(
             "memberlist.advertise_addr".to_owned(),
-            format!("`{ip}` is of another family than all that memberlist.bind_addr listens on"),
+            format!("`{ip}` is in an address family that memberlist.bind_addr does not listen on"),
         ),
         _ => {}
     }
@@ -184,7 +193,8 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
             warn(
                 format!("memberlist.join_members[{index}]"),
                 format!(
-                    "`{seed}` has no port, so {DEFAULT_PORT} is dialled; write `{written}:{DEFAULT_PORT}`, or the port that is meant"
+                    "`{seed}` has no port, so {DEFAULT_PORT} is dialled; write `{written}:{DEFAULT_PORT}` or the \
+                     intended port"
                 ),
             );
         }
@@ -192,10 +202,10 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     found
 }
 
-/// memberlist's default port, which a seed without a port gets.
+/// memberlist's default port, used for seeds without a port.
 const DEFAULT_PORT: u16 = 7946;
 
-/// The host in an item of `join_members`; `None` when it is the name of a service.
+/// Returns the host of a `join_members` item, or `None` for an SRV name.
 fn seed_host(seed: &str) -> Option<&str> {
     if seed.starts_with("dnssrv+") || seed.starts_with("dnssrvnoa+") {
         return None;

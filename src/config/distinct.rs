@@ -1,8 +1,8 @@
-//! What must be one's own: keys, files and addresses that two parts of one configuration may not share.
+//! Checks that no store key, file or address is used by two settings.
 //!
-//! Each of these works for a moment when it is shared and goes wrong later: two rings under one key overwrite each
-//! other with every heartbeat, two tokens files in one place give two instances the same tokens, a port that is taken
-//! twice fails at start with a message about somebody else.
+//! Sharing them fails late or obscurely. Two rings under one key overwrite each other with every heartbeat. A shared
+//! tokens file gives two instances the same tokens. A port used twice fails at startup with an error that suggests
+//! another process holds it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Component, Path, PathBuf};
@@ -11,7 +11,7 @@ use super::error::ConfigProblem;
 use super::runtime::CACHE_FILE;
 use super::{Config, JSON_PREFIX, RingConfig, StoreKind};
 
-/// Everything that is shared and must not be.
+/// Returns a problem for each key, file or address that is used twice.
 pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     ring_keys(config, &mut found);
@@ -21,21 +21,21 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     found
 }
 
-/// The files that a configuration names and that are the file which it was read from.
+/// Returns a problem for each path setting that points to `own`, the configuration file itself.
 pub(super) fn with_own_file(config: &Config, own: &Path) -> Vec<ConfigProblem> {
     let own = plain(own);
     let same = |file: &&File| plain(&file.path) == own;
     let refuse = |file: &File| {
         problem(
             file.key.clone(),
-            format!("is the configuration file itself: `{}`; it needs one of its own", file.path.display()),
+            format!("is the configuration file itself: `{}`; use a separate file", file.path.display()),
         )
     };
     files(config).0.iter().filter(same).map(refuse).collect()
 }
 
-/// Two rings under one key. Somebody who only reads a ring that this node also joins, with other options, shares
-/// nothing that is written.
+/// Checks for two joined rings under one key. A read-only ring may share a key with a joined ring, for example to use
+/// other lookup options, because it writes nothing.
 fn ring_keys(config: &Config, found: &mut Vec<ConfigProblem>) {
     let full = |ring: &RingConfig| config.kv.full_key(&ring.key);
     for (index, ring) in config.rings.iter().enumerate() {
@@ -44,8 +44,8 @@ fn ring_keys(config: &Config, found: &mut Vec<ConfigProblem>) {
             found.push(problem(
                 format!("rings[{index}].key"),
                 format!(
-                    "gives `{key}`, which is below `{JSON_PREFIX}`: values of people and scripts live there; choose \
-                     another kv.prefix"
+                    "results in the key `{key}`, but `{JSON_PREFIX}` is reserved for JSON values; choose another \
+                     kv.prefix"
                 ),
             ));
         }
@@ -53,7 +53,10 @@ fn ring_keys(config: &Config, found: &mut Vec<ConfigProblem>) {
         if let Some(other) = same_key.clone().find(|other| other.merge_strategy != ring.merge_strategy) {
             found.push(problem(
                 format!("rings[{index}].merge_strategy"),
-                format!("differs from that of ring `{}`, which has the same key `{key}`; use one for both", other.name),
+                format!(
+                    "differs from that of ring `{}`, which has the same key `{key}`; use the same strategy for both",
+                    other.name
+                ),
             ));
         }
         let earlier = same_key.find(|other| other.join && ring.join);
@@ -61,8 +64,8 @@ fn ring_keys(config: &Config, found: &mut Vec<ConfigProblem>) {
             found.push(problem(
                 format!("rings[{index}].key"),
                 format!(
-                    "gives ring `{}` the key `{key}`, which ring `{}` has: two rings that are joined would overwrite each \
-                     other; set it to a name of its own, as `key: {}`",
+                    "ring `{}` has the same key `{key}` as ring `{}`, so the two joined rings would overwrite each \
+                     other; give it its own key, such as `key: {}`",
                     ring.name,
                     earlier.name,
                     if ring.name.is_empty() || ring.name == earlier.key { "other-ring" } else { &ring.name },
@@ -72,12 +75,12 @@ fn ring_keys(config: &Config, found: &mut Vec<ConfigProblem>) {
     }
 }
 
-/// How a file is used, which decides with whom it may be shared.
+/// How a file is used, which determines whether settings may share it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {
-    /// Written by this node, or read as something that is nothing else: never shared.
+    /// Written by this node, or has a single purpose. Never shared.
     Alone,
-    /// Certificates, keys and authorities: one PEM file may hold several, and two stores may share it.
+    /// Certificates, keys and CAs. One PEM file may hold several of them, and two stores may share it.
     Pem,
 }
 
@@ -89,7 +92,7 @@ struct File {
 
 struct Files(Vec<File>);
 
-/// All files that a configuration names.
+/// Collects all files named in the configuration.
 fn files(config: &Config) -> Files {
     let mut files = Files(Vec::new());
     for (index, file) in config.runtime_config.file.iter().enumerate() {
@@ -103,7 +106,7 @@ fn files(config: &Config) -> Files {
             let path = Path::new(&config.node.data_dir).join(name);
             files.0.push(File { key: "node.data_dir".to_owned(), path, use_of_it: Use::Alone });
         }
-        // A file where the directory should be.
+        // Catches a file setting that names the data directory itself.
         files.add("node.data_dir", &config.node.data_dir, Use::Alone);
     }
     let (m, consul, etcd) = (&config.memberlist, &config.kv.consul, &config.kv.etcd);
@@ -123,7 +126,7 @@ fn files(config: &Config) -> Files {
     ] {
         files.add(key, path, Use::Pem);
     }
-    // Last, so that the message is about the ring.
+    // Added last, so that a conflict is reported under the ring's key.
     for (index, ring) in config.rings.iter().enumerate().filter(|(_, ring)| ring.join) {
         files.add(format!("rings[{index}].tokens_file_path"), &ring.tokens_file_path, Use::Alone);
     }
@@ -149,7 +152,7 @@ impl Files {
             if let Some((other, _)) = shared {
                 found.push(problem(
                     file.key.clone(),
-                    format!("is the same file as {}: `{}`; each needs one of its own", other.key, file.path.display()),
+                    format!("is the same file as {}: `{}`; use separate files", other.key, file.path.display()),
                 ));
             }
         }
@@ -157,8 +160,7 @@ impl Files {
     }
 }
 
-/// A path without `.`, `..` and doubled slashes, from the root, so that two ways of writing it are seen to be one.
-/// Links are not followed.
+/// Returns the absolute path without `.`, `..` or repeated slashes, for comparison. Does not follow symbolic links.
 fn plain(path: &Path) -> PathBuf {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let mut plain = PathBuf::new();
@@ -174,7 +176,7 @@ fn plain(path: &Path) -> PathBuf {
     plain
 }
 
-/// One TCP port for two listeners, or for a listener and what this node dials.
+/// Checks that the HTTP listener's address is neither the gossip address nor Consul's.
 fn listeners(config: &Config, found: &mut Vec<ConfigProblem>) {
     let Some(listen) = config.http.listen_address().filter(|listen| listen.port() != 0) else { return };
     let (memberlist, consul) = (&config.memberlist, &config.kv.consul);
@@ -184,10 +186,10 @@ fn listeners(config: &Config, found: &mut Vec<ConfigProblem>) {
     {
         found.push(problem(
             "http.listen",
-            format!("takes port {}, which is memberlist.bind_port; give one of them another", listen.port()),
+            format!("uses port {}, which is also memberlist.bind_port; change one of them", listen.port()),
         ));
     }
-    // Elsewhere on another machine, the same port is none of ours.
+    // The same port on another machine is not a conflict.
     let host =
         consul.host.trim_start_matches("http://").trim_start_matches("https://").replace("localhost:", "127.0.0.1:");
     if config.kv.stores().contains(&StoreKind::Consul)
@@ -197,12 +199,12 @@ fn listeners(config: &Config, found: &mut Vec<ConfigProblem>) {
     {
         found.push(problem(
             "kv.consul.host",
-            format!("`{host}` is http.listen: this node would ask itself; name Consul's own address"),
+            format!("`{host}` is this node's own http.listen address; set it to Consul's address"),
         ));
     }
 }
 
-/// Whether a listener takes what comes for this address. A listener on `[::]` takes IPv4 as well.
+/// Returns `true` if the listener accepts connections to this address. A listener on `[::]` also accepts IPv4.
 fn listens_on(listener: SocketAddr, ip: IpAddr) -> bool {
     let own = listener.ip();
     own == ip
@@ -210,7 +212,7 @@ fn listens_on(listener: SocketAddr, ip: IpAddr) -> bool {
         || (ip.is_unspecified() && ip.is_ipv4() == own.is_ipv4())
 }
 
-/// An address that is bound twice: by its name, or by all addresses of its family.
+/// Checks for an address that is bound twice, either explicitly or through the wildcard address of its family.
 fn bind_addresses(config: &Config, found: &mut Vec<ConfigProblem>) {
     let bind = &config.memberlist.bind_addr;
     for (index, ip) in bind.iter().enumerate() {
@@ -222,9 +224,9 @@ fn bind_addresses(config: &Config, found: &mut Vec<ConfigProblem>) {
             found.push(problem(
                 key,
                 if other == ip {
-                    format!("`{ip}` stands there twice; name it once")
+                    format!("`{ip}` is listed twice; remove one")
                 } else {
-                    format!("`{ip}` and `{other}` cannot both be bound, since one contains the other; leave one out")
+                    format!("`{ip}` and `{other}` cannot both be bound, because one includes the other; remove one")
                 },
             ));
         }

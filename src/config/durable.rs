@@ -1,26 +1,25 @@
-//! Files that one life of a node leaves to the next: replaced in one step, and put aside when what they should say
-//! cannot be written.
+//! State files that survive a restart. They are replaced atomically, and set aside if they cannot be updated.
 //!
-//! A file that could not be replaced says what was true once, and the next start would believe it. A full disk takes no
-//! new file, but it lets an old one be renamed or removed; so a copy that went out of date is not there under its name.
+//! If an update fails, the old file is stale and the next start would trust it. A full disk rejects new files but still
+//! allows a rename or removal, so a stale file can be moved out of the way.
 
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Writes a file beside, syncs it and renames it: readers see the old file or the new one, also after a crash.
+/// Writes a temporary file, syncs it and renames it. Readers see either the old or the new file, even after a crash.
 ///
 /// # Errors
-/// The operating system's error; the old file is then still there.
+/// Returns the I/O error. If the write or the rename failed, the old file is still in place.
 pub(crate) fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = beside(file, ".tmp");
     let written = write(&temporary, bytes).and_then(|()| fs::rename(&temporary, file));
     if let Err(error) = written {
-        // What is left of the attempt has no use; the error to report is the first one.
+        // Clean up, but report the original error.
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }
-    // Not a reason to write again: the old content is gone whatever happens to the name.
+    // Failing to remove an outdated copy is harmless, because the new file takes precedence.
     let _ = fs::remove_file(aside(file));
     sync_directory(file)
 }
@@ -28,7 +27,7 @@ pub(crate) fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
 fn write(temporary: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut out = fs::File::create(temporary)?;
     out.write_all(bytes)?;
-    // Content first, then the name, then the directory: in any other order a crash could leave an empty file.
+    // Sync the content, then rename, then sync the directory. In any other order a crash could leave an empty file.
     out.sync_all()
 }
 
@@ -42,10 +41,10 @@ fn sync_directory(file: &Path) -> io::Result<()> {
     }
 }
 
-/// Takes a file that is out of date from its name, so that the next start does not believe it.
+/// Moves a stale file out of the way, so that the next start does not use it.
 ///
 /// # Errors
-/// The operating system's error when it can be neither renamed, nor removed, nor emptied.
+/// Returns the I/O error if the file cannot be renamed, removed or truncated.
 pub(crate) fn set_aside(file: &Path) -> io::Result<()> {
     match fs::rename(file, aside(file)) {
         Ok(()) => Ok(()),
@@ -56,12 +55,12 @@ pub(crate) fn set_aside(file: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether a file is missing because it was put aside.
+/// Returns `true` if the file is missing because it was set aside.
 pub(crate) fn was_set_aside(file: &Path) -> bool {
     !file.exists() && aside(file).exists()
 }
 
-/// Where a file is put aside.
+/// Returns the path that a stale file is renamed to.
 pub(crate) fn aside(file: &Path) -> PathBuf {
     beside(file, ".outdated")
 }
@@ -108,7 +107,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("state.yaml");
         replace(&file, b"one").unwrap();
-        // What is written there ends on a device that is always full.
+        // Redirect the temporary file to a device that is always full.
         std::os::unix::fs::symlink("/dev/full", beside(&file, ".tmp")).unwrap();
         let error = replace(&file, b"two").unwrap_err();
         assert_eq!((error.kind(), fs::read(&file).unwrap()), (io::ErrorKind::StorageFull, b"one".to_vec()));

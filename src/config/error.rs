@@ -1,23 +1,23 @@
-//! Why a configuration was refused.
+//! Configuration errors.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use serde::Serialize;
 
-/// Where a value came from.
+/// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
-    /// Nobody set it.
+    /// The default value, or a preset.
     Default,
-    /// This file.
+    /// The file at this path.
     File(PathBuf),
-    /// This environment variable.
+    /// The environment variable with this name.
     Environment(String),
     /// A `--set` on the command line, or [`Loader::set`](super::Loader::set).
     Set,
-    /// A part of a host's own configuration; see [`nested`](super::nested).
+    /// A section of the host application's configuration. See [`nested`](super::nested).
     Host,
 }
 
@@ -33,13 +33,14 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One thing that cannot work, found by [`Config::validate`](super::Config::validate).
+/// An invalid or suspicious setting, as reported by [`Config::validate`](super::Config::validate) or
+/// [`Config::warnings`](super::Config::warnings).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ConfigProblem {
     /// The dotted key, such as `kv.multi.secondary` or `rings[0].name`.
     pub key: String,
-    /// What is wrong, and what to do.
+    /// A description of the problem and its fix.
     pub reason: String,
 }
 
@@ -49,20 +50,20 @@ impl fmt::Display for ConfigProblem {
     }
 }
 
-/// Why a configuration could not be loaded. Nothing was changed by the attempt.
+/// An error from loading or validating a configuration. A failed load has no side effects.
 ///
-/// No message holds the value of a secret.
+/// Messages never contain the value of a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// There is no file at this path.
+    /// The file does not exist.
     #[error("{}: there is no such file; check the path given with --config", file.display())]
     NotFound {
         /// The path as it was given.
         file: PathBuf,
     },
-    /// The file exists but this user may not read it.
-    #[error("{}: permission denied; let the user that runs this process read it", file.display())]
+    /// The process lacks permission to read the file.
+    #[error("{}: permission denied; make the file readable by the user that runs this process", file.display())]
     Permission {
         /// The path as it was given.
         file: PathBuf,
@@ -72,10 +73,10 @@ pub enum ConfigError {
     Unreadable {
         /// The path as it was given.
         file: PathBuf,
-        /// What the operating system said.
+        /// The cause, usually the operating system's error message.
         reason: String,
     },
-    /// The file is larger than a configuration can be.
+    /// The file exceeds the size limit.
     #[error("{}: larger than {limit} bytes, which is the limit for a configuration file", file.display())]
     TooLarge {
         /// The path as it was given.
@@ -83,60 +84,60 @@ pub enum ConfigError {
         /// The limit in bytes.
         limit: u64,
     },
-    /// The name does not end in a known extension.
-    #[error("{}: the name must end in .yaml, .yml, .toml or .json, so that its format is known", file.display())]
+    /// The file name has no supported extension.
+    #[error("{}: unknown format; the file name must end in .yaml, .yml, .toml or .json", file.display())]
     Format {
         /// The path as it was given.
         file: PathBuf,
     },
-    /// The text is not what its extension promises, or holds more than one document.
+    /// The file is not valid in the format given by its extension, or contains more than one document.
     #[error("{}: {reason}", file.display())]
     Syntax {
         /// The path as it was given.
         file: PathBuf,
-        /// What the parser said, with the line where it knows it.
+        /// The parser's message, with the line number if known.
         reason: String,
     },
-    /// A key that does not exist. Ignoring it would hide a typing mistake.
+    /// A key does not exist. Unknown keys are rejected so that typos are noticed.
     #[error("{origin}: unknown key `{key}`{}", hint(suggestion))]
     UnknownKey {
-        /// Where the key stands.
+        /// The source that contains the key.
         origin: Origin,
         /// The dotted key.
         key: String,
-        /// The existing key that looks most like it.
+        /// The most similar valid key, if any.
         suggestion: Option<String>,
     },
-    /// A key of Mimir, Loki and Tempo that is called otherwise here, or not needed.
+    /// A Mimir, Loki or Tempo key that has a different name in Annulus, or is not needed.
     #[error("{origin}: `{key}` is a key of Mimir, Loki and Tempo: {instead}")]
     OtherName {
-        /// Where the key stands.
+        /// The source that contains the key.
         origin: Origin,
         /// The dotted key.
         key: String,
-        /// What to write instead, or why nothing is needed.
+        /// A hint on what to write instead, or why the key is not needed.
         instead: String,
     },
-    /// A value of the wrong kind.
+    /// A value has the wrong type or is out of range.
     #[error("{origin}: `{key}` must be {expected}, but is {got}")]
     WrongType {
         /// The dotted key.
         key: String,
-        /// What is accepted.
+        /// A description of the accepted values.
         expected: String,
-        /// What stands there; secrets are described, not shown.
+        /// A description of the actual value. Secrets are not shown.
         got: String,
-        /// Where the value stands.
+        /// The source that contains the value.
         origin: Origin,
     },
-    /// A `--set` that has no `=`, or no key.
+    /// A `--set` argument lacks the `=` or the key.
     #[error("--set `{argument}`: write it as section.key=value")]
     BadSet {
         /// The part of the argument before any `=`.
         argument: String,
     },
-    /// Values that are well formed but cannot work, all of them.
-    #[error("the configuration cannot work:{}", bullets(.0))]
+    /// The values are well formed but fail validation. Contains every problem found.
+    #[error("the configuration is invalid:{}", bullets(.0))]
     Invalid(Vec<ConfigProblem>),
 }
 

@@ -1,22 +1,21 @@
-//! `${NAME}` in a file, replaced by environment variables on request, as Grafana's programs do with
-//! `-config.expand-env`.
+//! Optional expansion of `${NAME}` from environment variables, like `-config.expand-env` in Mimir, Loki and Tempo.
 //!
-//! They know two ways to write what counts where a variable is not set: `${NAME:-text}` (Loki and Tempo, as in a shell)
-//! and `${NAME:text}` (Mimir). Both are taken. Where they put nothing for a variable that is not set, we refuse: a node
-//! without a name starts as well as one with it. The text is replaced before it is parsed, as by them, so a variable
-//! can hold a number or a list; it cannot hold another line.
+//! Both forms of default value are accepted: `${NAME:-text}` (Loki, Tempo and shells) and `${NAME:text}` (Mimir). Those
+//! programs expand an unset variable to an empty string. Annulus rejects it, because the mistake would otherwise go
+//! unnoticed. As in those programs, expansion happens before parsing, so a variable can hold a number or a list. It
+//! cannot contain a line break.
 
 use std::collections::BTreeMap;
 use std::{fmt, fs};
 
-/// How many variables are tried out where a file cannot be parsed.
+/// Maximum number of variables tested when looking for the one that makes a file unparsable.
 const MOST_TRIED: usize = 100;
 
-/// The variables by which a file is expanded.
+/// The variables used to expand a file.
 #[derive(Clone, Default)]
 pub(super) struct Variables(BTreeMap<String, String>);
 
-/// Their values may be secrets of anybody.
+/// Omits the values, which may be secrets.
 impl fmt::Debug for Variables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} variables", self.0.len())
@@ -24,7 +23,7 @@ impl fmt::Debug for Variables {
 }
 
 impl Variables {
-    /// Those of this process. `HOSTNAME` is there also where no shell has exported it.
+    /// Returns this process's environment. Includes `HOSTNAME` even if the shell did not export it.
     pub(super) fn of_process() -> Self {
         let mut variables = Self::default();
         if let Some(name) = fs::read_to_string("/proc/sys/kernel/hostname").ok().filter(|name| !name.trim().is_empty())
@@ -45,10 +44,10 @@ impl Variables {
         self.0.extend(more);
     }
 
-    /// The text with all variables replaced.
+    /// Returns the text with all variables expanded.
     ///
     /// # Errors
-    /// In words, with the line.
+    /// Returns a message with the line number.
     pub(super) fn expand(&self, text: &str) -> Result<String, String> {
         let mut out = String::with_capacity(text.len());
         for (number, line) in text.split_inclusive('\n').enumerate() {
@@ -59,8 +58,8 @@ impl Variables {
         Ok(out)
     }
 
-    /// Of a text that can be parsed, but not with these values: which of them is at fault, with its line and without
-    /// the value. `None` when it is the text, or several values together.
+    /// Finds the variable whose value makes the text unparsable, and returns a message with its name and line but not
+    /// its value. Returns `None` if the cause is the text itself or a combination of values.
     pub(super) fn at_fault(&self, text: &str, parses: impl Fn(&str) -> bool) -> Option<String> {
         let harmless = Self(self.0.keys().map(|name| (name.clone(), "x".to_owned())).collect());
         let can_be_parsed = |variables: &Self| variables.expand(text).is_ok_and(|text| parses(&text));
@@ -78,15 +77,15 @@ impl Variables {
             !can_be_parsed(&alone)
         })?;
         Some(format!(
-            "line {line}: the file cannot be parsed with the value of the variable {name}, which is put in as it is; write \
-             ${{{name}}} in quotes, of the kind that the value does not have"
+            "line {line}: the file cannot be parsed with the value of the variable {name}, which is inserted \
+             unescaped; put ${{{name}}} in quotes of a kind that the value does not contain"
         ))
     }
 
     fn expand_line(&self, mut rest: &str, out: &mut String) -> Result<(), String> {
         while let Some(start) = rest.find("${") {
             let (before, found) = rest.split_at(start);
-            // `$${` is how a text says that it means `${`.
+            // `$${` is the escape for a literal `${`.
             if let Some(before) = before.strip_suffix('$') {
                 out.push_str(before);
                 out.push_str("${");
@@ -94,7 +93,7 @@ impl Variables {
                 continue;
             }
             out.push_str(before);
-            let end = found.find('}').ok_or("there is a `${` without its `}`")?;
+            let end = found.find('}').ok_or("found a `${` without its `}`")?;
             let inner = found.get(2..end).unwrap_or_default();
             out.push_str(&self.value(inner)?);
             rest = found.get(end + 1..).unwrap_or_default();
@@ -103,7 +102,7 @@ impl Variables {
         Ok(())
     }
 
-    /// What stands for `NAME`, `NAME:-text` or `NAME:text`.
+    /// Evaluates `NAME`, `NAME:-text` or `NAME:text`.
     fn value(&self, inner: &str) -> Result<String, String> {
         let length = inner.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(inner.len());
         let (name, rest) = inner.split_at(length);
@@ -115,23 +114,23 @@ impl Variables {
         }
         let value = self.0.get(name).map(String::as_str);
         let value = match (value, otherwise) {
-            // As a shell does, and as they do: an empty variable counts as none.
+            // As in a shell and in Grafana's programs, the default also replaces an empty value.
             (None | Some(""), Some(otherwise)) => otherwise,
             (Some(value), _) => value,
             (None, None) => {
                 return Err(format!(
-                    "the variable {name} is not set; set it, or write ${{{name}:-text}} with what counts then"
+                    "the variable {name} is not set; set it, or give a default with ${{{name}:-text}}"
                 ));
             }
         };
         if value.contains(['\n', '\r', '\0']) {
-            return Err(format!("the variable {name} has more than one line, which would become lines of this file"));
+            return Err(format!("the variable {name} has more than one line; only single-line values can be expanded"));
         }
         Ok(value.to_owned())
     }
 }
 
-/// Where the comment of a line begins: at a `#` that stands first or behind a blank, and in no quotes.
+/// Returns the offset of the line's comment: an unquoted `#` at the start of the line or after whitespace.
 fn comment_at(line: &str) -> usize {
     let (mut quote, mut before) = (None, ' ');
     for (at, c) in line.char_indices() {
@@ -139,7 +138,7 @@ fn comment_at(line: &str) -> usize {
             Some(open) if c == open && before != '\\' => quote = None,
             Some(_) => {}
             None if c == '#' && before.is_whitespace() => return at,
-            // Elsewhere it is an apostrophe.
+            // A quote in any other position is an apostrophe.
             None if matches!(c, '"' | '\'') && (before.is_whitespace() || "[{,:=(".contains(before)) => quote = Some(c),
             None => {}
         }

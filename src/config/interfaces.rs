@@ -1,17 +1,17 @@
-//! The addresses of this machine's interfaces, for settings that name an interface in place of an address.
+//! Looks up the addresses of local network interfaces, for settings that accept an interface name.
 //!
-//! Asking the system for them takes a library (feature `interfaces`): the call is not in Rust's own.
+//! The standard library cannot list interfaces, so this needs a dependency (feature `interfaces`).
 
 use std::net::IpAddr;
 
-/// An interface, and one address of it.
+/// A network interface and one of its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Interface {
     pub(crate) name: String,
     pub(crate) address: IpAddr,
 }
 
-/// All addresses of all interfaces; `None` where the system was not asked.
+/// Returns all addresses of all interfaces, or `None` if the feature is disabled or the system call fails.
 pub(crate) fn all() -> Option<Vec<Interface>> {
     #[cfg(feature = "interfaces")]
     {
@@ -22,15 +22,15 @@ pub(crate) fn all() -> Option<Vec<Interface>> {
     None
 }
 
-/// The address of the first of these interfaces that has one: IPv4, unless IPv6 is wanted or all that there is.
+/// Returns an address of the first named interface that has one. Prefers IPv6 if `v6` is set, and IPv4 otherwise.
 ///
 /// # Errors
-/// In words, when none has one.
+/// Returns a message if the interfaces cannot be listed or none of them has a usable address.
 pub(crate) fn address(names: &[String], v6: bool) -> Result<IpAddr, String> {
     let all = all().ok_or(if cfg!(feature = "interfaces") {
-        "names interfaces, and the system does not tell them: whoever starts this program must allow sockets AF_NETLINK"
+        "names interfaces, but the system's interfaces cannot be listed; allow this process to open AF_NETLINK sockets"
     } else {
-        "names interfaces, and this program was built without the feature interfaces"
+        "names interfaces, but this program was built without the feature interfaces"
     })?;
     first(names, v6, &all)
 }
@@ -43,11 +43,11 @@ fn first(names: &[String], v6: bool, all: &[Interface]) -> Result<IpAddr, String
     names.iter().find_map(of).ok_or_else(|| {
         let mut known: Vec<&str> = all.iter().map(|one| one.name.as_str()).collect();
         known.dedup();
-        format!("has no interface with an address: this machine has {}", known.join(", "))
+        format!("names no interface with an address; this machine has {}", known.join(", "))
     })
 }
 
-/// Whether an address means this machine to whoever hears of it. One of the loopback interface does for its neighbours.
+/// Returns `true` if the address can be advertised. Loopback counts, because it works for nodes on the same machine.
 fn is_usable(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => !ip.is_link_local() && !ip.is_unspecified(),

@@ -1,6 +1,6 @@
 //! The `kv` section.
 //!
-//! Key names follow Mimir and Loki where they have the setting, so that an operator can carry theirs over.
+//! Keys are named as in Mimir and Loki where those have the same setting, so that operators can copy their values.
 
 use std::time::Duration;
 
@@ -10,28 +10,28 @@ use super::schema::section;
 use super::units::{self, ByteSize, Secret};
 
 section! {
-    /// The store of the rings.
+    /// The `kv` section: the key-value store that holds the rings.
     pub struct KvConfig {
-        /// Store of the rings. multi is two of them, for a migration; etcd needs a program built with the feature etcd.
+        /// Store that holds the rings. multi uses two stores, for a migration. etcd needs the etcd feature.
         pub store: StoreKind = StoreKind::Memberlist,
-        /// Put in front of every ring key.
+        /// Prefix added to every ring key.
         pub prefix: String = "collectors/".to_owned(),
-        /// The Consul server.
+        /// Consul client settings.
         pub consul: ConsulConfig,
-        /// The etcd servers.
+        /// etcd client settings.
         pub etcd: EtcdConfig,
-        /// The two stores of a migration.
+        /// The two stores used when store is multi.
         pub multi: TwoStores,
     }
 }
 
 impl KvConfig {
-    /// A ring's key as the store has it.
+    /// Returns a ring's key with the store prefix added.
     pub(crate) fn full_key(&self, key: &str) -> String {
         format!("{}{key}", self.prefix)
     }
 
-    /// The stores that this configuration opens: one, or primary and secondary.
+    /// Returns the configured stores: either one store, or the primary followed by the secondary.
     #[must_use]
     pub fn stores(&self) -> Vec<StoreKind> {
         match self.store {
@@ -40,7 +40,7 @@ impl KvConfig {
         }
     }
 
-    /// True when one of the stores is gossip, so that the memberlist section is in use.
+    /// Returns `true` if one of the stores is gossip, in which case the `memberlist` section applies.
     #[must_use]
     pub fn uses_gossip(&self) -> bool {
         self.stores().contains(&StoreKind::Memberlist)
@@ -48,50 +48,53 @@ impl KvConfig {
 }
 
 section! {
-    /// A Consul server.
+    /// The `kv.consul` section: Consul client settings.
     pub struct ConsulConfig {
-        /// host:port of Consul's HTTP interface. https:// before them asks for TLS. unix:///PATH is a socket of this
-        /// machine.
+        /// Address of Consul's HTTP API, as host:port. Prefix it with https:// to use TLS, or write unix:///PATH for a
+        /// Unix socket.
         pub host: String = "localhost:8500".to_owned(),
-        /// Token sent to Consul.
+        /// ACL token sent to Consul.
         pub acl_token: Secret,
-        /// File with the token sent to Consul, in place of acl_token. Read again when it changes.
+        /// File that contains the ACL token, as an alternative to acl_token. Reloaded when it changes.
         pub acl_token_file: String,
-        /// Data centre of Consul whose store is used. Empty: that of the server asked.
+        /// Consul datacenter to use. Empty uses the datacenter of the agent at host.
         pub datacenter: String,
-        /// Namespace of the keys (Consul Enterprise). Empty: that of the token.
+        /// Namespace of the keys (Consul Enterprise). Empty uses the token's namespace.
         pub namespace: String,
-        /// Admin partition of the keys (Consul Enterprise). Empty: that of the server asked.
+        /// Admin partition of the keys (Consul Enterprise). Empty uses the partition of the agent at host.
         pub partition: String,
-        /// Ask Consul for consistent instead of possibly stale reads.
+        /// Use consistent reads. They are never stale, but are slower and put all read load on the Consul leader.
         pub consistent_reads: bool,
-        /// Watch requests a second. 0 sets no limit.
+        /// Maximum watch requests per second. Higher values deliver changes sooner but add load on Consul. 0 means no
+        /// limit.
         pub watch_rate_limit: f64 = 1.0,
-        /// Watch requests that may exceed the rate for a moment.
+        /// Watch requests allowed in a burst above watch_rate_limit. Higher values deliver bursts of changes sooner but
+        /// cause load spikes on Consul.
         pub watch_burst_size: u32 = 1,
-        /// Use TLS to Consul, as https:// in host does. Needs a program built with the feature consul-tls.
+        /// Connect to Consul over TLS. Equivalent to https:// in host. Needs the consul-tls feature.
         pub tls_enabled: bool,
-        /// Our certificate, where Consul wants one, PEM.
+        /// PEM file with the client certificate, if Consul requires one.
         pub tls_cert_path: String,
-        /// Private key of that certificate, PEM.
+        /// PEM file with the client certificate's private key.
         pub tls_key_path: String,
-        /// Authorities that sign Consul's certificates, PEM. Empty: those of the system.
+        /// PEM file with the CA certificates used to verify Consul. Empty uses the system's.
         pub tls_ca_path: String,
-        /// Name expected in Consul's certificates, such as server.dc1.consul. Empty: the host.
+        /// Name expected in Consul's certificate, such as server.dc1.consul. Empty uses the name in host.
         pub tls_server_name: String,
-        /// Accept any certificate of Consul: whoever can redirect the connection reads the token and writes the ring.
+        /// Do not verify Consul's certificate. Anyone who can intercept the connection can then read the ACL token and
+        /// modify the ring.
         pub tls_insecure_skip_verify: bool,
     }
 }
 
 impl ConsulConfig {
-    /// Whether connections to Consul use TLS.
+    /// Returns `true` if connections to Consul use TLS.
     #[must_use]
     pub fn uses_tls(&self) -> bool {
         self.tls_enabled || self.host.starts_with("https://")
     }
 
-    /// How long a watch waits between two questions, by the rate limit.
+    /// Returns the interval between watch requests that `watch_rate_limit` implies, or zero if there is no limit.
     #[must_use]
     pub fn pause(&self) -> Duration {
         if self.watch_rate_limit > 0.0 {
@@ -103,51 +106,54 @@ impl ConsulConfig {
 }
 
 section! {
-    /// An etcd cluster.
+    /// The `kv.etcd` section: etcd client settings.
     pub struct EtcdConfig {
-        /// host:port of the etcd servers. One is asked until it fails, then the next.
+        /// Addresses of the etcd servers, as host:port. The client uses one until it fails, then moves to the next.
         #[serde(deserialize_with = "units::list")]
         pub endpoints: Vec<String>,
-        /// User at etcd.
+        /// User name for etcd authentication.
         pub username: String,
-        /// Password at etcd.
+        /// Password for etcd authentication.
         pub password: Secret,
-        /// File with the password at etcd, in place of password. Read again when it changes.
+        /// File that contains the password, as an alternative to password. Reloaded when it changes.
         pub password_file: String,
-        /// Use TLS to etcd. Needs a program built with the feature etcd-tls.
+        /// Connect to etcd over TLS. Needs the etcd-tls feature.
         pub tls_enabled: bool,
-        /// Our certificate, where etcd wants one, PEM.
+        /// PEM file with the client certificate, if etcd requires one.
         pub tls_cert_path: String,
-        /// Private key of that certificate, PEM.
+        /// PEM file with the client certificate's private key.
         pub tls_key_path: String,
-        /// Authorities that sign etcd's certificates, PEM. Empty: those of the system.
+        /// PEM file with the CA certificates used to verify etcd. Empty uses the system's.
         pub tls_ca_path: String,
-        /// Name expected in etcd's certificates. Empty: the host of the endpoint.
+        /// Name expected in etcd's certificates. Empty uses each endpoint's host name.
         pub tls_server_name: String,
-        /// Longest wait for a connection to etcd.
+        /// Timeout for connecting to an etcd server. Lower values fail over sooner but may give up on a slow server.
         #[serde(with = "units::duration")]
         pub dial_timeout: Duration = Duration::from_secs(10),
-        /// Attempts of one compare-and-swap at etcd; 0 counts as 1.
+        /// Maximum attempts per compare-and-swap. Higher values tolerate more write conflicts but delay the error. 0
+        /// counts as 1.
         pub max_retries: u32 = 10,
-        /// Largest request that the servers take, their --max-request-bytes. A value must be a little smaller.
+        /// Largest request that the servers accept. Set it to their --max-request-bytes. Values must be slightly
+        /// smaller than this.
         pub max_request_bytes: ByteSize = ByteSize(3 * 512 * 1024),
     }
 }
 
 section! {
-    /// The two stores of a migration.
+    /// The `kv.multi` section: the two stores of a migration.
     pub struct TwoStores {
-        /// Store that is read, until the runtime config names another.
+        /// Store that the node reads, unless the runtime config selects the other one.
         pub primary: StoreKind = StoreKind::Consul,
-        /// The other store.
+        /// The other store, which receives mirrored writes.
         pub secondary: StoreKind = StoreKind::Memberlist,
-        /// Write to both stores, until the runtime config says otherwise.
+        /// Write to both stores. The runtime config overrides this.
         pub mirror_enabled: bool,
-        /// Longest wait for one mirrored write. 0s sets no limit.
+        /// Timeout of one mirrored write. Lower values fail more writes to a slow secondary. Higher values wait longer
+        /// on one that hangs. 0s means no timeout.
         #[serde(with = "units::duration")]
         pub mirror_timeout: Duration = Duration::from_secs(2),
-        /// Keep removed instances in Consul or etcd as LEFT entries for left_ingesters_timeout: no node that is behind
-        /// brings them back. false: for programs of Grafana that read there.
+        /// Keep removed instances in Consul or etcd as LEFT entries for left_ingesters_timeout, so that a lagging node
+        /// cannot restore them. Disable it if Mimir, Loki or Tempo read that store.
         pub keep_tombstones: bool = true,
     }
 }

@@ -1,7 +1,7 @@
-//! One source of values, checked key by key against the table of all keys.
+//! One source of configuration values, checked against the table of keys.
 //!
-//! A layer comes out normalised: every value has exactly the kind that its key takes, and knows where it stands. So an
-//! error can name the file or the variable, and merging the layers cannot fail.
+//! A layer is normalised: every value has the type that its key expects, and records its origin. Errors can therefore
+//! name the file or variable, and merging layers cannot fail.
 
 use std::net::IpAddr;
 
@@ -13,10 +13,10 @@ use super::text::TopLevel;
 use super::units::{ByteSize, parse_duration, split_list, unit_hint};
 use super::{dskit, interfaces, unexpanded};
 
-/// Most rings that indexes in the environment can name.
+/// Upper bound on ring indexes in environment variables and `--set`.
 const MAX_RINGS: usize = 64;
 
-/// Checked values under their dotted names. Later layers go over earlier ones.
+/// Checked values by dotted key. Later layers override earlier ones.
 #[derive(Clone, Debug)]
 pub(super) struct ConfigLayer {
     values: Map<String, Value>,
@@ -33,7 +33,7 @@ impl Source for ConfigLayer {
 }
 
 impl ConfigLayer {
-    /// A parsed file. `mark` is what the values carry as their origin.
+    /// Creates a layer from a parsed file. Each value records `mark` as its origin.
     pub(super) fn from_table(table: &TopLevel, origin: &Origin, mark: &str) -> Result<Self, ConfigError> {
         let mut values = Map::new();
         Walk { origin, mark, written: Written::Typed }.section("", "", table, &mut |key, value| {
@@ -42,15 +42,20 @@ impl ConfigLayer {
         Ok(Self { values })
     }
 
-    /// One value given as text, by the environment or by `--set`, under a dotted key.
+    /// Creates a layer from one string value, given by the environment or `--set`.
     pub(super) fn from_text(key: &str, text: &str, origin: &Origin, mark: &str) -> Result<Self, ConfigError> {
         let key = with_brackets(key, origin)?;
         let schema_key = without_index(&key);
         let walk = Walk { origin, mark, written: Written::Text };
         let Some(found) = schema::find(&schema_key) else {
             if schema::LISTS.contains(&schema_key.as_str()) || schema::is_section(&schema_key) {
-                let expected = "a section; name a key in it".to_owned();
-                return Err(ConfigError::WrongType { key, expected, got: "a text".to_owned(), origin: origin.clone() });
+                let expected = "a section (set one of its keys instead)".to_owned();
+                return Err(ConfigError::WrongType {
+                    key,
+                    expected,
+                    got: "a string".to_owned(),
+                    origin: origin.clone(),
+                });
             }
             return Err(walk.unknown(&key, &schema_key));
         };
@@ -60,7 +65,7 @@ impl ConfigLayer {
     }
 }
 
-/// `rings.0.name` and `rings[0].name` to the second form; other keys as they are.
+/// Normalises `rings.0.name` to `rings[0].name`. Other keys are unchanged.
 fn with_brackets(key: &str, origin: &Origin) -> Result<String, ConfigError> {
     let below = |list: &'static str| Some((list, key.strip_prefix(list)?.strip_prefix(['.', '['])?));
     let Some((list, rest)) = schema::LISTS.into_iter().find_map(below) else {
@@ -78,7 +83,7 @@ fn with_brackets(key: &str, origin: &Origin) -> Result<String, ConfigError> {
     }
 }
 
-/// `rings[3].name` to `rings[].name`, as the table has it.
+/// Converts `rings[3].name` to `rings[].name`, the form used in the table of keys.
 fn without_index(key: &str) -> String {
     match (key.find('['), key.find(']')) {
         (Some(open), Some(close)) if open < close => {
@@ -88,7 +93,7 @@ fn without_index(key: &str) -> String {
     }
 }
 
-/// Whether values have types, as in a file, or are all text.
+/// Whether values are typed, as in a file, or all strings.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Written {
     Typed,
@@ -111,13 +116,13 @@ impl Walk<'_> {
         put: &mut dyn FnMut(String, Value),
     ) -> Result<(), ConfigError> {
         let mut names: Vec<&String> = table.keys().collect();
-        // The map has no order of its own; errors should be the same every time.
+        // Sort the unordered map, so that errors are deterministic.
         names.sort_unstable();
-        // `x-…` is whoever's own, as in other programs: a place for what anchors and merge keys repeat.
+        // As in other programs, `x-…` keys are ignored. Users put YAML anchors there.
         for name in names.into_iter().filter(|name| !name.starts_with("x-")) {
             let Some(value) = table.get(name) else { continue };
             let (shown, path) = (join(shown, name), join(path, name));
-            // A quoted "a.b" is one name, and no key has a dot in its name.
+            // A quoted "a.b" is a single name, and no valid name contains a dot.
             let found = if name.contains(['.', '[']) { None } else { schema::find(&path) };
             if let Some(key) = found {
                 if let Some(value) = self.value(&shown, key.kind, value)? {
@@ -134,7 +139,7 @@ impl Walk<'_> {
                     _ => return Err(self.wrong(&shown, "a section with keys under it", value, false)),
                 }
             } else if let (true, Some((section, key))) = (schema::find(&path).is_some(), name.split_once('.')) {
-                // `node.id: x` at the top of a file: the right name in the wrong shape.
+                // A valid dotted key such as `node.id: x`, which must be written as nested sections.
                 let suggestion = Some(format!("{section}: {{ {key}: … }}"));
                 return Err(ConfigError::UnknownKey { origin: self.origin.clone(), key: shown, suggestion });
             } else {
@@ -144,7 +149,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// A list of rings, which replaces the list of an earlier layer as a whole.
+    /// Checks a list of rings. It replaces an earlier layer's list entirely.
     fn rings(&self, list: &str, value: &Value) -> Result<Option<Value>, ConfigError> {
         let items = match &value.kind {
             ValueKind::Array(items) => items,
@@ -187,14 +192,15 @@ impl Walk<'_> {
         ConfigError::UnknownKey { origin: self.origin.clone(), key: shown.to_owned(), suggestion: suggest(path) }
     }
 
-    /// The value in the form that its kind is stored in, or nothing when it is left empty.
+    /// Returns the value normalised for its kind, or `None` if it is unset.
     fn value(&self, key: &str, kind: Kind, value: &Value) -> Result<Option<Value>, ConfigError> {
         let text = match &value.kind {
             ValueKind::Nil => return Ok(None),
             ValueKind::String(text) => Some(text.as_str()),
             _ => None,
         };
-        // `ANNULUS__MEMBERLIST__PROBE_INTERVAL=` unsets; a text or list may really be meant to be empty.
+        // An empty variable such as `ANNULUS__MEMBERLIST__PROBE_INTERVAL=` sets nothing. For strings and lists, empty
+        // is a valid value.
         let may_be_empty = matches!(
             kind,
             Kind::Text
@@ -233,7 +239,7 @@ impl Walk<'_> {
                 ValueKind::String(size.to_string())
             }
             Kind::Text | Kind::Secret => {
-                // `id: ${HOSTNAME}` is a text until a host is called 1234.
+                // An unquoted `id: ${HOSTNAME}` parses as a number if the host is named 1234.
                 let in_quotes = || self.wrong(key, &format!("{expected} in quotes"), value, kind.is_secret());
                 ValueKind::String(text.ok_or_else(in_quotes)?.to_owned())
             }
@@ -253,7 +259,7 @@ impl Walk<'_> {
                 let items = self.list(value).ok_or_else(wrong)?;
                 let addresses = items.iter().enumerate().map(|(index, item)| {
                     let text = if let ValueKind::String(text) = &item.kind { Some(text) } else { None };
-                    // An interface in place of its address.
+                    // Accept an interface name as well as an address.
                     let ip = text.and_then(|text| {
                         text.parse::<IpAddr>()
                             .ok()
@@ -270,7 +276,7 @@ impl Walk<'_> {
                 if let Some(index) = items.iter().position(|item| !matches!(item.kind, ValueKind::String(_))) {
                     return Err(self.wrong(
                         &format!("{key}[{index}]"),
-                        "a text in quotes",
+                        "a string in quotes",
                         &items[index],
                         kind.is_secret(),
                     ));
@@ -302,12 +308,12 @@ impl Walk<'_> {
         match (&value.kind, self.written) {
             (ValueKind::Float(number), _) => Some(*number),
             (ValueKind::String(text), Written::Text) => text.trim().parse().ok(),
-            // Exact: no rate limit comes near 2³².
+            // The conversion is exact, and no rate limit comes near 2³².
             _ => self.integer(value).and_then(|n| u32::try_from(n).ok()).map(f64::from),
         }
     }
 
-    /// The items of a list, as they stand.
+    /// Returns the unchecked items of a list or a comma-separated string.
     fn list(&self, value: &Value) -> Option<Vec<Value>> {
         match &value.kind {
             ValueKind::String(text) => {
@@ -323,16 +329,16 @@ fn join(section: &str, name: &str) -> String {
     if section.is_empty() { name.to_owned() } else { format!("{section}.{name}") }
 }
 
-/// What a value is, in words. Long texts are cut, and secrets are not shown.
+/// Describes a value for an error message. Truncates long strings and hides secrets.
 fn describe(value: &Value, secret: bool) -> String {
     match &value.kind {
-        ValueKind::Nil => "nothing".to_owned(),
+        ValueKind::Nil => "empty".to_owned(),
         ValueKind::Table(_) => "a section".to_owned(),
         ValueKind::Array(_) => "a list".to_owned(),
-        _ if secret => "a value of another kind".to_owned(),
+        _ if secret => "a value of another type".to_owned(),
         ValueKind::String(text) => {
-            let unexpanded = if unexpanded::placeholder(text).is_some() { ", which nothing expands here" } else { "" };
-            format!("the text {:?}{unexpanded}", text.chars().take(60).collect::<String>())
+            let unexpanded = if unexpanded::placeholder(text).is_some() { ", an unexpanded placeholder" } else { "" };
+            format!("the string {:?}{unexpanded}", text.chars().take(60).collect::<String>())
         }
         ValueKind::Boolean(value) => value.to_string(),
         ValueKind::Float(value) => format!("the number {value}"),
@@ -340,7 +346,7 @@ fn describe(value: &Value, secret: bool) -> String {
     }
 }
 
-/// The existing key that an unknown one was probably meant to be.
+/// Returns the valid key that was most likely intended.
 fn suggest(path: &str) -> Option<String> {
     let (section, name) = path.rsplit_once('.').unwrap_or(("", path));
     let near = |candidate: &str| {
@@ -351,15 +357,15 @@ fn suggest(path: &str) -> Option<String> {
         .into_iter()
         .filter_map(|candidate| near(candidate).map(|distance| (distance, join(section, candidate))))
         .min();
-    // Perhaps the right name in the wrong section.
+    // The name may be correct but in the wrong section.
     let elsewhere =
         || schema::KEYS.iter().find(|key| key.path.rsplit('.').next() == Some(name)).map(|key| key.path.clone());
     sibling.map(|(_, key)| key).or_else(elsewhere)
 }
 
-/// Insertions, deletions and replacements between two short names (Levenshtein).
+/// Returns the Levenshtein distance between two short names.
 pub(super) fn edit_distance(a: &str, b: &str) -> usize {
-    // Far longer than any key: not a misspelling, and not worth a quadratic loop.
+    // A name this long is not a misspelled key, so skip the quadratic loop.
     if a.len() > 64 {
         return usize::MAX;
     }

@@ -1,4 +1,4 @@
-//! Layers to a [`Config`]: default, preset, file, environment, `--set`, each over the one before.
+//! Merges layers into a [`Config`]. In increasing precedence: defaults, presets, files, environment, `--set`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,16 +16,16 @@ use super::outline::{self, Line};
 use super::text::{self, FileError};
 use super::{Config, distinct, schema};
 
-/// What the names of environment variables begin with; `__` also stands between section and key.
+/// Prefix of the environment variables. `__` also separates sections from keys.
 const PREFIX: &str = "ANNULUS__";
 
-/// Loads a [`Config`] from several sources, see [`Config::loader`].
+/// Loads a [`Config`] from several sources. Created by [`Config::loader`].
 ///
-/// However the methods are called, the environment goes over files and `--set` over both; among files, and among
-/// `--set`s, the later goes over the earlier. A list replaces a list; an empty value (`key:`) sets nothing.
+/// Regardless of call order, the environment overrides files, and `--set` overrides both. A later file or `--set`
+/// overrides an earlier one. Lists are replaced, not appended to. An empty value (`key:`) sets nothing.
 ///
-/// In the environment and in `--set` everything is text: lists are written with commas, and a ring is reached by its
-/// index, `ANNULUS__RINGS__0__REPLICATION_FACTOR=2` or `--set rings.0.replication_factor=2`.
+/// Values in the environment and in `--set` are strings. Lists are comma-separated, and rings are addressed by index:
+/// `ANNULUS__RINGS__0__REPLICATION_FACTOR=2` or `--set rings.0.replication_factor=2`.
 #[derive(Clone, Default)]
 #[must_use = "a loader does nothing until `load` is called"]
 pub struct Loader {
@@ -36,14 +36,14 @@ pub struct Loader {
     expand: Option<Variables>,
 }
 
-/// Variables and assignments may hold secrets, also those of others.
+/// Omits variables and assignments, which may contain secrets.
 impl fmt::Debug for Loader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Loader").field("files", &self.files).finish_non_exhaustive()
     }
 }
 
-/// A configuration, and where each value came from.
+/// A loaded configuration with the origin of each value.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Loaded {
@@ -57,33 +57,33 @@ pub struct Loaded {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Row {
-    /// Dotted name.
+    /// The dotted key.
     pub key: String,
-    /// Value as JSON, secrets hidden; `null` when the profile supplies it.
+    /// The value as JSON, with secrets masked. `null` if the profile supplies it.
     pub value: serde_json::Value,
-    /// Where it came from.
+    /// The source of the value.
     pub origin: Origin,
 }
 
 impl Loader {
-    /// Adds one `section.key=value` below everything else: what a program takes where nobody says anything.
+    /// Adds an application default in the form `section.key=value`. All other sources override it.
     pub fn preset(mut self, assignment: impl Into<String>) -> Self {
         self.presets.push(assignment.into());
         self
     }
 
-    /// Adds a file; its extension names the format.
+    /// Adds a file. Its extension determines the format.
     pub fn file(mut self, path: impl AsRef<Path>) -> Self {
         self.files.push(path.as_ref().to_owned());
         self
     }
 
-    /// Adds the variables `ANNULUS__SECTION__KEY` of this process.
+    /// Adds this process's `ANNULUS__SECTION__KEY` environment variables.
     pub fn environment(self) -> Self {
         self.environment_from(std::env::vars_os())
     }
 
-    /// Adds variables from elsewhere, for tests and for hosts with an environment of their own.
+    /// Adds the given variables as if they were environment variables, for example in tests.
     pub fn environment_from<K, V>(mut self, variables: impl IntoIterator<Item = (K, V)>) -> Self
     where
         K: Into<OsString>,
@@ -93,17 +93,16 @@ impl Loader {
         self
     }
 
-    /// Replaces `${NAME}` and `${NAME:-text}` in the files by variables of this process, as the Grafana programs do
-    /// with `-config.expand-env`. Without this such a text is refused wherever it cannot be meant.
+    /// Expands `${NAME}` and `${NAME:-default}` in files from this process's environment, like `-config.expand-env` in
+    /// Mimir, Loki and Tempo. Without this, placeholders are rejected, except in secrets.
     ///
-    /// A variable that is not set, and for which the file has no text, is refused as well. `HOSTNAME` is known also
-    /// where no shell has exported it.
+    /// An unset variable without a default is an error. `HOSTNAME` is available even if the shell did not export it.
     pub fn expand_env(mut self) -> Self {
         self.expand.get_or_insert_default().extend_from(Variables::of_process());
         self
     }
 
-    /// The same with variables from elsewhere.
+    /// Like [`expand_env`](Self::expand_env), but uses the given variables.
     pub fn expand_env_from<K, V>(mut self, variables: impl IntoIterator<Item = (K, V)>) -> Self
     where
         K: Into<String>,
@@ -114,17 +113,17 @@ impl Loader {
         self
     }
 
-    /// Adds one `section.key=value`.
+    /// Adds an override in the form `section.key=value`, like `--set`.
     pub fn set(mut self, assignment: impl Into<String>) -> Self {
         self.sets.push(assignment.into());
         self
     }
 
-    /// Reads, merges, checks.
+    /// Reads, merges and validates all sources.
     ///
     /// # Errors
     ///
-    /// The first file, key or value that is wrong; or, when each is well formed, all combinations that cannot work.
+    /// Returns the first invalid file, key or value. If all are well formed, returns every validation problem.
     pub fn load(self) -> Result<Loaded, ConfigError> {
         let mut sources = Sources::default();
         for assignment in &self.presets {
@@ -149,8 +148,9 @@ impl Loader {
     }
 }
 
-/// Reads a node's settings that are a part of a host's own configuration, with the errors of [`Config::load`]: they
-/// name the key, what it takes, and what may be meant. For serde's `deserialize_with`.
+/// Deserializes a [`Config`] nested in the host application's configuration. Use it with serde's `deserialize_with`.
+///
+/// Errors are as detailed as those of [`Config::load`]: they name the key and its accepted values, or suggest a key.
 ///
 /// ```
 /// #[derive(serde::Deserialize)]
@@ -165,14 +165,14 @@ impl Loader {
 /// ```
 ///
 /// # Errors
-/// The first key or value that is wrong. Combinations are checked by [`Config::validate`], and when the node starts.
+/// Returns the first invalid key or value. Combinations are checked by [`Config::validate`] and when the node starts.
 pub fn nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Config, D::Error> {
     let (table, mut sources) = (text::TopLevel::deserialize(deserializer)?, Sources::default());
     let added = sources.add(Origin::Host, |origin, mark| ConfigLayer::from_table(&table, origin, mark));
     added.and_then(|()| sources.merge()).map(|loaded| loaded.config).map_err(D::Error::custom)
 }
 
-/// The layers in order, and the origins that their values refer to by number.
+/// The layers in order of precedence, and their origins. Values refer to an origin by index.
 #[derive(Default)]
 struct Sources {
     origins: Vec<Origin>,
@@ -199,7 +199,7 @@ impl Sources {
     }
 
     fn merge(self) -> Result<Loaded, ConfigError> {
-        // The layers are checked already, so what goes wrong from here on has no place in a file.
+        // Each layer has already been checked, so an error here is a bug and has no source location.
         let impossible = |e: ::config::ConfigError| {
             invalid("configuration", format!("cannot be assembled: {e}; please report this"))
         };
@@ -217,7 +217,7 @@ impl Sources {
 }
 
 impl Loaded {
-    /// Every key with its value and origin, in the order of the reference.
+    /// Returns every key with its value and origin, in the order of the reference.
     #[must_use]
     pub fn rows(&self) -> Vec<Row> {
         leaves(&self.config)
@@ -226,7 +226,7 @@ impl Loaded {
             .collect()
     }
 
-    /// The effective configuration as YAML with the origin of each value behind it, secrets hidden.
+    /// Returns the effective configuration as YAML, with each value's origin in a comment and secrets masked.
     #[must_use]
     pub fn to_yaml(&self) -> String {
         let rows = self.rows();
@@ -236,7 +236,7 @@ impl Loaded {
     }
 }
 
-/// Checks a text in YAML as a file would be.
+/// Loads and validates a YAML string as if it were the content of `file`.
 pub(super) fn check_text(text: &str, file: &Path, expand: Option<&Variables>) -> Result<Loaded, ConfigError> {
     let table = parse_text(text.as_bytes(), FileFormat::Yaml, file, expand)?;
     let mut sources = Sources::default();
@@ -250,7 +250,7 @@ fn invalid(key: &str, reason: String) -> ConfigError {
     ConfigError::Invalid(vec![ConfigProblem { key: key.to_owned(), reason }])
 }
 
-/// The text of a file.
+/// Reads a configuration file.
 pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
     let file = path.to_owned();
     text::read(path).map_err(|error| match error {
@@ -273,7 +273,7 @@ fn parse_file(path: &Path, expand: Option<&Variables>) -> Result<text::TopLevel,
     parse_text(&read_file(path)?, format, path, expand)
 }
 
-/// Parses a text, after its variables were replaced where that is wanted.
+/// Parses a file's content, first expanding variables if `expand` is given.
 pub(super) fn parse_text(
     bytes: &[u8],
     format: FileFormat,
@@ -292,7 +292,7 @@ pub(super) fn parse_text(
         .map_err(|reason| syntax(variables.at_fault(text, parses).unwrap_or(reason)))
 }
 
-/// The variables that are meant for this program, as (name, dotted key, value), in the order of their names.
+/// Returns the `ANNULUS__` variables as (name, dotted key, value), sorted by name.
 fn variables(environment: Vec<(OsString, OsString)>) -> Result<Vec<(String, String, String)>, ConfigError> {
     let mut found = BTreeMap::new();
     for (name, value) in environment {
@@ -302,7 +302,7 @@ fn variables(environment: Vec<(OsString, OsString)>) -> Result<Vec<(String, Stri
         };
         let key = rest.to_ascii_lowercase().replace("__", ".");
         let Some(value) = value.to_str() else {
-            let (expected, got) = ("a text in UTF-8".to_owned(), "not UTF-8".to_owned());
+            let (expected, got) = ("a UTF-8 string".to_owned(), "not UTF-8".to_owned());
             return Err(ConfigError::WrongType { key, expected, got, origin: Origin::Environment(name.to_owned()) });
         };
         found.insert(name.to_owned(), (key, value.to_owned()));
@@ -310,7 +310,7 @@ fn variables(environment: Vec<(OsString, OsString)>) -> Result<Vec<(String, Stri
     Ok(found.into_iter().map(|(name, (key, value))| (name, key, value)).collect())
 }
 
-/// `rings.2.name` without a ring 0 and 1 leaves holes, which are nobody's intention.
+/// Rejects gaps in ring indexes, such as `rings.2.name` without rings 0 and 1.
 fn check_ring_indexes(tree: &Value) -> Result<(), ConfigError> {
     let ValueKind::Table(root) = &tree.kind else { return Ok(()) };
     for list in schema::LISTS {
@@ -318,21 +318,21 @@ fn check_ring_indexes(tree: &Value) -> Result<(), ConfigError> {
         if let Some(hole) = rings.iter().position(|ring| !matches!(ring.kind, ValueKind::Table(_))) {
             return Err(invalid(
                 &format!("{list}[{hole}]"),
-                "nothing is set for this ring, but for one after it; number rings from 0 without gaps".to_owned(),
+                "is not configured, but a later ring is; number rings from 0 without gaps".to_owned(),
             ));
         }
     }
     Ok(())
 }
 
-/// All keys of a configuration with their values, in the order of the table.
+/// Returns all keys of a configuration with their values, in the order of the table.
 fn leaves(config: &Config) -> Vec<(String, serde_json::Value)> {
-    // A Config is made of texts, numbers and lists: this cannot fail.
+    // This cannot fail, because a Config contains only strings, numbers and lists.
     let tree = serde_json::to_value(config).unwrap_or_default();
     let find = |root: &serde_json::Value, path: &str| {
         path.split('.').try_fold(root, |node, name| node.get(name)).cloned().unwrap_or_default()
     };
-    // The keys of each item of a list, where those of the list stand.
+    // Expands a list's keys once for each of its items.
     let items = |list: &str| {
         let count = tree.get(list).and_then(serde_json::Value::as_array).map_or(0, Vec::len);
         let mut items = Vec::new();
@@ -355,12 +355,12 @@ fn leaves(config: &Config) -> Vec<(String, serde_json::Value)> {
     all
 }
 
-/// The name of a key below the items of a list, if it is one of those.
+/// Returns the key relative to an item of `list`, or `None` if the key is not in that list.
 fn item_key<'a>(list: &str, path: &'a str) -> Option<&'a str> {
     path.strip_prefix(list)?.strip_prefix("[].")
 }
 
-/// The mark that a value of the merged tree carries.
+/// Returns the origin mark of a value in the merged tree.
 fn origin_of<'a>(tree: &'a Value, key: &str) -> Option<&'a str> {
     let mut node = tree;
     for part in key.replace('[', ".[").split('.') {

@@ -1,6 +1,6 @@
 //! The `memberlist` section.
 //!
-//! Key names follow Mimir and Loki where they have the setting, so that an operator can carry theirs over.
+//! Keys are named as in Mimir and Loki where those have the same setting, so that operators can copy their values.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -14,77 +14,78 @@ use super::profile::Profile;
 use super::schema::section;
 use super::units::{self, ByteSize, Secret};
 
-/// How packets travel.
+/// The network transport for gossip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, VariantNames)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 pub enum TransportKind {
-    /// UDP packets and TCP streams, as memberlist, Serf and Consul do.
+    /// UDP packets and TCP streams, as in memberlist, Serf and Consul.
     #[default]
     Udp,
-    /// Everything over TCP, as the Grafana databases do.
+    /// TCP for everything, as in Mimir, Loki and Tempo.
     Tcp,
 }
 
-/// Whether members may also talk without TLS, while a running cluster changes over. The words are MongoDB's.
+/// Whether plaintext gossip is allowed while TLS is rolled out to a running cluster. The names follow MongoDB's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, VariantNames)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 pub enum TlsMode {
-    /// No. The default.
+    /// Sends and accepts only TLS. The default.
     #[default]
     Require,
-    /// TLS is sent, and both are taken: the second step of a change.
+    /// Sends TLS, and accepts both TLS and plaintext. The second step of a rollout.
     Prefer,
-    /// Nothing is sent over TLS, and both are taken: the first step of a change.
+    /// Sends plaintext, and accepts both TLS and plaintext. The first step of a rollout.
     Allow,
 }
 
-/// What `/ready` says of a node that knows no other member, although seeds are configured.
+/// Whether `/ready` succeeds on a node that has seeds configured but knows no other member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, VariantNames)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum ReadyWithoutSeeds {
-    /// Ready.
+    /// The node is ready.
     Always,
-    /// Not ready before `max_join_retries` attempts were made, then ready: pods that start one after the other, each
-    /// when the one before it is ready, would wait for ever otherwise.
+    /// The node becomes ready after `max_join_retries` attempts. Without this limit, pods that each start only when the
+    /// previous one is ready would wait forever.
     #[default]
     AfterRetries,
-    /// Not ready for as long as it lasts, also when it begins after the node was among others.
+    /// The node is not ready while it is alone, even if it had joined earlier.
     Never,
 }
 
 section! {
-    /// Beacons in the gossip store, by which every node measures how long news takes to reach it. The Grafana databases
-    /// write and read the same ones. The clocks of the nodes must agree.
+    /// Settings of the propagation delay tracker, which writes beacons to the gossip store so that every node can
+    /// measure how long updates take to reach it. The beacons are compatible with dskit's. Node clocks must be in sync.
     pub struct PropagationTrackerConfig {
-        /// Write beacons, and measure those of others. Nodes that do not have it on ignore them.
+        /// Write beacons and measure the delay of other nodes' beacons. Nodes with this disabled ignore beacons.
         pub enabled: bool,
-        /// Time between two beacons of the whole cluster.
+        /// Interval between beacons, across the whole cluster. Lower values give more samples but add gossip traffic.
         #[serde(with = "units::duration")]
         pub beacon_interval: Duration = Duration::from_secs(60),
-        /// How long a beacon is kept.
+        /// How long a beacon is kept. Higher values can measure longer delays but keep more beacons in the store.
         #[serde(with = "units::duration")]
         pub beacon_lifetime: Duration = Duration::from_secs(600),
     }
 }
 
 section! {
-    /// Gossip that stays within a zone, where traffic between zones costs: zone-aware routing, as the Grafana databases
-    /// have it, and together with them. Members without it are told by everybody.
+    /// Settings of zone-aware routing, which keeps most gossip within a zone to reduce the cost of cross-zone traffic.
+    /// It is compatible with dskit's. Members that do not enable it receive gossip from all zones.
     pub struct ZoneAwareRoutingConfig {
-        /// Gossip within this node's zone, and with other zones by bridges only. Probes go to all members.
+        /// Gossip only within this node's zone, and reach other zones through bridges. Probes still go to all members.
         pub enabled: bool,
-        /// Zone of this node, at most 16 bytes; the same name on all of its nodes. Empty: node.zone.
+        /// Zone of this node, at most 16 bytes. All nodes in a zone must use the same name. Empty uses node.zone.
         pub instance_availability_zone: String,
-        /// member: gossips within its zone. bridge: also with bridges of other zones. Each zone needs one, better two.
+        /// A member gossips within its zone. A bridge also gossips with the bridges of other zones. Each zone needs at
+        /// least one bridge, preferably two.
         pub role: NodeRole,
     }
 }
 
 impl ZoneAwareRoutingConfig {
-    /// Where this node is as its members hear it, whether that can be announced or not; `None` when it is off.
+    /// Returns the zone and role to announce, without validating them, or `None` if zone-aware routing is disabled.
     pub(crate) fn place<'a>(&'a self, node_zone: &'a str) -> Option<Place<'a>> {
         let own = self.instance_availability_zone.as_str();
         let zone = if own.is_empty() { node_zone } else { own };
@@ -93,200 +94,221 @@ impl ZoneAwareRoutingConfig {
 }
 
 section! {
-    /// The gossip cluster.
+    /// The `memberlist` section: gossip and cluster membership.
     ///
-    /// A field that is an `Option` takes its value from [`profile`](Self::profile) when it is `None`;
-    /// [`Self::settings`] gives the values in force.
+    /// An `Option` field that is `None` takes its value from [`profile`](Self::profile). [`Self::settings`] returns the
+    /// effective values.
     pub struct MemberlistConfig {
-        /// Name of this node among the members. Empty: node.id, by which others also see at once that its instance is
-        /// gone.
+        /// Member name of this node. Empty uses node.id, which lets peers see immediately that the node's ring instance
+        /// is gone when the member is.
         pub node_name: String,
-        /// Put a new ending behind that name at each start. Not with migration.enabled.
+        /// Append a random suffix to the member name at each start. Cannot be combined with migration.enabled.
         pub randomize_node_name: bool,
-        /// udp: UDP packets and TCP streams, as memberlist, Serf and Consul. tcp: all TCP, as the Grafana databases;
-        /// goes with profile grafana.
+        /// udp uses UDP packets and TCP streams, like memberlist, Serf and Consul. tcp uses only TCP, like Mimir, Loki
+        /// and Tempo, and is meant for the grafana profile.
         pub transport: TransportKind,
-        /// IP addresses to listen on, or interfaces of this machine (feature interfaces). Empty means all IPv4
-        /// addresses.
+        /// IP addresses to listen on, or network interface names (needs the interfaces feature). Empty listens on all
+        /// IPv4 addresses.
         #[serde(deserialize_with = "units::list")]
         pub bind_addr: Vec<IpAddr> = vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED)],
-        /// Port to listen on. 0 lets the system choose one.
+        /// Port to listen on. 0 picks a free port.
         pub bind_port: u16 = 7946,
-        /// IP address that other nodes reach this one at, or a host name, which is looked up once, at the start. Empty:
-        /// found from the bind address.
+        /// IP address or host name that peers use to reach this node. A name is resolved once, at startup. Empty
+        /// derives the address from bind_addr.
         pub advertise_addr: String,
-        /// Port that other nodes reach this one at. 0: the bound port.
+        /// Port that peers use to reach this node. 0 uses the bound port.
         pub advertise_port: u16,
-        /// Nodes to join through: host:port, dns+host:port, or by SRV records dnssrv+name and dnssrvnoa+name (feature
-        /// dns-srv). Empty starts a cluster of one. Names are resolved again every rejoin_interval.
+        /// Seed nodes: host:port, dns+host:port, or the SRV forms dnssrv+name and dnssrvnoa+name (dns-srv feature).
+        /// Names are resolved again every rejoin_interval. Empty starts a one-node cluster.
         #[serde(deserialize_with = "units::list")]
         pub join_members: Vec<String>,
-        /// How often join_members are contacted again, which heals a split cluster. 0s turns it off.
+        /// Interval at which the seeds are contacted again. Lower values heal a split cluster sooner but add load on
+        /// the seeds. 0s disables rejoining.
         #[serde(with = "units::duration")]
         pub rejoin_interval: Duration = Duration::from_secs(30),
-        /// Nodes to contact in place of join_members once the first join is over. Empty: those.
+        /// Seeds to use instead of join_members after the initial join. Empty keeps using join_members.
         #[serde(deserialize_with = "units::list")]
         pub rejoin_seed_nodes: Vec<String>,
-        /// First wait after a failed join.
+        /// Initial backoff after a failed join. Lower values retry sooner but use up max_join_retries faster.
         #[serde(with = "units::duration")]
         pub min_join_backoff: Duration = Duration::from_secs(1),
-        /// Longest wait between attempts to join.
+        /// Maximum backoff between join attempts. Lower values find a recovered seed sooner but make more attempts.
         #[serde(with = "units::duration")]
         pub max_join_backoff: Duration = Duration::from_secs(60),
-        /// Attempts to join before the node goes on alone, or ends with abort_if_cluster_join_fails. 0 never gives up.
-        /// Seeds are tried again for ever all the same.
+        /// Join attempts before the node continues alone, or fails if abort_if_cluster_join_fails is set. Higher values
+        /// delay that. 0 means no limit. A node that continues alone keeps trying its seeds.
         pub max_join_retries: u32 = 10,
-        /// Whether the node fails when it could not join.
+        /// Fail the node if it has not joined after max_join_retries attempts.
         pub abort_if_cluster_join_fails: bool,
-        /// Whether the node fails when its first attempts, within some seconds, joined too few seeds.
+        /// Fail the node if too few seeds respond to the fast join, which is the first few seconds of join attempts.
         pub abort_if_cluster_fast_join_fails: bool,
-        /// How many seeds must have answered by then. This node counts when it is among them, but not when others are
-        /// and none answers.
+        /// Seeds that must respond to the fast join. This node counts if it is a seed itself, unless other seeds are
+        /// listed and none of them responds.
         #[at_least(1)]
         pub abort_if_cluster_fast_join_fails_min_nodes: u32 = 1,
-        /// Whether a node is ready that knows no other member, although join_members names some. after_retries: not
-        /// before max_join_retries attempts. never: also not when it loses the others later.
+        /// Whether a node that has seeds but knows no other member is ready: always, after_retries (after
+        /// max_join_retries attempts), or never (not even if it had joined earlier).
         pub ready_without_seeds: ReadyWithoutSeeds,
-        /// Label in front of every packet and stream, which keeps clusters apart. At most 255 bytes; empty sends none.
+        /// Label sent with every packet and stream to keep separate clusters from merging. At most 255 bytes. Empty
+        /// sends no label.
         pub cluster_label: String,
-        /// Accept any label, and none, from others: for a rollout that introduces a label.
+        /// Accept traffic with any label or no label. Use it while introducing a label to a running cluster.
         pub cluster_label_verification_disabled: bool,
-        /// Further labels accepted from others, during a change of label.
+        /// Additional labels to accept from peers. Use it while changing the label.
         #[serde(deserialize_with = "units::list")]
         pub accepted_labels: Vec<String>,
-        /// Gossip keys in base64, of 16, 24 or 32 bytes, at most 8; the first encrypts, all decrypt. Empty: no
-        /// encryption.
+        /// Up to 8 gossip encryption keys in base64, each of 16, 24 or 32 bytes. The first key encrypts, and all keys
+        /// decrypt. Empty disables encryption.
         #[serde(deserialize_with = "units::list")]
         pub encryption_keys: Vec<Secret>,
-        /// With keys: refuse what is not encrypted. Switched on last when a running cluster moves to encryption.
+        /// Reject unencrypted gossip if encryption_keys is set. When adding encryption to a running cluster, enable
+        /// this last.
         pub gossip_verify_incoming: bool = true,
-        /// With keys: encrypt what is sent. Switched on when every node has the keys.
+        /// Encrypt outgoing gossip if encryption_keys is set. When adding encryption to a running cluster, enable this
+        /// once every node has the keys.
         pub gossip_verify_outgoing: bool = true,
-        /// How sent messages are compressed. lzw: every member reads it. snappy: only Annulus and Grafana's fork.
+        /// Compression of outgoing messages, which saves bandwidth and costs CPU. Every member can read lzw. Only
+        /// Annulus and Grafana's memberlist fork can read snappy.
         pub compression: Compression,
-        /// Set of timings that the keys below start from.
+        /// Preset that supplies the defaults of the gossip and failure detection settings.
         pub profile: Profile,
-        /// Time between gossip ticks. 0s turns the tick off.
+        /// Interval between gossip rounds. Lower values spread updates faster but use more bandwidth. 0s disables
+        /// periodic gossip.
         #[serde(with = "units::optional_duration")]
         pub gossip_interval: Option<Duration>,
-        /// Members sent to at each gossip tick.
+        /// Members contacted in each gossip round. Higher values spread updates faster but use more bandwidth.
         #[at_least(1)]
         pub gossip_nodes: Option<u32>,
-        /// Transmissions of one message, times log10 of the cluster size.
+        /// Each message is sent this many times, multiplied by log10 of the cluster size. Higher values make delivery
+        /// more reliable but use more bandwidth.
         #[at_least(1)]
         pub retransmit_factor: Option<u32>,
-        /// Time between exchanges of the full state with a random member. 0s turns them off.
+        /// Interval between full state exchanges (push/pull) with a random member. Lower values repair missed updates
+        /// sooner but use more bandwidth and CPU. 0s disables them.
         #[serde(with = "units::optional_duration")]
         pub pull_push_interval: Option<Duration>,
-        /// How long a dead node is still gossiped to, so that it can refute.
+        /// How long a dead member still receives gossip, so that it can refute its death. Higher values help a wrongly
+        /// declared member recover but waste more packets on dead ones.
         #[serde(with = "units::optional_duration")]
         pub gossip_to_dead_nodes_time: Option<Duration>,
-        /// After this time a dead member's name may return with another address. 0s: not before it is forgotten.
+        /// Time after which a dead member's name may be reused from another address. Lower values admit a replacement
+        /// sooner but can hide a duplicate name. 0s waits until the member is forgotten.
         #[serde(with = "units::optional_duration")]
         pub dead_node_reclaim_time: Option<Duration>,
-        /// Time between probes of a member.
+        /// Interval between failure detection probes. Lower values detect failures sooner but use more bandwidth.
         #[serde(with = "units::optional_duration")]
         pub probe_interval: Option<Duration>,
-        /// Wait for the answer to a probe before others are asked to help. Shorter than probe_interval.
+        /// Time to wait for a probe's ack before trying indirect probes. Values below the network's round-trip time
+        /// cause needless indirect probes. Must be shorter than probe_interval.
         #[serde(with = "units::optional_duration")]
         pub probe_timeout: Option<Duration>,
-        /// Smallest time that a member stays suspect, in probe intervals times log10 of the cluster size.
+        /// Minimum time a suspect member has to refute, in probe intervals times log10 of the cluster size. Lower
+        /// values detect failures sooner but declare more slow members dead.
         #[at_least(1)]
         pub suspicion_mult: Option<u32>,
-        /// Largest time that a member stays suspect, as a multiple of the smallest.
+        /// Maximum time a member stays suspect, as a multiple of the minimum. Higher values reduce false positives but
+        /// delay detection when no other member confirms the suspicion.
         #[at_least(1)]
         pub suspicion_max_mult: Option<u32>,
-        /// Members asked to probe one that does not answer.
+        /// Members that probe a target on this node's behalf after a direct probe fails. Higher values reduce false
+        /// suspicions but use more bandwidth.
         pub indirect_checks: Option<u32>,
-        /// Most bytes in one packet.
+        /// Maximum size of a gossip packet. Larger packets carry more updates, but over UDP they are fragmented or
+        /// dropped if they exceed the network's MTU.
         pub udp_buffer_size: Option<ByteSize>,
-        /// Deadline of a whole exchange over a stream.
+        /// Timeout of a whole stream exchange, such as a push/pull. Lower values give up on a stalled peer sooner but
+        /// can abort large transfers.
         #[serde(with = "units::optional_duration")]
         pub stream_timeout: Option<Duration>,
-        /// With transport tcp: longest wait for the connection of one packet.
+        /// Timeout for connecting to send a packet (transport tcp). Lower values drop packets on slow links. Higher
+        /// values let an unreachable peer occupy a writer for longer.
         #[serde(with = "units::duration")]
         pub packet_dial_timeout: Duration = Duration::from_millis(500),
-        /// With transport tcp: longest wait until one packet is taken.
+        /// Timeout for writing a packet (transport tcp). Lower values drop packets to slow peers. Higher values let a
+        /// stalled peer occupy a writer for longer.
         #[serde(with = "units::duration")]
         pub packet_write_timeout: Duration = Duration::from_secs(5),
-        /// With transport tcp: packets written at the same time. Peers that hang keep at most half of them.
+        /// Maximum packets written at once (transport tcp). Higher values reduce queueing but use more sockets. Stalled
+        /// peers can occupy at most half of the writers.
         #[at_least(1)]
         pub max_concurrent_writes: u32 = 64,
-        /// How long an instance that left stays in the ring as a tombstone. 0s keeps it for ever.
+        /// How long the tombstone of a removed instance stays in the ring. Lower values keep the ring smaller but let a
+        /// lagging node restore the instance. 0s keeps tombstones forever.
         #[serde(with = "units::duration")]
         pub left_ingesters_timeout: Duration = Duration::from_secs(300),
-        /// How long a deleted key is remembered. 0s keeps it for ever. Must outlive two push/pulls, so dskit's 30s is
-        /// not the default.
+        /// How long a deleted key is remembered. Higher values use more memory. Below two push/pull intervals, as with
+        /// dskit's 30s, a lagging node can restore the key. 0s remembers it forever.
         #[serde(with = "units::duration")]
         pub obsolete_entries_timeout: Duration = Duration::from_secs(300),
-        /// Keys in the gossip store at most, deleted ones that are remembered included. Further ones are refused, and
-        /// named among the node's problems.
+        /// Maximum keys in the gossip store, including remembered deletions. Further keys are rejected and reported as
+        /// a problem. Higher values allow more memory use.
         #[at_least(1)]
         pub max_keys: u32 = 100_000,
-        /// Bytes of all values in the gossip store together at most. What would take more is refused, and named; rings
-        /// are taken all the same.
+        /// Maximum total size of the values in the gossip store. Values beyond it, except rings, are rejected and
+        /// reported as a problem. Higher values allow more memory use.
         pub max_bytes: ByteSize = ByteSize(512 << 20),
-        /// Bytes of the latest messages about keys that are kept in memory to find out what went wrong, for those sent
-        /// and those received each. /memberlist and /api/v1/messages show them. 0B keeps none.
+        /// Memory for recent store messages, which /memberlist and /api/v1/messages show for debugging. Sent and
+        /// received messages each get a buffer of this size. 0B disables the history.
         pub message_history_buffer_bytes: ByteSize = ByteSize(0),
-        /// How often watchers of a key are told that it changed, the ring's own included. 0s tells them at once. Saves
-        /// work where much changes, and makes this node see others later by as much.
+        /// Interval at which watchers, including the ring, are notified of changes. Higher values save CPU when changes
+        /// are frequent but delay updates by up to this long. 0s notifies immediately.
         #[serde(with = "units::duration")]
         pub notify_interval: Duration = Duration::ZERO,
-        /// Changes that may wait for one watcher of a prefix. Who is slower skips further ones, which are counted, and
-        /// gets the latest of each key all the same.
+        /// Changes buffered per prefix watcher. Higher values use more memory. A watcher with a full buffer skips
+        /// changes, which are counted, but still gets each key's latest value.
         #[at_least(1)]
         pub watch_prefix_buffer_size: u32 = 128,
-        /// Talk in few bytes to nodes that understand it: heartbeats without tokens, and comparisons in place of whole
-        /// states. Others, such as the Grafana databases, are told everything at length all the same.
+        /// Use the compact encoding with peers that support it: heartbeats omit tokens, and push/pull compares states
+        /// instead of sending them whole. Other peers, such as Mimir, get the full encoding.
         pub compact_gossip: bool = true,
-        /// Gossip values that only Annulus has (JSON, counters, types of the application) to every member, not only to
-        /// those that say they understand them. For a fleet with nodes of 0.1.0-alpha.1.
+        /// Send Annulus-only values (JSON, counters, application types) to all members, not only to those that announce
+        /// support. Needed while the cluster has nodes of version 0.1.0-alpha.1.
         pub own_types_to_all: bool,
-        /// Less traffic between zones.
+        /// Zone-aware routing, which reduces cross-zone traffic.
         pub zone_aware_routing: ZoneAwareRoutingConfig,
-        /// Proof that gossip arrives.
+        /// Measurement of how long gossip takes to arrive.
         pub propagation_delay_tracker: PropagationTrackerConfig,
-        /// Longest wait for the message that this node leaves to be sent.
+        /// Maximum time to wait at shutdown for the leave message to be sent. Higher values can slow shutdown. With
+        /// lower values, peers may miss the message and treat the node as failed.
         #[serde(with = "units::duration")]
         pub leave_timeout: Duration = Duration::from_secs(20),
-        /// Networks that members may come from, such as 10.0.0.0/8 or fd00::/8. Announcements from elsewhere, or of
-        /// other addresses, are refused and counted. Empty allows all.
+        /// Networks that members may be in, such as 10.0.0.0/8 or fd00::/8. Announcements from or about other addresses
+        /// are rejected and counted. Empty allows all addresses.
         #[serde(deserialize_with = "units::list")]
         pub cidrs_allowed: Vec<String>,
-        /// TLS between nodes, as dskit has it, and besides: every node also asks those who dial it for a certificate.
-        /// Needs transport tcp, and a program built with the feature tls.
+        /// Use TLS between nodes. Compatible with dskit, but every node also requests a client certificate. Needs
+        /// transport tcp and the tls feature.
         pub tls_enabled: bool,
-        /// require: TLS alone. For a rollout: allow takes both and sends without TLS, prefer takes both and sends with
-        /// TLS.
+        /// require sends and accepts only TLS. The other modes are for rollouts and also accept plaintext: allow sends
+        /// plaintext, and prefer sends TLS.
         pub tls_mode: TlsMode,
-        /// Certificate of this node, PEM, with those between it and the authority. Shown to whoever dials this node and
-        /// to whom it dials. Read again when it changes, as the next two.
+        /// PEM file with this node's certificate and any intermediates, used as both server and client certificate. The
+        /// certificate, key and CA files are reloaded when they change.
         pub tls_cert_path: String,
-        /// Private key of this node, PEM.
+        /// PEM file with this node's private key.
         pub tls_key_path: String,
-        /// Authorities that sign the certificates of all nodes, PEM. Empty: those of the system.
+        /// PEM file with the CA certificates used to verify peers. Empty uses the system's.
         pub tls_ca_path: String,
-        /// Name that stands in the certificates of all nodes. Empty: in each the IP address that others dial, and then
-        /// any certificate of the authorities lets its holder in.
+        /// Name expected in every node's certificate. If empty, a server's certificate must contain the dialled IP
+        /// address, and any client certificate signed by the CA is accepted.
         pub tls_server_name: String,
-        /// Accept any certificate of other nodes, and none: whoever reaches the port can join, and whoever can redirect
-        /// a connection reads it.
+        /// Accept peers with any certificate or none. Anyone who can reach the port can then join, and anyone who can
+        /// intercept a connection can read it.
         pub tls_insecure_skip_verify: bool,
-        /// Cipher suites to take, by Go's names. Empty: all that are here. Those of TLS 1.3 are all taken unless some
-        /// are named.
+        /// Allowed cipher suites, by their Go names. Empty allows all supported suites. If the list has no TLS 1.3
+        /// suite, all TLS 1.3 suites are allowed.
         #[serde(deserialize_with = "units::list")]
         pub tls_cipher_suites: Vec<String>,
-        /// Oldest version of TLS: VersionTLS12 or VersionTLS13. Empty: VersionTLS12.
+        /// Minimum TLS version: VersionTLS12 or VersionTLS13. Empty means VersionTLS12.
         pub tls_min_version: String,
     }
 }
 
 impl MemberlistConfig {
-    /// What the membership core runs with: the profile's values, and over them the keys of this section.
+    /// Returns the effective membership settings: the profile's values, overridden by the fields that are set.
     ///
-    /// Over UDP the large packets of the `grafana` profile, which are meant for TCP, are replaced by those of `lan`.
-    /// How packets are wrapped and where members may come from is not decided here.
+    /// The `grafana` profile's large packet size is meant for TCP, so over UDP the `lan` size is used instead. The
+    /// result does not include the label, compression, encryption or allowed networks.
     #[must_use]
     pub fn settings(&self) -> SwimConfig {
         let profile = self.profile.settings();
@@ -310,7 +332,7 @@ impl MemberlistConfig {
             suspicion_mult: self.suspicion_mult.unwrap_or(profile.suspicion_mult),
             suspicion_max_mult: self.suspicion_max_mult.unwrap_or(profile.suspicion_max_mult),
             packet_budget,
-            // Keys with defaults of their own, the same in every profile.
+            // These keys have their own defaults and do not depend on the profile.
             leave_timeout: self.leave_timeout,
             rejoin_interval: self.rejoin_interval,
             join_answers: match self.abort_if_cluster_fast_join_fails {
@@ -321,7 +343,7 @@ impl MemberlistConfig {
         }
     }
 
-    /// The addresses to bind; an empty list means all IPv4 addresses, as in dskit.
+    /// Returns the addresses to bind. As in dskit, an empty `bind_addr` means all IPv4 addresses.
     #[must_use]
     pub fn bind_addresses(&self) -> Vec<IpAddr> {
         if self.bind_addr.is_empty() { vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED)] } else { self.bind_addr.clone() }

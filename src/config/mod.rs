@@ -1,13 +1,12 @@
-//! What can be set, and how it is loaded.
+//! Node settings and how they are loaded.
 //!
-//! There are two kinds of configuration. The **static** one ([`Config`]) is read once at start: a file (YAML, TOML or
-//! JSON), over it the environment (`ANNULUS__SECTION__KEY`), over it `--set section.key=value`. The **runtime** one
-//! ([`RuntimeConfig`]) is a small file read again every few seconds, which moves a running node from one store to the
-//! other ([`runtime`]).
+//! The **static** configuration ([`Config`]) is read once at startup. It comes from a file (YAML, TOML or JSON),
+//! environment variables (`ANNULUS__SECTION__KEY`) and `--set section.key=value`, in increasing order of precedence.
+//! The **runtime** configuration ([`RuntimeConfig`]) is a small file that is reloaded every few seconds. It switches a
+//! running node from one store to another (see [`runtime`]).
 //!
-//! Strictness is the point of this module: an unknown key, a value of the wrong kind and a combination that cannot work
-//! are refused at start, with the place, the key, the reason and what to do. A typing mistake in a migration must not
-//! be discovered during the migration.
+//! Loading is strict, so that a typo is found at startup and not in the middle of a migration. Unknown keys, values of
+//! the wrong type and invalid combinations are rejected. The error names the source, the key, the reason and the fix.
 //!
 //! ```
 //! use annulus::config::Config;
@@ -20,29 +19,28 @@
 //! assert_eq!(config.memberlist.bind_port, 7946);
 //! # Ok::<(), annulus::config::ConfigError>(())
 //! ```
-//!
-//! # Layout
-//!
-//! | file | what |
-//! |---|---|
-//! | `memberlist.rs`, `kv.rs`, `rings.rs` | the sections, as plain data |
-//! | `profile.rs` | names of the membership profiles |
-//! | `units.rs` | durations, sizes, secrets, lists |
-//! | `schema.rs` | how a section is written, and the table of all keys; `reference.rs` prints it |
-//! | `text.rs` | bytes of a file to a tree of values, within limits |
-//! | `layer.rs` | one source of values, checked against the table |
-//! | `load.rs`, `validate.rs` | layers to a [`Config`]; combinations that cannot work |
-//! | `distinct.rs` | keys, files and ports that two parts may not share |
-//! | `expand.rs` | `${NAME}` in files, expanded on request |
-//! | `unexpanded.rs` | `${NAME}` and its like, which nothing has expanded |
-//! | `interfaces.rs` | the addresses of this machine's interfaces |
-//! | `outline.rs` | dotted keys and values to YAML |
-//! | `dskit/` | what Mimir, Loki and Tempo call the settings, and their files to ours |
-//! | `consul_key.rs` | keys that Consul can hold |
-//! | `dial.rs` | addresses that nobody can dial |
-//! | `builder.rs` | a [`Config`] written in code |
-//! | `runtime/` | the reloaded file, its merge, and the cache of the last good one |
-//! | `durable.rs` | files that one life of a node leaves to the next |
+
+// Source layout:
+//
+// | file | content |
+// |---|---|
+// | `memberlist.rs`, `kv.rs`, `rings.rs`, `partitions.rs` | the sections, as plain data |
+// | `profile.rs` | membership profiles |
+// | `units.rs` | durations, sizes, secrets, lists |
+// | `schema.rs`, `reference.rs` | the `section!` macro, the table of all keys, and its Markdown form |
+// | `text.rs` | file parsing, with resource limits |
+// | `layer.rs` | one source of values, checked against the table of keys |
+// | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
+// | `distinct.rs` | checks for keys, files and ports that are used twice |
+// | `expand.rs`, `unexpanded.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
+// | `interfaces.rs` | addresses of local network interfaces |
+// | `outline.rs` | YAML output |
+// | `dskit/` | mapping and conversion of Mimir, Loki and Tempo settings |
+// | `consul_key.rs` | checks for keys that Consul cannot store |
+// | `dial.rs` | checks for unreachable addresses |
+// | `builder.rs` | building a `Config` in code |
+// | `runtime/` | the runtime files and the cache of the last good configuration |
+// | `durable.rs` | crash-safe state files |
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -96,66 +94,66 @@ use schema::section;
 pub use text::MAX_FILE_BYTES;
 pub use units::{ByteSize, DurationError, SECRET_MASK, Secret, format_duration, parse_duration};
 
-/// Below this prefix every node keeps maps of JSON values: what people and scripts use over HTTP without writing a
-/// codec.
+/// Key prefix under which every node stores maps of JSON values. Operators and scripts can use these keys over HTTP
+/// without writing a codec.
 pub const JSON_PREFIX: &str = "annulus/kv/";
 
 section! {
-    /// The whole static configuration. Every field is public: it can be filled in code as well as loaded.
+    /// The static configuration of a node. All fields are public, so it can be built in code as well as loaded.
     ///
-    /// `Debug` and `Serialize` hide secrets, so what they give cannot be loaded again if a secret is set.
+    /// `Debug` and `Serialize` mask secrets, so their output cannot be loaded again if a secret is set.
     pub struct Config {
-        /// Who this node is.
+        /// The node's identity and data directory.
         pub node: NodeConfig,
-        /// The gossip cluster.
+        /// Gossip and cluster membership.
         pub memberlist: MemberlistConfig,
-        /// The store of the rings.
+        /// The store that holds the rings.
         pub kv: KvConfig,
         /// The rings that this node reads or joins.
         pub rings: Vec<RingConfig>,
-        /// The rings of partitions that this node reads, or owns partitions of.
+        /// The partition rings that this node reads or owns partitions in.
         pub partition_rings: Vec<PartitionRingConfig>,
-        /// Where the runtime configuration is read from.
+        /// The runtime configuration files.
         pub runtime_config: RuntimeConfigFiles,
-        /// The move from one store to another.
+        /// Migration between stores.
         pub migration: MigrationConfig,
-        /// Pages and API of the node.
+        /// The node's status pages and HTTP API.
         pub http: HttpConfig,
     }
 }
 
 impl Config {
-    /// Loads a file, then what the environment overrides.
+    /// Loads a file and applies overrides from the environment.
     ///
     /// # Errors
     ///
-    /// See [`ConfigError`]; nothing is half loaded.
+    /// Returns a [`ConfigError`] if the file cannot be read or the configuration is invalid.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         Ok(Self::loader().file(path.as_ref()).environment().load()?.config)
     }
 
-    /// Loads from several sources, and says where each value came from.
+    /// Returns a loader that combines several sources and records where each value came from.
     pub fn loader() -> Loader {
         Loader::default()
     }
 
-    /// Starts a configuration in code, for a node with this name.
+    /// Returns a builder for a node with the given ID.
     pub fn builder(id: impl Into<String>) -> ConfigBuilder {
         ConfigBuilder::new(id)
     }
 
-    /// Looks for combinations that cannot work.
+    /// Checks for invalid values and combinations of settings.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::Invalid`] with all of them, not only the first.
+    /// Returns [`ConfigError::Invalid`] with every problem found.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let problems = validate::problems(self);
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
     }
 
-    /// What works, but perhaps not as it was meant: an address that only this machine reaches, a seed without a port. A
-    /// node says these things as problems with the code `configuration`; `annulus config check` prints them.
+    /// Returns the settings that are valid but probably unintended, such as a loopback address or a seed without a
+    /// port. A node reports them as problems with the code `configuration`, and `annulus config check` prints them.
     #[must_use]
     pub fn warnings(&self) -> Vec<ConfigProblem> {
         let mut found = dial::warnings(self);
@@ -164,7 +162,7 @@ impl Config {
         found
     }
 
-    /// The ring with this name.
+    /// Returns the configuration of the ring with the given name.
     #[must_use]
     pub fn ring(&self, name: &str) -> Option<&RingConfig> {
         self.rings.iter().find(|ring| ring.name == name)
@@ -172,95 +170,97 @@ impl Config {
 }
 
 section! {
-    /// Who this node is.
+    /// The `node` section: the node's identity and data directory.
     #[derive(Eq)]
     pub struct NodeConfig {
-        /// Name of this node and of its instance in every ring. Required, unique in the cluster, at most 255 bytes.
+        /// ID of this node and of its instance in every ring. Required. Must be unique in the cluster and at most 255
+        /// bytes long.
         pub id: String,
         /// Availability zone. Required when a joined ring has zone_awareness_enabled.
         pub zone: String,
-        /// host:port that peers of the application dial. Required when a ring is joined. Without the host, as :9095, it
-        /// is found at the start: that of gossip, unless interfaces are named.
+        /// Address at which peers reach the application, as host:port. Required to join a ring. With only a port, such
+        /// as :9095, the host comes from instance_interface_names or else the gossip address.
         pub address: String,
-        /// Interfaces of this machine, such as eth0, of which the first with an address gives the host that
-        /// node.address leaves out (feature interfaces).
+        /// Network interfaces, such as eth0. The first one with an address supplies the host if node.address has none.
+        /// Needs the interfaces feature.
         #[serde(deserialize_with = "units::list")]
         pub instance_interface_names: Vec<String>,
-        /// Take an IPv6 address of them, if there is one.
+        /// Prefer an IPv6 address when choosing from instance_interface_names.
         pub instance_enable_ipv6: bool,
-        /// Directory for what survives a restart: runtime config and decisions. Made if missing. Empty keeps nothing.
+        /// Directory for state that survives a restart: the cached runtime config and migration decisions. Created if
+        /// missing. Empty saves nothing.
         pub data_dir: String,
     }
 }
 
 section! {
-    /// Where the runtime configuration is read from.
+    /// The `runtime_config` section: the files that are reloaded while the node runs.
     #[derive(Eq)]
     pub struct RuntimeConfigFiles {
-        /// Files with what may change while running, merged from left to right. Empty turns reloading off.
+        /// Runtime config files. Later files override earlier ones. Empty disables reloading.
         #[serde(deserialize_with = "units::list")]
         pub file: Vec<String>,
-        /// How often the files are read.
+        /// Interval at which the files are reloaded. Lower values apply changes sooner but read the files more often.
         #[serde(with = "units::duration")]
         pub period: Duration = Duration::from_secs(10),
     }
 }
 
 section! {
-    /// The move from one store to another.
+    /// The `migration` section: migration from one store to another.
     pub struct MigrationConfig {
-        /// Lets annulus migrate lead the whole fleet from store to store; what it decides goes before the runtime file.
-        /// The same on every node. Needs kv.store multi, with gossip as one of the two.
+        /// Let annulus migrate coordinate a migration of all nodes. Its decisions override the runtime file. Must be
+        /// the same on every node. Needs kv.store multi with memberlist as one store.
         pub enabled: bool,
-        /// A node flips only while every gate is open; until then it stays on the old primary, says why, and keeps
-        /// trying.
+        /// Switch the primary store only while every gate (safety check) is open. Until then the node keeps the old
+        /// primary, reports the blocker and retries.
         pub require_parity: bool,
-        /// A guided flip waits until no instance has joined, left or changed for this long, so that it meets no
-        /// rollout. 0 turns that off.
+        /// A guided flip waits until no instance has joined, left or changed for this long. Higher values delay the
+        /// flip. Lower values risk flipping during a rollout. 0s disables the wait.
         #[serde(with = "units::duration")]
         pub steady_for: Duration = Duration::from_secs(120),
-        /// Share of lookups, 0 to 1, that are answered from both stores and compared. 0 turns it off.
+        /// Fraction of lookups, 0 to 1, that run against both stores and are compared. Higher values find differences
+        /// sooner but cost CPU. 0 disables it.
         pub shadow_lookups: f64,
-        /// Says to people and tools that the old store is going: the way back of a node with two stores is shown as
-        /// impossible. Changes nothing else.
+        /// Mark the old store as being decommissioned, so that the node's status reports rollback as impossible. Has no
+        /// other effect.
         pub teardown: bool,
     }
 }
 
 section! {
-    /// Pages and API of a node.
+    /// The `http` section: the node's status pages and HTTP API.
     #[derive(Eq)]
     pub struct HttpConfig {
-        /// IP address and port of the node's pages and API. Empty opens none; annulus agent takes 127.0.0.1:8080 where
-        /// nothing is said.
+        /// IP address and port for the status pages and API. Empty disables the server. If the key is not set, annulus
+        /// agent uses 127.0.0.1:8080.
         pub listen: String,
-        /// File with the certificate by which the server at listen speaks TLS; read again when it changes. Empty: plain
-        /// HTTP.
+        /// File with the server's TLS certificate. Reloaded when it changes. Empty serves plain HTTP.
         pub tls_cert_path: String,
-        /// File with its private key.
+        /// File with the certificate's private key.
         pub tls_key_path: String,
-        /// File with the authorities that other nodes' certificates are checked by. Empty: those of the system.
+        /// File with the CA certificates used to verify other nodes' HTTP servers. Empty uses the system's.
         pub tls_ca_path: String,
-        /// URL at which other nodes reach it; members hear of it. Empty: the gossip address with the port of listen, if
-        /// others reach that. none: nobody is told.
+        /// URL of this node's API, announced to other members. Empty uses the gossip address with the port of listen,
+        /// if peers can reach that. none announces no URL.
         pub advertise: String,
-        /// File with the token that changes need; read again when it changes. Empty: changes from loopback only, and
-        /// only where listen is loopback.
+        /// File with the admin token, which requests need to make changes. Reloaded when it changes. If empty, changes
+        /// are allowed only from loopback, and only if listen is a loopback address.
         pub admin_token_file: String,
-        /// Names, besides IP addresses and localhost, that Host may have in requests. *.example.com stands for all
-        /// names below. /live, /ready and /metrics are answered under any name.
+        /// Host header values to accept besides IP addresses and localhost. *.example.com matches all subdomains.
+        /// /live, /ready and /metrics accept any host.
         #[serde(deserialize_with = "units::list")]
         pub allowed_hosts: Vec<String>,
-        /// What /metrics puts before the names of metrics that Grafana's databases prefix, so that their dashboards
-        /// fit: cortex_ as in Mimir, loki_ or tempo_.
+        /// Prefix for the metrics that Mimir, Loki and Tempo also prefix, so that their dashboards work: cortex_ (for
+        /// Mimir), loki_ or tempo_.
         pub metrics_prefix: String,
-        /// Allow requests that break things on purpose, for exercises.
+        /// Allow fault injection requests, which break parts of the node on purpose for exercises.
         pub drills_enabled: bool,
     }
 }
 
 impl HttpConfig {
-    /// The address to listen on; `None` when there is none, or when it was not validated and cannot be parsed.
+    /// Returns the address to listen on, or `None` if `listen` is empty or cannot be parsed.
     #[must_use]
     pub fn listen_address(&self) -> Option<SocketAddr> {
         self.listen.parse().ok()

@@ -1,14 +1,14 @@
-//! Dotted keys and their values, written as YAML.
+//! Renders dotted keys and their values as YAML.
 
-/// One line of it: a key below its sections, or a comment there.
+/// One line of output.
 pub(super) enum Line<'a> {
-    /// `memberlist.bind_port`, `rings[0].name`; its value as YAML; what stands behind it.
+    /// A dotted key such as `rings[0].name`, its value as YAML, and a trailing comment.
     Key(&'a str, &'a str, &'a str),
-    /// Below this section, or item of a list.
+    /// A section or list item, and a comment to place inside it.
     Comment(&'a str, &'a str),
 }
 
-/// The lines as YAML. Those of one section stand together.
+/// Renders the lines as YAML. Lines of the same section must be adjacent.
 pub(super) fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
     let mut out = String::new();
     let mut open: Vec<String> = Vec::new();
@@ -20,7 +20,7 @@ pub(super) fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
         let common = open.iter().zip(&path).take_while(|(a, b)| a == b).count();
         let mut dash = false;
         for (depth, section) in path.iter().enumerate().skip(common) {
-            // A ring is an item of a list: its first key stands behind the dash.
+            // A ring is a list item, so its first key follows the dash.
             dash = section.starts_with('[');
             if !dash {
                 out.push_str(&format!("{}{section}:\n", "  ".repeat(depth)));
@@ -40,7 +40,7 @@ pub(super) fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
     out
 }
 
-/// Where a comment goes on in the next line.
+/// Column at which comments wrap.
 const WIDTH: usize = 110;
 
 fn comment(text: &str, indent: &str, out: &mut String) {

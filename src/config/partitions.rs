@@ -13,69 +13,71 @@ use super::spread::numbered;
 use super::units;
 
 section! {
-    /// One ring of partitions that this node reads, and may own partitions of.
+    /// An item of the `partition_rings` list: a partition ring that this node reads and optionally owns partitions in.
     pub struct PartitionRingConfig {
-        /// Name of the ring in the library, on pages and in metrics. Required, unique.
+        /// Name of the ring in the library API, pages and metrics. Required, and must be unique.
         pub name: String,
-        /// Key of the ring in the store, after kv.prefix: ingester-partitions is Mimir's.
+        /// Key of the ring in the store, after kv.prefix. Mimir uses ingester-partitions.
         pub key: String = "ingester-partitions".to_owned(),
-        /// Name of the ring whose instances own the partitions. Empty: the first one of rings.
+        /// Name of the ring whose instances own the partitions. Empty uses the first item of rings.
         pub instance_ring: String,
-        /// Whether this node owns partitions, or only reads the ring.
+        /// Register this node as a partition owner. If false, the node only reads the ring.
         pub join: bool = true,
-        /// Numbers of the partitions that this node owns. Empty: the one at the end of node.id.
+        /// IDs of the partitions that this node owns. Empty uses the number at the end of node.id.
         pub partitions: Vec<u32>,
-        /// Whether nodes may own several partitions. The same on every node.
+        /// Allow a node to own several partitions. Must be the same on every node.
         pub multi_partition_ownership: bool,
-        /// How many nodes must own a partition before it takes writes.
+        /// Owners that a partition needs before it accepts writes. Higher values give a new partition more redundancy,
+        /// but it stays PENDING until they have all registered.
         pub min_partition_owners_count: u32 = 1,
-        /// And for how long.
+        /// How long a partition must have had those owners before it accepts writes. Higher values give readers more
+        /// time to see the owners but slow scaling up.
         #[serde(with = "units::duration")]
         pub min_partition_owners_duration: Duration = Duration::from_secs(10),
-        /// How long after it became INACTIVE a partition without owners is removed. Longer than anybody reads back. 0s:
-        /// never.
+        /// How long an INACTIVE partition without owners is kept. Set it longer than the longest read lookback, or
+        /// reads miss its data. 0s keeps it forever.
         #[serde(with = "units::duration")]
         pub delete_inactive_partition_after: Duration = Duration::from_secs(13 * 3600),
-        /// Whether this node is no owner any more when it has stopped. If it is not to come back, that is.
+        /// Remove this node as an owner at shutdown. Enable it only if the node will not return.
         pub remove_owner_on_shutdown: bool,
-        /// How updates of the ring are merged. lattice: free of their order. dskit: bit for bit as Grafana's nodes. Not
-        /// with kv.store multi.
+        /// How ring updates are merged. lattice gives the same result in any order. dskit matches dskit's merge
+        /// exactly, and cannot be used with kv.store multi.
         pub merge_strategy: MergeStrategy = MergeStrategy::Lattice,
     }
 }
 
 impl PartitionRingConfig {
-    /// A ring of this name with default settings.
+    /// Creates a partition ring configuration with the given name and default settings.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
     }
 
-    /// The partitions that a node of this id owns, or why that is not known.
+    /// Returns the partitions owned by the node with this ID, or the reason why the settings are invalid.
     pub(crate) fn numbers(&self, id: &str) -> Result<Vec<i32>, String> {
         let number = |number: u32| i32::try_from(number).ok().filter(|_| number < SPREAD_INSTANCES);
         if self.partitions.is_empty() {
             let own = numbered(id).and_then(|(_, own)| number(own)).ok_or_else(|| {
                 format!(
-                    "is empty, and node.id, {id}, does not end with a hyphen and a number below {SPREAD_INSTANCES}: name the \
-                     partitions, or set join: false"
+                    "is empty, and node.id ({id}) does not end with a hyphen and a number below {SPREAD_INSTANCES}; \
+                     list the partitions, or set join: false"
                 )
             })?;
             return Ok(vec![own]);
         }
-        let wrong = |one: u32| format!("has {one}, and numbers end below {SPREAD_INSTANCES}");
+        let wrong = |one: u32| format!("contains {one}, but partition IDs must be below {SPREAD_INSTANCES}");
         let numbers = self.partitions.iter().map(|one| number(*one).ok_or_else(|| wrong(*one)));
         let mut numbers: Vec<i32> = numbers.collect::<Result<_, _>>()?;
         numbers.sort_unstable();
         numbers.dedup();
         match numbers.len() {
             2.. if !self.multi_partition_ownership => {
-                Err("names several: set multi_partition_ownership, on every node".to_owned())
+                Err("lists several partitions; set multi_partition_ownership on every node".to_owned())
             }
             _ => Ok(numbers),
         }
     }
 
-    /// The name of the ring whose instances own the partitions.
+    /// Returns the name of the ring whose instances own the partitions.
     pub(crate) fn instances<'a>(&'a self, config: &'a Config) -> Option<&'a str> {
         match self.instance_ring.as_str() {
             "" => config.rings.first().map(|ring| ring.name.as_str()),

@@ -1,31 +1,31 @@
-//! The four sets of membership timings.
+//! Presets for gossip and failure detection.
 //!
-//! `lan`, `wan` and `local` are memberlist's own defaults; `grafana` is what Grafana's databases force on top of `lan`.
-//! The numbers are those of [`SwimConfig`]'s presets. A key of the `memberlist` section overrides the profile's value
-//! for that one setting: [`MemberlistConfig::settings`](super::MemberlistConfig::settings) gives the result.
+//! `lan`, `wan` and `local` are memberlist's defaults. `grafana` is `lan` with the overrides that Mimir, Loki and Tempo
+//! apply. The values come from [`SwimConfig`]'s presets. A key in the `memberlist` section overrides the profile for
+//! that setting, and [`MemberlistConfig::settings`](super::MemberlistConfig::settings) returns the result.
 
 use annulus_core::swim::SwimConfig;
 use serde::{Deserialize, Serialize};
 use strum::VariantNames;
 
-/// Which set of timings a node starts from.
+/// A preset of gossip and failure detection settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, VariantNames)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 pub enum Profile {
-    /// One data centre. The default.
+    /// For a single data centre. The default.
     #[default]
     Lan,
-    /// Links with tens to hundreds of milliseconds between nodes.
+    /// For links with latencies of tens to hundreds of milliseconds.
     Wan,
-    /// All nodes on one machine, for development.
+    /// For development, with all nodes on one machine.
     Local,
-    /// What Mimir, Loki and Tempo run with; for a node that joins their cluster.
+    /// The settings of Mimir, Loki and Tempo, for a node that joins one of their clusters.
     Grafana,
 }
 
 impl Profile {
-    /// The timings.
+    /// Returns the profile's settings.
     #[must_use]
     pub fn settings(self) -> SwimConfig {
         match self {

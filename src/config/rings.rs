@@ -1,6 +1,6 @@
 //! The `rings` section.
 //!
-//! Key names follow Mimir and Loki where they have the setting, so that an operator can carry theirs over.
+//! Keys are named as in Mimir and Loki where those have the same setting, so that operators can copy their values.
 
 use std::time::Duration;
 
@@ -16,88 +16,90 @@ use super::units;
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum TokenStrategy {
-    /// Uniform draws that avoid the tokens in use.
+    /// Generates uniformly random tokens that are not already in use.
     #[default]
     Random,
-    /// Computed from the instance's number and zone, for an even share.
+    /// Computes tokens from the instance's number and zone, so that instances own equal shares.
     SpreadMinimizing,
-    /// Taken from the instances that have most for their number of tokens.
+    /// Takes ranges from the instances that own the most relative to their number of tokens.
     Balanced,
 }
 
 section! {
-    /// One ring that this node reads, and may join.
+    /// An item of the `rings` list: a ring that this node reads and optionally joins.
     pub struct RingConfig {
-        /// Name of the ring in the library, on pages and in metrics. Required, unique.
+        /// Name of the ring in the library API, pages and metrics. Required, and must be unique.
         pub name: String,
-        /// Key of the ring in the store, after kv.prefix. Joined rings need a key each: ring is Mimir's for ingesters,
-        /// and compactor, store-gateway, distributor are those of its other rings.
+        /// Key of the ring in the store, after kv.prefix. Each joined ring needs its own key. Mimir uses ring for
+        /// ingesters, and compactor, store-gateway and distributor for those components.
         pub key: String = "ring".to_owned(),
-        /// Whether this node is an instance of the ring, or only reads it.
+        /// Register this node as an instance of the ring. If false, the node only reads the ring, as a router does.
         pub join: bool = true,
-        /// Instances that own each key. With zone_awareness_enabled, 3 in two zones bear no failure: a key has two
-        /// replicas then, and both must be healthy.
+        /// Replicas per key. Higher values tolerate more failures but multiply writes. With zone awareness and only two
+        /// zones, a factor of 3 gives two replicas, and both must be healthy.
         pub replication_factor: u32 = 3,
-        /// Choose the owners of a key in different zones.
+        /// Place the replicas of a key in different zones.
         pub zone_awareness_enabled: bool,
-        /// Tokens of this instance, 1 to 4096: who has twice as many owns twice as much. With another number it gets or
-        /// gives up some at its next start.
+        /// Tokens of this instance, 1 to 4096. Its share of the keys is proportional to this. More tokens even out the
+        /// shares but make the ring larger. A change takes effect at the next start.
         pub num_tokens: u32 = 128,
-        /// File that keeps the tokens across restarts. Empty keeps none. One for each instance: tokens that a living
-        /// instance has are drawn anew.
+        /// File that preserves the tokens across restarts. Each instance needs its own file: tokens that conflict with
+        /// a live instance are regenerated. Empty disables it.
         pub tokens_file_path: String,
-        /// How tokens are chosen. spread-minimizing: as Grafana's nodes, by the number at the end of node.id.
-        /// balanced: by what the others have, for any number of tokens.
+        /// How tokens are chosen. spread-minimizing computes them from the number that ends node.id, as dskit does.
+        /// balanced picks them from the current ring and works with any num_tokens.
         pub token_generation_strategy: TokenStrategy,
-        /// For spread-minimizing: all zones of the ring, up to 8. The same on every node.
+        /// All zones of the ring, at most 8, for the spread-minimizing strategy. Must be the same on every node.
         #[serde(deserialize_with = "units::list")]
         pub spread_minimizing_zones: Vec<String>,
-        /// For spread-minimizing: join when the instance with the number before has, or after five minutes. Else shares
-        /// are uneven while instances are missing in between.
+        /// With spread-minimizing, wait up to five minutes for the instance with the previous number to join first.
+        /// Shares are uneven while the numbering has gaps.
         pub spread_minimizing_join_ring_in_order: bool,
-        /// Time between heartbeats of this instance.
+        /// Interval between this instance's heartbeats. Lower values allow a shorter heartbeat_timeout but add store
+        /// writes and gossip traffic.
         #[serde(with = "units::duration")]
         pub heartbeat_period: Duration = Duration::from_secs(15),
-        /// Age of a heartbeat from which an instance counts as unhealthy. Longer than heartbeat_period; with Consul or
-        /// etcd by 3s at least, or a store that hangs is noticed too late.
+        /// Heartbeat age at which an instance is unhealthy. Lower values detect failures sooner but tolerate less
+        /// delay. Must exceed heartbeat_period, by at least 3s with Consul or etcd.
         #[serde(with = "units::duration")]
         pub heartbeat_timeout: Duration = Duration::from_secs(60),
-        /// How long a new instance watches for others with its tokens before it serves.
+        /// How long a new instance watches for token conflicts before it becomes ACTIVE. Higher values catch more
+        /// conflicts but slow startup.
         #[serde(with = "units::duration")]
         pub observe_period: Duration = Duration::ZERO,
-        /// How long an instance waits before it joins.
+        /// Delay before the instance joins the ring. It adds to the startup time.
         #[serde(with = "units::duration")]
         pub join_after: Duration = Duration::ZERO,
-        /// How long an application may take to fetch the data of this instance before it serves, and to give it away
-        /// before it goes. Counts only where the application does that.
+        /// Time limit for the application's data hand-over, if it has one, when joining and leaving. Lower values may
+        /// cut a transfer short. Higher values let a stuck one delay startup or shutdown.
         #[serde(with = "units::duration")]
         pub hand_over_timeout: Duration = Duration::from_secs(600),
-        /// How long this instance must have been ACTIVE in the ring, as this node sees it, and owned something, before
-        /// it is ready. Once ready it stays ready. The rest of the ring does not count.
+        /// How long this instance must be ACTIVE and own tokens, in its own view, before it is ready. Higher values
+        /// give peers time to see it but slow rollouts. Once ready, it stays ready.
         #[serde(with = "units::duration")]
         pub min_ready_duration: Duration = Duration::from_secs(15),
-        /// Wait between leaving and stopping, so that others notice.
+        /// Delay between leaving and stopping. Higher values give peers more time to notice but slow shutdown.
         #[serde(with = "units::duration")]
         pub final_sleep: Duration = Duration::ZERO,
-        /// Remove this instance from the ring when it stops, instead of leaving it there for its return.
+        /// Remove this instance from the ring at shutdown. If false, its entry stays in the ring until it returns.
         pub unregister_on_shutdown: bool = true,
-        /// Zones whose instances are never owners.
+        /// Zones whose instances are excluded from lookups.
         #[serde(deserialize_with = "units::list")]
         pub excluded_zones: Vec<String>,
-        /// How updates of the ring are merged. lattice: free of their order. dskit: bit for bit as Grafana's nodes. Not
-        /// with kv.store multi.
+        /// How ring updates are merged. lattice gives the same result in any order. dskit matches dskit's merge
+        /// exactly, and cannot be used with kv.store multi.
         pub merge_strategy: MergeStrategy = MergeStrategy::Lattice,
-        /// By whose rules quorums are counted. annulus: a zone that comes or goes as a whole stops no writes. dskit: as
-        /// Grafana's nodes, to the letter.
+        /// How quorums are computed. With annulus, adding or removing a whole zone does not block writes. dskit follows
+        /// dskit's rules exactly.
         pub lookup_strategy: LookupStrategy,
-        /// Forget an instance after this many heartbeat timeouts without a heartbeat, if most of the ring is alive or
-        /// it is known to be gone. 0 never forgets: the dead keep their places among the owners.
+        /// Forget an instance after this many heartbeat timeouts, if most of the ring is alive or it is known to be
+        /// gone. Low values may drop a restarting instance. With 0, dead instances remain replicas.
         pub auto_forget_unhealthy_periods: u32,
     }
 }
 
 impl RingConfig {
-    /// A ring of this name with default settings.
+    /// Creates a ring configuration with the given name and default settings.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
     }

@@ -1,8 +1,8 @@
-//! The table of all keys: name, kind, meaning.
+//! The table of all keys, with their types and descriptions.
 //!
-//! It is made of the sections themselves ([`section!`]): a field's type says which values its key takes, and its
-//! comment is what the reference says. Three things read the table, so they cannot disagree: loading (which keys exist,
-//! which values they take), `annulus config reference` (`docs/reference/configuration.md`) and `annulus config print`.
+//! [`section!`] derives the table from the section structs. A field's type determines the accepted values, and its doc
+//! comment becomes the description. Loading, `annulus config reference` (`docs/reference/configuration.md`) and
+//! `annulus config print` all use the table, so they cannot disagree.
 
 use std::net::IpAddr;
 use std::sync::LazyLock;
@@ -16,11 +16,11 @@ use super::{
     RingConfig, Secret, StoreKind, TlsMode, TokenStrategy, TransportKind,
 };
 
-/// Defines a section of the configuration: a struct whose fields have their defaults beside them.
+/// Defines a configuration section: a struct with each field's default written next to it.
 ///
-/// The comment of a field is written for operators, as the reference shows it word for word: names of keys without
-/// backticks or links; what rustdoc shows has the default behind it. A field without one has that of its type.
-/// `#[at_least(1)]` bounds a number from below.
+/// The reference shows each field's doc comment verbatim, so write it for operators, without backticks or links, in
+/// under 200 bytes. Rustdoc appends the default. A field without an explicit default uses its type's default.
+/// `#[at_least(1)]` sets a minimum for an integer.
 macro_rules! section {
     (
         $(#[$meta:meta])*
@@ -47,7 +47,7 @@ macro_rules! section {
         }
 
         impl $name {
-            /// The same with these changes: `.with(|it| it.field = value)`.
+            /// Applies a change and returns the result: `.with(|it| it.field = value)`.
             #[must_use]
             pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
                 change(&mut self);
@@ -78,83 +78,83 @@ macro_rules! section {
     (@shown u16) => { "\n\nDefault: 0." };
     (@shown u32) => { "\n\nDefault: 0." };
     (@shown f64) => { "\n\nDefault: 0." };
-    (@shown Option) => { "\n\nDefault: `None`, which is what the profile says." };
+    (@shown Option) => { "\n\nDefault: `None`, which uses the profile's value." };
     (@shown String) => { "\n\nDefault: empty." };
     (@shown Secret) => { "\n\nDefault: empty." };
     (@shown Vec) => { "\n\nDefault: empty." };
-    (@shown $type:ident) => { concat!("\n\nDefault: that of [`", stringify!($type), "`].") };
+    (@shown $type:ident) => { concat!("\n\nDefault: the default of [`", stringify!($type), "`].") };
 }
 pub(super) use section;
 
-/// What kind of value a key takes.
+/// The type of value that a key accepts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
     /// `true` or `false`.
     Bool,
-    /// A whole number between these two.
+    /// An integer in this inclusive range.
     Integer(u64, u64),
-    /// A number, perhaps with a fraction.
+    /// A floating-point number.
     Number,
     /// A duration.
     Duration,
     /// A number of bytes.
     Size,
-    /// Any text.
+    /// Any string.
     Text,
-    /// A text that is never printed.
+    /// A string that is never printed.
     Secret,
     /// One of these words.
     Choice(&'static [&'static str]),
-    /// A list of texts, or one text with commas.
+    /// A list of strings, or a comma-separated string.
     TextList,
-    /// A list of whole numbers up to this one, or one text with commas.
+    /// A list of integers up to this maximum, or a comma-separated string.
     IntegerList(u64),
-    /// A list of IP addresses, or one text with commas.
+    /// A list of IP addresses, or a comma-separated string.
     AddressList,
-    /// A list of texts that are never printed.
+    /// A list of strings that are never printed.
     SecretList,
 }
 
 impl Kind {
-    /// How the kind is called in the reference and in errors.
+    /// Describes the type for the reference and for error messages.
     pub(crate) fn describe(self) -> String {
         match self {
             Self::Bool => "true or false".to_owned(),
             Self::Integer(0, PORT_MAX) => "a port, 0 to 65535".to_owned(),
-            Self::Integer(low, U32_MAX) => format!("a whole number from {low}"),
+            Self::Integer(low, U32_MAX) => format!("a whole number of at least {low}"),
             Self::Integer(low, high) => format!("a whole number from {low} to {high}"),
             Self::Number => "a number".to_owned(),
             Self::Duration => "a duration such as 15s or 1m30s".to_owned(),
             Self::Size => "a size such as 1400B or 20MiB".to_owned(),
-            Self::Text => "a text".to_owned(),
-            Self::Secret => "a text (secret)".to_owned(),
+            Self::Text => "a string".to_owned(),
+            Self::Secret => "a string (secret)".to_owned(),
             Self::Choice(words) => format!("one of {}", words.join(", ")),
-            Self::TextList => "a list of texts, or one text with commas".to_owned(),
-            Self::IntegerList(most) => format!("a list of whole numbers up to {most}, or one text with commas"),
-            Self::AddressList => "a list of IP addresses, or one text with commas".to_owned(),
-            Self::SecretList => "a list of texts (secret)".to_owned(),
+            Self::TextList => "a list of strings, or a comma-separated string".to_owned(),
+            Self::IntegerList(most) => format!("a list of whole numbers up to {most}, or a comma-separated string"),
+            Self::AddressList => "a list of IP addresses, or a comma-separated string".to_owned(),
+            Self::SecretList => "a list of strings (secret)".to_owned(),
         }
     }
 
-    /// True when the value must not appear in a message.
+    /// Returns `true` if the value must not appear in messages.
     pub(crate) fn is_secret(self) -> bool {
         matches!(self, Self::Secret | Self::SecretList)
     }
 }
 
-/// What stands under a name.
+/// The structure of a field.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shape {
     /// One value.
     Value(Kind),
-    /// Further names.
+    /// A nested section.
     Section(&'static [FieldSchema]),
-    /// A list, each item with these names.
+    /// A list of sections with these fields.
     List(&'static [FieldSchema]),
 }
 
 impl Shape {
-    /// A list of such sections.
+    /// Turns a section into a list of such sections.
     const fn listed(self) -> Self {
         match self {
             Self::Section(fields) => Self::List(fields),
@@ -162,25 +162,25 @@ impl Shape {
         }
     }
 
-    /// The same number, but not less than this.
+    /// Sets the minimum of an integer.
     pub(crate) const fn at_least(self, least: u64) -> Self {
         match self {
             Self::Value(Kind::Integer(_, most)) => Self::Value(Kind::Integer(least, most)),
-            _ => panic!("only a whole number has a least value"),
+            _ => panic!("at_least applies only to integers"),
         }
     }
 }
 
-/// One name of a section.
+/// One field of a section.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FieldSchema {
     pub(crate) name: &'static str,
     pub(crate) shape: Shape,
-    /// The comment of the field, with the space that stands before each of its lines.
+    /// The field's doc comment, including the leading space of each line.
     pub(crate) meaning: &'static str,
 }
 
-/// A type that fields of the configuration have.
+/// A type that can be used for a configuration field.
 pub(crate) trait Setting {
     const SHAPE: Shape;
 }
@@ -218,7 +218,7 @@ settings! {
     TransportKind: Kind::Choice(TransportKind::VARIANTS),
 }
 
-/// What a profile may supply.
+/// An optional field, whose default comes from the profile.
 impl<T: Setting> Setting for Option<T> {
     const SHAPE: Shape = T::SHAPE;
 }
@@ -234,21 +234,21 @@ impl Setting for Vec<PartitionRingConfig> {
 /// One key.
 #[derive(Debug)]
 pub(crate) struct KeySchema {
-    /// Dotted name; `rings[].name` stands for that key of every ring.
+    /// The dotted key. `rings[].name` stands for that key in every ring.
     pub(crate) path: String,
-    /// What it takes.
+    /// The accepted values.
     pub(crate) kind: Kind,
-    /// What it does, for an operator.
+    /// The description shown to operators.
     pub(crate) meaning: &'static str,
 }
 
-/// The lists of sections, by name.
+/// Names of the top-level fields that are lists of sections.
 pub(super) const LISTS: [&str; 2] = ["rings", "partition_rings"];
 
 const PORT_MAX: u64 = u16::MAX as u64;
 const U32_MAX: u64 = u32::MAX as u64;
 
-/// All keys, in the order of the reference, which is that of the fields.
+/// All keys in field order, which is also the order of the reference.
 pub(crate) static KEYS: LazyLock<Vec<KeySchema>> = LazyLock::new(|| {
     let mut keys = Vec::new();
     collect("", super::Config::SHAPE, "", &mut keys);
@@ -269,17 +269,17 @@ fn collect(path: &str, shape: Shape, meaning: &'static str, into: &mut Vec<KeySc
     }
 }
 
-/// The key with this normalised name.
+/// Returns the key with this normalised name.
 pub(crate) fn find(path: &str) -> Option<&'static KeySchema> {
     KEYS.iter().find(|key| key.path == path)
 }
 
-/// True when keys stand under this name, so that it is a section and no value.
+/// Returns `true` if the path names a section.
 pub(crate) fn is_section(path: &str) -> bool {
     KEYS.iter().any(|key| key.path.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')))
 }
 
-/// The names that stand directly under a section (`""` is the root), without repeats.
+/// Returns the distinct names directly under a section. `""` is the root.
 pub(crate) fn children(section: &str) -> Vec<&'static str> {
     let mut names = Vec::new();
     for key in KEYS.iter() {

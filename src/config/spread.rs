@@ -1,34 +1,34 @@
-//! Where an instance stands among those with spread-minimizing tokens.
+//! Derives an instance's position for spread-minimizing tokens from its ID and zone.
 
 use annulus_core::ring::tokens::{SPREAD_INSTANCES, SPREAD_ZONES};
 
 use super::{Config, RingConfig};
 
-/// What an instance's tokens follow from.
+/// The inputs that determine an instance's tokens.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SpreadPlace {
     /// The number at the end of its id.
     pub(crate) instance: u32,
-    /// The place of its zone among the names of all zones.
+    /// The index of its zone in the sorted list of zones.
     pub(crate) zone: u32,
-    /// The id of the instance before it.
+    /// The ID of the instance with the previous number.
     pub(crate) before: Option<String>,
 }
 
-/// An id that ends with a hyphen and a number that tokens can be worked out for: what is before it, and the number.
+/// Splits an ID such as `ingester-3` into prefix and number. Returns `None` if the number is missing or too large.
 pub(super) fn numbered(id: &str) -> Option<(&str, u32)> {
     let (prefix, number) = id.rsplit_once('-')?;
     let digits = number.bytes().all(|byte| byte.is_ascii_digit());
     Some((prefix, number.parse().ok().filter(|number| digits && *number < SPREAD_INSTANCES)?))
 }
 
-/// The place of this node, or the key of the ring that is wrong, and why.
+/// Returns this node's position, or the invalid ring key and the reason.
 pub(crate) fn place(config: &Config, ring: &RingConfig) -> Result<SpreadPlace, (&'static str, String)> {
     let id = &config.node.id;
     let Some((prefix, instance)) = numbered(id) else {
         let reason = format!(
             "spread-minimizing needs a node.id that ends with a hyphen and a number below {SPREAD_INSTANCES}, such as \
-             ingester-3, and this one is {id}; use balanced, which needs none"
+             ingester-3, but it is {id}; rename the node, or use balanced, which accepts any ID"
         );
         return Err(("token_generation_strategy", reason));
     };
@@ -41,11 +41,11 @@ pub(crate) fn place(config: &Config, ring: &RingConfig) -> Result<SpreadPlace, (
     if zones.len() > SPREAD_ZONES as usize {
         return Err((
             "spread_minimizing_zones",
-            format!("has {} zones, at most {SPREAD_ZONES} are possible", zones.len()),
+            format!("has {} zones, but at most {SPREAD_ZONES} are supported", zones.len()),
         ));
     }
     let Some(zone) = zones.iter().position(|zone| *zone == config.node.zone) else {
-        let reason = format!("must name all zones of the ring, and lacks node.zone, {:?}", config.node.zone);
+        let reason = format!("must list all zones of the ring, but lacks node.zone ({:?})", config.node.zone);
         return Err(("spread_minimizing_zones", reason));
     };
     let before = instance.checked_sub(1).map(|before| format!("{prefix}-{before}"));

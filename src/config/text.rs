@@ -1,9 +1,8 @@
-//! Bytes of a file to a tree of values, within limits.
+//! Parses a file into a tree of values, with resource limits.
 //!
-//! The parsers behind the `config` crate recurse, and the YAML one copies a node for every alias that names it, so a
-//! small text can make them overflow the stack or fill the memory. The checks here come before the parser: size,
-//! nesting, and an upper bound of what aliases would expand to. A panic inside a parser is an error for the caller,
-//! never the end of the process.
+//! The `config` crate's parsers are recursive, and its YAML parser copies a node for every alias. A small file could
+//! therefore overflow the stack or exhaust memory. Size, nesting and an upper bound on alias expansion are checked
+//! before parsing. A parser panic is returned as an error.
 
 mod merge;
 
@@ -14,20 +13,20 @@ use std::path::Path;
 
 use ::config::{FileFormat, Format, Map, Value, ValueKind};
 
-/// Most bytes that a configuration file may have, static or runtime: 1 MiB.
+/// Maximum size of a static or runtime configuration file: 1 MiB.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Deepest nesting of a file.
+/// Maximum nesting depth.
 pub(super) const MAX_DEPTH: usize = 64;
 
-/// Widest indentation of a line. Each level of nesting takes at least half a column, so this bounds the parser's
+/// Maximum indentation of a line. Each nesting level takes at least half a column, so this bounds the parser's
 /// recursion.
 const MAX_INDENT: usize = 256;
 
-/// Most dots in one line of TOML, where `a.b.c` nests without brackets.
+/// Maximum dots in a TOML line, where `a.b.c` nests without brackets.
 const MAX_TOML_DOTS: usize = 512;
 
-/// Most characters that a YAML text may grow to when its aliases are followed.
+/// Maximum size of a YAML text after alias expansion.
 const MAX_EXPANDED: usize = 4 << 20;
 
 /// The top level of a file.
@@ -42,14 +41,14 @@ pub(super) enum FileError {
     Other(String),
 }
 
-/// Reads a regular file, through symbolic links, up to the limit.
+/// Reads a regular file up to the size limit, following symbolic links.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let explain = |e: std::io::Error| match e.kind() {
         ErrorKind::NotFound => FileError::NotFound,
         ErrorKind::PermissionDenied => FileError::Permission,
         _ => FileError::Other(e.to_string()),
     };
-    // Opening a pipe would wait for a writer, so the kind is looked at first.
+    // Check the file type first, because opening a pipe blocks until it has a writer.
     if !fs::metadata(path).map_err(explain)?.is_file() {
         return Err(FileError::Other("it is not a regular file".to_owned()));
     }
@@ -76,28 +75,28 @@ pub(super) fn parse(bytes: &[u8], format: FileFormat) -> Result<TopLevel, String
         _ => {}
     }
     let parsed = std::panic::catch_unwind(|| format.parse(None, text).map_err(|e| without_excerpt(&e.to_string())));
-    let table = parsed.unwrap_or_else(|_| Err("the parser failed on this text".to_owned()))?;
+    let table = parsed.unwrap_or_else(|_| Err("the parser failed on this file".to_owned()))?;
     if table.values().any(|value| deeper_than(value, MAX_DEPTH - 1)) {
         return Err(format!("nested deeper than {MAX_DEPTH} levels"));
     }
     if format == FileFormat::Yaml { merge::merged(table) } else { Ok(table) }
 }
 
-/// What a parser says, without the line that the one of TOML shows of the text: a secret may stand there.
+/// Removes the TOML parser's source excerpt from an error message, because it may contain a secret.
 fn without_excerpt(reason: &str) -> String {
     let is_said = |line: &&str| !line.trim_start_matches(|c: char| c == ' ' || c.is_ascii_digit()).starts_with('|');
     reason.lines().filter(is_said).collect::<Vec<_>>().join(": ")
 }
 
-/// The YAML parser takes a NUL for the end of the text; files whose end was never written are full of them.
+/// Rejects NUL characters. The YAML parser treats one as the end of input, and partly written files often contain them.
 pub(super) fn check_no_nul(text: &str) -> Result<(), String> {
     match text.lines().position(|line| line.contains('\0')) {
-        Some(line) => Err(format!("line {}: has a NUL character, so the file is damaged or no text", line + 1)),
+        Some(line) => Err(format!("line {}: contains a NUL character; the file is damaged or is not text", line + 1)),
         None => Ok(()),
     }
 }
 
-/// Nothing but blank lines, comments and document marks.
+/// Returns `true` if the text has only blank lines, comments and document markers.
 fn is_blank(text: &str) -> bool {
     text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#') || line == "---" || line == "...")
 }
@@ -124,17 +123,17 @@ fn check_dots(text: &str) -> Result<(), String> {
     deep.map_or(Ok(()), |line| Err(format!("line {}: more than {MAX_TOML_DOTS} dots", line + 1)))
 }
 
-/// A place where the YAML parser could see an anchor (`&name`) or an alias (`*name`), as byte range.
+/// A possible YAML anchor (`&name`) or alias (`*name`), with its byte offset.
 struct Mark<'a> {
     alias: bool,
     name: &'a str,
     start: usize,
 }
 
-/// All places that could be anchors or aliases. Quotes and comments are not understood, so there may be too many, never
-/// too few.
+/// Finds all possible anchors and aliases. Quotes and comments are not parsed, so it may find too many but never too
+/// few.
 fn marks(text: &str) -> impl Iterator<Item = Mark<'_>> {
-    // After one of these the parser is inside a scalar, a name or a comment, where neither can begin.
+    // After one of these characters the parser is inside a scalar, name or comment, where no anchor or alias can begin.
     let inside = |c: char| c.is_alphanumeric() || "_\"'*&\\./#=+~$".contains(c);
     let in_name = |c: char| !c.is_ascii_whitespace() && !",[]{}\0\u{feff}".contains(c);
     let mut before = None;
@@ -154,10 +153,10 @@ fn marks(text: &str) -> impl Iterator<Item = Mark<'_>> {
     })
 }
 
-/// Makes sure that following the aliases cannot fill the memory.
+/// Checks that expanding aliases cannot exhaust memory.
 ///
-/// Upper bound: an alias repeats a node that lies between its anchor and itself, so it adds at most what that stretch
-/// had grown to; and the parser keeps one copy of every anchored node.
+/// An alias repeats a node located between its anchor and itself, so it adds at most the expanded size of that span.
+/// The parser also keeps one copy of every anchored node.
 fn check_aliases(text: &str) -> Result<(), String> {
     let mut anchors: HashMap<&str, usize> = HashMap::new();
     let mut anchor_count = 0_usize;
@@ -171,11 +170,11 @@ fn check_aliases(text: &str) -> Result<(), String> {
             repeated = repeated.saturating_add(grown - from);
         }
     }
-    // Without anchors nothing is copied, and an alias is an error of the parser.
+    // Without anchors nothing is copied, and the parser rejects any alias.
     if anchor_count == 0 || text.len().saturating_add(repeated).saturating_mul(anchor_count + 1) <= MAX_EXPANDED {
         return Ok(());
     }
-    Err("its anchors and aliases could expand beyond all measure; write the values out".to_owned())
+    Err("YAML anchors and aliases could expand to an excessive size; write the values out instead".to_owned())
 }
 
 #[cfg(test)]

@@ -1,33 +1,32 @@
-//! Text that another program should have expanded, and did not: `${POD_NAME}`, `$(hostname)`, `{{ .Values.zone }}`.
+//! Detects placeholders that another program should have expanded: `${POD_NAME}`, `$(hostname)`, `{{ .Values.zone }}`.
 //!
-//! Nothing in a configuration of this program is expanded unless it is asked to, and then only `${NAME}`. Taken as it
-//! stands, such a text works for one node: the second one with the same file has the same name, and the two overwrite
-//! each other. So it is refused wherever no such text can be meant, and warned of where anything can be, in tokens and
-//! passwords.
+//! Annulus expands only `${NAME}`, and only on request. A literal placeholder appears to work on one node, but a second
+//! node with the same file gets the same name, and the two overwrite each other. Placeholders are therefore rejected.
+//! In tokens and passwords, which may contain anything, they cause a warning.
 
 use super::Config;
 use super::error::ConfigProblem;
 
-/// What every message says of the way that there is.
-const WAY: &str = "nothing is expanded here; set an environment variable";
+/// The advice for placeholders that Annulus cannot expand.
+const WAY: &str = "Annulus does not expand it; set an environment variable";
 
-/// What expands `${NAME}`.
-const ON_REQUEST: &str = "only --expand-env expands it, and only in files; or set an environment variable";
+/// The advice for `${NAME}`.
+const ON_REQUEST: &str = "only --expand-env expands it, and only in files; alternatively set an environment variable";
 
-/// The part of `text` that looks as if a shell, Kubernetes, Helm or another template should have replaced it.
+/// Returns the part of `text` that looks like a shell, Kubernetes, Helm or other template placeholder.
 pub(super) fn placeholder(text: &str) -> Option<&str> {
     let between = |open: &str, close: &str| {
         let start = text.find(open)?;
         let end = text.get(start + open.len()..)?.find(close)? + start + open.len() + close.len();
         text.get(start..end)
     };
-    // An opening that nothing closes is no less unexpanded.
+    // An unclosed placeholder also counts.
     let from = |open: &str| text.find(open).and_then(|start| text.get(start..));
     between("${", "}")
         .or_else(|| between("$(", ")"))
         .or_else(|| between("{{", "}}"))
         .or_else(|| between("`", "`"))
-        // What a template of Go leaves where it had no value.
+        // Output of Go templates and formatting for missing values.
         .or_else(|| between("<no value", ">"))
         .or_else(|| between("<nil", ">"))
         .or_else(|| between("%!s(", ")"))
@@ -44,7 +43,7 @@ pub(super) fn placeholder(text: &str) -> Option<&str> {
         .or_else(|| variable(text, '@', Some('@')))
 }
 
-/// `$NAME`, or `%NAME%` and `@NAME@`.
+/// Finds `$NAME`, `%NAME%` or `@NAME@`.
 fn variable(text: &str, open: char, close: Option<char>) -> Option<&str> {
     text.match_indices(open).find_map(|(start, _)| {
         let rest = text.get(start + open.len_utf8()..)?;
@@ -60,35 +59,35 @@ fn variable(text: &str, open: char, close: Option<char>) -> Option<&str> {
     })
 }
 
-/// A reason to refuse a text under this key, with the way that there is.
+/// Returns an error message with advice if the key's value contains a placeholder.
 pub(super) fn refusal(key: &str, text: &str) -> Option<String> {
     let found = placeholder(text)?;
     let way = if found.starts_with("${") { ON_REQUEST } else { WAY };
     Some(format!("contains `{}`: {way} {}", short(found), variable_for(key)))
 }
 
-/// The environment variable that sets a key, and how it comes to its value in Kubernetes.
+/// Returns the rest of the advice, which names the environment variable for the key.
 fn variable_for(key: &str) -> String {
     let plain: String = key.replace("].", ".").replace(['[', '.'], "__").replace(']', "");
     format!(
-        "(ANNULUS__{}, in Kubernetes with valueFrom), use --set, or write the value out",
+        "(ANNULUS__{}, with valueFrom on Kubernetes), use --set, or write the literal value",
         list_key(&plain).to_ascii_uppercase()
     )
 }
 
-/// Items of a list are set together, but for rings, which have keys below their index.
+/// Strips a trailing index, because one variable sets a whole list. Ring indexes are followed by a key and are kept.
 fn list_key(key: &str) -> &str {
     let without = key.trim_end_matches(|c: char| c.is_ascii_digit());
     if without.len() < key.len() { without.trim_end_matches('_') } else { key }
 }
 
-/// Everything that was not expanded, and has to be.
+/// Returns a problem for each setting that contains a placeholder.
 pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     let mut refuse = |key: String, text: &str, path: bool| {
         let home = || {
             let home = path && (text == "~" || text.starts_with("~/"));
-            home.then(|| "begins with `~`, which only a shell expands; write the directory out".to_owned())
+            home.then(|| "begins with `~`, which only a shell expands; write the full path".to_owned())
         };
         if let Some(reason) = refusal(&key, text).or_else(home) {
             found.push(ConfigProblem { key, reason });
@@ -130,8 +129,7 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     found
 }
 
-/// Secrets that are nothing but a placeholder. A password may contain anything, so it is not refused; and it is not
-/// shown.
+/// Returns a warning for each secret that consists of a placeholder. The warning does not show the value.
 pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     let secrets =
         [("kv.consul.acl_token", &config.kv.consul.acl_token), ("kv.etcd.password", &config.kv.etcd.password)];
@@ -142,7 +140,7 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         .map(|(key, _)| ConfigProblem {
             key: key.to_owned(),
             reason: format!(
-                "looks like the name of a variable and is sent as it stands: {WAY} {} if that is not the secret itself",
+                "looks like a variable name and is sent literally. {WAY} {} if this is not the real secret",
                 variable_for(key)
             ),
         })
@@ -195,7 +193,7 @@ fn paths(config: &Config) -> [(&'static str, &String); 16] {
     ]
 }
 
-/// As much of a text as fits a message.
+/// Truncates text for use in a message.
 fn short(text: &str) -> String {
     text.chars().take(60).collect()
 }

@@ -1,7 +1,6 @@
-//! How durations, sizes, secrets and lists are written in a configuration file.
+//! The syntax of durations, sizes, secrets and lists in configuration files.
 //!
-//! Durations stay [`std::time::Duration`] and sizes become [`ByteSize`]; a [`Secret`] never shows its text unless
-//! asked.
+//! Durations are parsed to [`std::time::Duration`], sizes to [`ByteSize`], and secrets to [`Secret`].
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,13 +9,13 @@ use std::time::Duration;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What is shown in place of a secret, the same mark as in the Grafana databases.
+/// The mask shown in place of a secret. Mimir, Loki and Tempo use the same one.
 pub const SECRET_MASK: &str = "********";
 
-/// A text that is never printed: a token, a password, a key.
+/// A string that is never printed, such as a token, password or key.
 ///
-/// `Debug`, `Display` and `Serialize` all show `********` (an empty secret shows as empty, so that an operator can see
-/// whether one is set). Only [`Secret::expose`] gives the text. This copy of it is overwritten when it is dropped.
+/// `Debug`, `Display` and `Serialize` show `********`. An empty secret is shown as empty, so that an operator can see
+/// whether it is set. Only [`Secret::expose`] returns the value. Its memory is zeroed on drop.
 #[derive(Clone, Default, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(SecretString);
@@ -30,18 +29,18 @@ impl PartialEq for Secret {
 impl Eq for Secret {}
 
 impl Secret {
-    /// Wraps a text.
+    /// Creates a secret from a string.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into().into())
     }
 
-    /// The text itself, for the code that sends it.
+    /// Returns the secret value.
     #[must_use]
     pub fn expose(&self) -> &str {
         self.0.expose_secret()
     }
 
-    /// True when none is set.
+    /// Returns `true` if the secret is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.expose().is_empty()
@@ -82,7 +81,7 @@ impl From<&str> for Secret {
 
 /// A number of bytes, written as `1400B`, `64KiB`, `20MiB`, or as a plain number.
 ///
-/// `KB`, `MB` and `GB` count in thousands, `KiB`, `MiB` and `GiB` in 1024s.
+/// `KB`, `MB` and `GB` are powers of 1000. `KiB`, `MiB` and `GiB` are powers of 1024.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
@@ -107,7 +106,7 @@ impl FromStr for ByteSize {
             .find_map(|(unit, factor)| text.strip_suffix(unit).map(|digits| (digits.trim_end(), *factor)))
             .unwrap_or((text, 1));
         if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-            return Err("a whole number of B, KiB, MiB or GiB is needed".to_owned());
+            return Err("expected a whole number of B, KiB, MiB or GiB".to_owned());
         }
         let number: u64 = digits.parse().map_err(|_| "the number is too large".to_owned())?;
         number.checked_mul(factor).map(Self).ok_or_else(|| "the size is too large".to_owned())
@@ -146,13 +145,13 @@ impl<'de> Deserialize<'de> for ByteSize {
     }
 }
 
-/// Reads `15s`, `1m30s`, `200ms`, `7days`, `0s`.
+/// Parses a duration such as `15s`, `1m30s`, `200ms`, `7days` or `0s`.
 ///
-/// Months and years are refused: they have no fixed length, and `1M` is a minute that was written wrongly.
+/// Months and years are rejected. They have no fixed length, and `1M` is usually a typo for one minute.
 ///
 /// # Errors
 ///
-/// [`DurationError`].
+/// Returns a [`DurationError`] if the text is malformed or uses months or years.
 pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     if let Some(hint) = unit_hint(text) {
@@ -161,19 +160,19 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     humantime::parse_duration(text).map_err(|error| DurationError::Malformed(error.to_string()))
 }
 
-/// Why a text is no duration.
+/// An error from [`parse_duration`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DurationError {
-    /// It has months or years; with what to write instead.
+    /// The duration uses months or years. Contains a hint on what to write instead.
     #[error("{0}")]
     NoFixedLength(String),
-    /// It is not made of numbers with units; with what is wrong, and where.
+    /// The text is not a sequence of numbers with units. Contains the parser's message.
     #[error("{0}")]
     Malformed(String),
 }
 
-/// What to write instead of a unit that has no fixed length.
+/// Returns a hint if the text uses a unit that has no fixed length.
 pub(crate) fn unit_hint(text: &str) -> Option<String> {
     let mut units = text.split(|c: char| !c.is_ascii_alphabetic());
     let unit =
@@ -184,7 +183,7 @@ pub(crate) fn unit_hint(text: &str) -> Option<String> {
     })
 }
 
-/// Writes a duration the way [`parse_duration`] reads it, in one word: `1m30s`.
+/// Formats a duration without spaces, such as `1m30s`, in the syntax that [`parse_duration`] accepts.
 #[must_use]
 pub fn format_duration(duration: Duration) -> String {
     const DAY: u64 = 24 * 60 * 60;
@@ -230,12 +229,12 @@ pub(crate) mod optional_duration {
     }
 }
 
-/// Splits a comma-separated list the way a command-line flag of the Grafana databases does.
+/// Splits a comma-separated list, as dskit's command-line flags do.
 pub(crate) fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// Accepts a list, or one text with commas, for a list of anything that parses from a text.
+/// Deserializes a list or a comma-separated string, parsing each item.
 pub(crate) fn list<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,

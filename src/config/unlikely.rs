@@ -1,11 +1,11 @@
-//! Settings that work together and can hardly be meant so.
+//! Warnings for combinations of settings that are valid but probably unintended.
 
 use annulus_core::ring::tokens::SPREAD_TOKENS;
 
 use super::error::ConfigProblem;
 use super::{Config, MemberlistConfig, StoreKind, TlsMode, TokenStrategy};
 
-/// What is warned of.
+/// Returns a warning for each such combination.
 pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     let mut warn = |key: &str, reason: String| found.push(ConfigProblem { key: key.to_owned(), reason });
@@ -18,8 +18,8 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         warn(
             "node.address",
             format!(
-                "has port {port}, which is that of gossip: whoever looks up an owner dials it and is not understood; name the \
-                 port of the application"
+                "has port {port}, which is the gossip port, so requests routed to this instance will fail; use the \
+                 application's port"
             ),
         );
     }
@@ -28,8 +28,8 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         warn(
             "memberlist.obsolete_entries_timeout",
             format!(
-                "is shorter than two push/pulls ({}), as in dskit: a node that missed the delete of a key brings it back; make it \
-                 longer, or memberlist.pull_push_interval shorter",
+                "is shorter than two push/pulls ({}), so a node that missed a deletion can restore the key; increase \
+                 it, or decrease memberlist.pull_push_interval",
                 super::format_duration(twice)
             ),
         );
@@ -40,7 +40,8 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     if config.kv.store == StoreKind::InMemory && !m.join_members.is_empty() {
         warn(
             "memberlist.join_members",
-            "is not used: with kv.store inmemory this node has a ring of its own and joins nobody; use memberlist"
+            "is not used: with kv.store inmemory the node has a private ring and joins no cluster; set kv.store to \
+             memberlist"
                 .to_owned(),
         );
     }
@@ -49,11 +50,14 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         if !config.node.zone.is_empty() && place.zone != config.node.zone {
             warn(
                 "memberlist.zone_aware_routing.instance_availability_zone",
-                format!("is {:?}, and node.zone is {:?}: leave it empty for the same", place.zone, config.node.zone),
+                format!(
+                    "is {:?}, but node.zone is {:?}; leave it empty to use node.zone",
+                    place.zone, config.node.zone
+                ),
             );
         }
         if !config.kv.uses_gossip() {
-            let reason = "is not used: this node does not gossip, as no store of it is memberlist".to_owned();
+            let reason = "is not used: this node does not gossip, because none of its stores is memberlist".to_owned();
             warn("memberlist.zone_aware_routing.enabled", reason);
         }
     }
@@ -63,8 +67,8 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
             warn(
                 &format!("rings[{index}].num_tokens"),
                 format!(
-                    "is {}, and spread-minimizing tokens share the ring evenly only when there are {even} of them, as in dskit; \
-                     use {even}, or balanced",
+                    "is {}, but spread-minimizing gives even shares only with {even} tokens, as in dskit; use {even}, \
+                     or the balanced strategy",
                     ring.num_tokens
                 ),
             );
@@ -73,26 +77,26 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     found
 }
 
-/// What is left of TLS by settings that are for a rollout, or for nobody.
+/// Warns about settings that weaken TLS.
 fn tls(m: &MemberlistConfig, warn: &mut impl FnMut(&str, String)) {
     if !m.tls_enabled {
         return;
     }
     if m.tls_mode != TlsMode::Require {
-        let sent = if m.tls_mode == TlsMode::Allow { "and this node sends none" } else { "from whoever sends it" };
+        let sent = if m.tls_mode == TlsMode::Allow { "in both directions" } else { "from peers" };
         warn(
             "memberlist.tls_mode",
             format!(
-                "lets gossip pass without TLS, {sent}: whoever reaches the port can still join and change the ring. It is for \
-                 the time of a rollout; take it out when every node sends TLS"
+                "allows gossip without TLS {sent}, so anyone who can reach the port can join and change the ring. Use \
+                 it only during a rollout, and remove it once every node sends TLS"
             ),
         );
     }
     if m.tls_insecure_skip_verify {
         warn(
             "memberlist.tls_insecure_skip_verify",
-            "accepts any certificate, and none: whoever reaches the port can join and change the ring; name the authority by \
-             memberlist.tls_ca_path instead"
+            "accepts peers with any certificate or none, so anyone who can reach the port can join and change the \
+             ring; set memberlist.tls_ca_path instead"
                 .to_owned(),
         );
     }

@@ -1,4 +1,4 @@
-//! Combinations that cannot work, each with the key and what to do.
+//! Validation of settings and their combinations. Each problem names the key and the fix.
 
 mod memberlist;
 mod partitions;
@@ -12,13 +12,13 @@ use std::time::Duration;
 use super::error::ConfigProblem;
 use super::{Config, HttpConfig, PropagationTrackerConfig, RuntimeConfigFiles, StoreKind};
 
-/// Longest name and label that fit the wire.
+/// Maximum length of a name or label in the wire format.
 const MAX_NAME_BYTES: usize = 255;
 
-/// What randomize_node_name puts behind a name: a hyphen and eight digits.
+/// Length of the suffix added by `randomize_node_name`: a hyphen and eight digits.
 const ENDING: usize = 9;
 
-/// What was found so far.
+/// The problems found so far.
 struct Problems(Vec<ConfigProblem>);
 
 impl Problems {
@@ -33,7 +33,7 @@ impl Problems {
     }
 }
 
-/// Everything that cannot work.
+/// Returns all problems of the configuration.
 pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Problems(Vec::new());
     node(config, &mut found);
@@ -66,7 +66,7 @@ fn node(config: &Config, found: &mut Problems) {
     found.check(
         name.len() + ending <= MAX_NAME_BYTES || name.len() > MAX_NAME_BYTES,
         key,
-        "is longer than 246 bytes, and memberlist.randomize_node_name puts nine behind it: 255 fit the wire",
+        "is longer than 246 bytes; memberlist.randomize_node_name appends 9 bytes, and the limit is 255",
     );
     found.check(m.node_name.len() <= MAX_NAME_BYTES, "memberlist.node_name", "is longer than 255 bytes");
     found.check(node.zone.len() <= MAX_NAME_BYTES, "node.zone", "is longer than 255 bytes");
@@ -77,13 +77,13 @@ fn node(config: &Config, found: &mut Problems) {
     if node.address.is_empty() && config.rings.iter().any(|ring| ring.join) {
         found.add(
             "node.address",
-            "is not set, but a ring is joined; set host:port that peers of the application dial, or :port alone",
+            "is not set, but a ring is joined; set it to the application's host:port, or to :port alone",
         );
     }
     found.check(
         node.instance_interface_names.is_empty() || found_at_start,
         "node.instance_interface_names",
-        "is not used: node.address has a host; write it as `:9095`, or leave the interfaces out",
+        "is not used, because node.address has a host; write node.address as `:9095`, or remove the interface names",
     );
 }
 
@@ -91,11 +91,14 @@ fn runtime_config(files: &RuntimeConfigFiles, found: &mut Problems) {
     found.check(
         files.file.is_empty() || !files.period.is_zero(),
         "runtime_config.period",
-        "must be longer than zero, since there are files to reload",
+        "must be longer than zero when runtime_config.file is set",
     );
     for (index, file) in files.file.iter().enumerate() {
         if file.contains("://") {
-            found.add(format!("runtime_config.file[{index}]"), "only files are read, not URLs; mount it as a file");
+            found.add(
+                format!("runtime_config.file[{index}]"),
+                "URLs are not supported; mount the configuration as a file",
+            );
         }
     }
 }
@@ -105,18 +108,18 @@ fn migration(config: &Config, found: &mut Problems) {
     found.check(
         !migration.enabled || (config.kv.store == StoreKind::Multi && config.kv.uses_gossip()),
         "migration.enabled",
-        "needs two stores, of which one is gossip: set kv.store to multi, and memberlist as kv.multi.primary or secondary",
+        "needs two stores, one of them gossip; set kv.store to multi, and kv.multi.primary or secondary to memberlist",
     );
     found.check(
         !migration.enabled || config.memberlist.compact_gossip || !config.memberlist.own_types_to_all,
         "migration.enabled",
-        "needs nodes that say who they are: leave memberlist.compact_gossip on, or own_types_to_all off",
+        "needs nodes to identify themselves as Annulus; enable memberlist.compact_gossip, or disable own_types_to_all",
     );
     let m = &config.memberlist;
     found.check(
         !migration.enabled || (!m.randomize_node_name && (m.node_name.is_empty() || m.node_name == config.node.id)),
         "migration.enabled",
-        "needs members that are called as their instances: leave memberlist.node_name and randomize_node_name out",
+        "needs member names to equal instance IDs; remove memberlist.node_name and randomize_node_name",
     );
     found.check(
         (0.0..=1.0).contains(&migration.shadow_lookups),
@@ -130,7 +133,7 @@ fn propagation(tracker: &PropagationTrackerConfig, found: &mut Problems) {
     found.check(
         !tracker.enabled || (interval >= Duration::from_millis(100) && lifetime > interval),
         "memberlist.propagation_delay_tracker.beacon_lifetime",
-        "must be longer than beacon_interval, and that 100ms at least: there would never be a beacon",
+        "must be longer than beacon_interval, which must be at least 100ms",
     );
 }
 
@@ -147,10 +150,7 @@ fn http(http: &HttpConfig, found: &mut Problems) {
             true => ("http.tls_key_path", "http.tls_cert_path"),
             false => ("http.tls_cert_path", "http.tls_key_path"),
         };
-        found.add(
-            missing,
-            format!("is not set, and {there} is: a certificate needs its key, and a key its certificate"),
-        );
+        found.add(missing, format!("is not set, but {there} is; set both or neither"));
     }
     let advertise = &http.advertise;
     let url = advertise.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme));
@@ -171,7 +171,8 @@ fn http(http: &HttpConfig, found: &mut Problems) {
         found.add(
             "http.metrics_prefix",
             format!(
-                "`{}` does not begin names of metrics; write it with its underscore, such as cortex_",
+                "`{}` is not a valid metric prefix; it must be a valid metric name that ends with \
+                 an underscore, such as cortex_",
                 http.metrics_prefix
             ),
         );
@@ -187,7 +188,7 @@ fn http(http: &HttpConfig, found: &mut Problems) {
     }
 }
 
-/// `host:port`, with brackets around an IPv6 address, and a port that can be dialled.
+/// Returns `true` for `host:port` with a non-zero port. An IPv6 host must be in brackets.
 fn is_host_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port))
 }

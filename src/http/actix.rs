@@ -1,4 +1,4 @@
-//! What a node shows, in a host's own server with actix-web.
+//! Serves a node's pages and API from an application's actix-web server.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use super::error::ApiError;
 use super::pages::to_directory;
 use crate::node::Node;
 
-/// All pages and the API of a node, to be put into a scope of any path.
+/// Returns a scope with the node's pages and API. It can be mounted under any path.
 ///
 /// ```no_run
 /// # async fn example(node: annulus::Node) -> std::io::Result<()> {
@@ -46,7 +46,7 @@ async fn answer(api: Api, request: HttpRequest, payload: web::Payload) -> HttpRe
         Err(error) => ApiError::bad_request(error.to_string()).into(),
     };
     let (head, body) = response.into_parts();
-    // The two speak of versions of `http` that do not know each other.
+    // actix-web uses a different version of the `http` crate, so the types must be converted.
     let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = HttpResponse::build(status);
     for (name, value) in &head.headers {
@@ -60,16 +60,16 @@ async fn answer(api: Api, request: HttpRequest, payload: web::Payload) -> HttpRe
 
 type Translated = Request<StreamBody<futures_util::stream::LocalBoxStream<'static, io::Result<Frame<bytes::Bytes>>>>>;
 
-/// The encoded path below the scopes; `None` for the place where the innermost is mounted, without a slash.
+/// Returns the encoded path below the scopes, or `None` for the mount point itself without a trailing slash.
 fn below_scopes(request: &HttpRequest) -> Option<&str> {
-    // What the scopes have taken is known of the decoded path only, but it has as many slashes as the encoded one.
+    // actix reports the matched prefix only for the decoded path, which has as many slashes as the encoded one.
     let (matched, raw) = (request.match_info(), request.uri().path());
     let taken = matched.as_str().len() - matched.unprocessed().len();
     let scopes = matched.as_str().get(..taken).unwrap_or_default().matches('/').count();
     raw.match_indices('/').nth(scopes).map(|(at, _)| &raw[at..])
 }
 
-/// The request as the API takes it, with the path below the scope.
+/// Converts the request for [`Api`], with the path made relative to the scope.
 fn translated(request: &HttpRequest, payload: web::Payload) -> Result<Translated, ::http::Error> {
     let path = below_scopes(request).unwrap_or("/");
     let target = match request.uri().query() {
@@ -88,7 +88,7 @@ fn translated(request: &HttpRequest, payload: web::Payload) -> Result<Translated
     translated.body(StreamBody::new(frames.boxed_local()))
 }
 
-/// Answers 503 in place of a host's own routes until the node is ready, and again when it leaves.
+/// Middleware that responds with 503 until the node is ready, and again once it starts leaving.
 ///
 /// ```no_run
 /// # async fn example(node: annulus::Node) -> std::io::Result<()> {
@@ -101,7 +101,7 @@ fn translated(request: &HttpRequest, payload: web::Payload) -> Result<Translated
 /// ```
 ///
 /// # Errors
-/// Those of the service behind it.
+/// Returns the errors of the wrapped service.
 pub async fn until_ready<B: MessageBody + 'static>(
     node: web::Data<Node>,
     request: ServiceRequest,

@@ -1,4 +1,4 @@
-//! The supervision tree, and drills.
+//! Handlers for the supervision tree and fault injection (drills).
 
 use super::call::Call;
 use super::error::ApiError;
@@ -16,16 +16,16 @@ pub(super) async fn drill(call: Call) -> Result<Response, ApiError> {
     Ok(json(&fail(call.node(), call.name("actor"), call.parameter("fault").unwrap_or_default())?))
 }
 
-/// Makes an actor fail, where that is allowed.
+/// Injects a fault into an actor, if drills are enabled.
 pub(super) fn fail(node: &Node, actor: &str, fault: &str) -> Result<Drill, ApiError> {
     if !node.config().http.drills_enabled {
-        return Err(ApiError::forbidden("drills are off; set http.drills_enabled to allow them"));
+        return Err(ApiError::forbidden("drills are disabled; set http.drills_enabled to allow fault injection"));
     }
     let fault = match fault {
         "panic" => Fault::Panic,
         "stop" => Fault::Stop,
         "hang" => Fault::Hang,
-        _ => return Err(ApiError::bad_request("give fault=panic, fault=stop or fault=hang")),
+        _ => return Err(ApiError::bad_request("specify fault=panic, fault=stop or fault=hang")),
     };
     node.drill(actor, fault).map_err(|error| ApiError::not_found(error.to_string()))?;
     Ok(Drill { actor: actor.to_owned(), fault })

@@ -1,7 +1,7 @@
-//! Who may change state, and who may ask at all.
+//! Access control: the `Host` check, and authorisation of changes.
 //!
-//! Whoever has the admin token may change state or, when none is set, whoever is on this host
-//! ([`caller`](super::caller)).
+//! Changes need the admin token. If no token is configured, they must come from this host (see
+//! [`caller`](super::caller)).
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -23,19 +23,20 @@ use crate::actors::events::EventHub;
 use crate::config::HttpConfig;
 use crate::node::{Node, Severity};
 
-/// How often the token file is looked at.
+/// Interval at which the token file is reloaded.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// What a problem with the token file is about.
+/// The subject of problems with the token file.
 const SETTING: &str = "http.admin_token_file";
 
-/// Decides whether a request is answered, and whether it may change state. Cheap to clone; clones decide alike.
+/// The access policy of an [`Api`](super::Api): which host names it accepts, and which requests may change state.
+/// Clones are cheap and share the policy.
 #[derive(Clone)]
 pub struct Admin(Arc<Inner>);
 
 struct Inner {
     hosts: Hosts,
-    /// Where the token is read again.
+    /// The token file, for reloading.
     file: Option<PathBuf>,
     rule: ArcSwap<Rule>,
 }
@@ -43,18 +44,18 @@ struct Inner {
 enum Rule {
     /// No token is set.
     Local,
-    /// What is kept of the token.
+    /// The digest of the token.
     Token(Digest),
-    /// A token is set and cannot be had: nobody may.
+    /// A token file is configured but unusable, so all changes are rejected.
     Nobody(String),
 }
 
 impl Admin {
-    /// Reads the token file that the configuration names, if it names one. White space around the token is left out,
-    /// and so is a byte order mark in front of it.
+    /// Creates the policy, reading the token file if one is configured. Surrounding whitespace and a leading byte order
+    /// mark are not part of the token.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// Returns an [`AdminError`] if the file cannot be read or has no valid token.
     pub fn from_config(config: &HttpConfig) -> Result<Self, AdminError> {
         if config.admin_token_file.is_empty() {
             return Ok(Self::new(config, Rule::Local));
@@ -62,7 +63,7 @@ impl Admin {
         Ok(Self::new(config, Rule::Token(read(Path::new(&config.admin_token_file))?.digest)))
     }
 
-    /// Refuses changes by anybody: what is left when the token cannot be read.
+    /// Returns a policy that rejects all changes, for use when the token cannot be read.
     pub(super) fn nobody(config: &HttpConfig, reason: &AdminError) -> Self {
         Self::new(config, Rule::Nobody(reason.to_string()))
     }
@@ -72,7 +73,7 @@ impl Admin {
         Self(Arc::new(Inner { hosts: Hosts::new(&config.allowed_hosts), file, rule: ArcSwap::from_pointee(rule) }))
     }
 
-    /// Lets the node read the token file again and again, for as long as somebody decides by it.
+    /// Starts a task on the node that reloads the token file until the policy is dropped.
     pub(super) fn keep_fresh(&self, node: &Node) {
         if self.0.file.is_none() {
             return;
@@ -82,7 +83,7 @@ impl Admin {
         node.spawn(async move {
             loop {
                 let (inner, events) = (Weak::clone(&inner), events.clone());
-                // A file system over the network may hang, and that must not stop the node.
+                // Read on a blocking thread, because a network file system can hang.
                 let looked = env.spawn_blocking(move || match inner.upgrade() {
                     Some(inner) => {
                         inner.look(&events);
@@ -101,27 +102,25 @@ impl Admin {
         });
     }
 
-    /// Whether this node answers to the name by which it was asked.
+    /// Checks that the request's host name is allowed.
     pub(super) fn check_host(&self, head: &Parts) -> Result<(), ApiError> {
         for named in host_of_target(head).into_iter().chain([host(head)]) {
             let message = match Host::parse(named) {
                 Some(host) if self.0.hosts.has(&host) => continue,
                 Some(_) => format!(
-                    "this node does not answer to the name {named:?}: ask for it by an IP address or as localhost, \
-                     or add the name to its http.allowed_hosts"
+                    "this node does not accept the host name {named:?}; use an IP address or localhost, or add the \
+                     name to http.allowed_hosts"
                 ),
-                None => {
-                    "the request does not say, by one header Host, whom it is for; name this node by an IP address, as \
-                         localhost, or by a name in its http.allowed_hosts"
-                        .to_owned()
-                }
+                None => "the request needs exactly one valid Host header; use an IP address, localhost, or a name in \
+                     http.allowed_hosts"
+                    .to_owned(),
             };
             return Err(ApiError::new(StatusCode::MISDIRECTED_REQUEST, message));
         }
         Ok(())
     }
 
-    /// What whoever asks may change.
+    /// Returns the client's permissions.
     pub(super) fn visitor(&self, head: &Parts, now: Now) -> Visitor {
         if let Some(mark) = self.session(&head.headers, now) {
             return Visitor::Admin { mark: Some(mark) };
@@ -133,7 +132,7 @@ impl Admin {
         }
     }
 
-    /// The mark that forms of this session carry, if the request belongs to one.
+    /// Returns the CSRF token (`mark`) of the request's session, if it has one.
     pub(super) fn session(&self, headers: &HeaderMap, now: Now) -> Option<String> {
         match &**self.0.rule.load() {
             Rule::Token(token) => session::mark(token, headers, now),
@@ -141,31 +140,31 @@ impl Admin {
         }
     }
 
-    /// Begins a session for who has the token: the value of `Set-Cookie`.
+    /// Checks the admin token and starts a session. Returns the `Set-Cookie` value.
     pub(super) fn log_in(&self, token: &str, now: Now, over_tls: bool) -> Result<String, ApiError> {
         match &**self.0.rule.load() {
             Rule::Token(expected) if digest(token.trim()).ct_eq(expected).into() => {
                 Ok(session::begin(expected, now, over_tls))
             }
-            Rule::Token(_) => Err(ApiError::forbidden("this is not the admin token")),
-            Rule::Nobody(reason) => Err(ApiError::forbidden(format!("nobody may change state: {reason}"))),
+            Rule::Token(_) => Err(ApiError::forbidden("the admin token is incorrect")),
+            Rule::Nobody(reason) => Err(ApiError::forbidden(format!("changes are disabled: {reason}"))),
             Rule::Local => Err(ApiError::forbidden("there is no admin token: http.admin_token_file is not set")),
         }
     }
 
-    /// Whether this request may change state.
+    /// Checks that the request may change state.
     pub(super) fn check_change(&self, head: &Parts) -> Result<(), ApiError> {
         match &**self.0.rule.load() {
-            Rule::Nobody(reason) => Err(ApiError::forbidden(format!("nobody may change state: {reason}"))),
-            // Digests are compared, and in constant time: how long it takes shows nothing about the token.
+            Rule::Nobody(reason) => Err(ApiError::forbidden(format!("changes are disabled: {reason}"))),
+            // Compare digests in constant time, so that timing reveals nothing about the token.
             Rule::Token(expected) if digest(bearer(head).unwrap_or_default()).ct_eq(expected).into() => Ok(()),
             Rule::Token(_) => {
-                let message = "this needs the admin token: send `Authorization: Bearer TOKEN`";
+                let message = "this request needs the admin token: send `Authorization: Bearer TOKEN`";
                 let scheme = HeaderValue::from_static("Bearer");
                 Err(ApiError::new(StatusCode::UNAUTHORIZED, message).with_header(WWW_AUTHENTICATE, scheme))
             }
             Rule::Local => why_not_local(head).map_or(Ok(()), |reason| {
-                let remedy = "to allow changes from elsewhere, set http.admin_token_file and send the token";
+                let remedy = "to allow remote changes, set http.admin_token_file and send the token";
                 Err(ApiError::forbidden(format!("{reason}; {remedy}")))
             }),
         }
@@ -173,15 +172,15 @@ impl Admin {
 }
 
 impl Inner {
-    /// Takes over the token if it is another one, and reports what is wrong with the file.
+    /// Reloads the token, and raises or clears problems with its file.
     fn look(&self, events: &EventHub) {
         let Some(file) = &self.file else { return };
         let found = match read(file) {
             Ok(found) => found,
             Err(error) => {
                 let holds = match &**self.rule.load() {
-                    Rule::Nobody(_) => "until it can be used, nobody may change state",
-                    Rule::Token(_) | Rule::Local => "until it can be used, the token that was read last holds",
+                    Rule::Nobody(_) => "changes are disabled until the file is fixed",
+                    Rule::Token(_) | Rule::Local => "the previous token stays valid until the file is fixed",
                 };
                 return events.raise("admin_token_unreadable", SETTING, Severity::Warning, format!("{error}; {holds}"));
             }
@@ -198,8 +197,8 @@ impl Inner {
         match found.open {
             Some(mode) => {
                 let text = format!(
-                    "{} has mode {mode:04o}: users other than its owner can read the admin token, or replace it; \
-                     chmod 600 (in Kubernetes, defaultMode: 0400 of the volume)",
+                    "{} has mode {mode:04o}, so users other than its owner can read or replace the admin token; run \
+                     chmod 600 on it (on Kubernetes, set defaultMode: 0400 on the volume)",
                     file.display()
                 );
                 events.raise("token_file_open_to_others", SETTING, Severity::Warning, text);
@@ -219,7 +218,7 @@ impl std::fmt::Debug for Admin {
     }
 }
 
-/// The token that a request carries.
+/// Returns the request's bearer token.
 fn bearer(head: &Parts) -> Option<&str> {
     let (scheme, token) = head.headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -235,7 +234,7 @@ mod tests {
     use super::*;
     use crate::http::{Caller, in_process};
 
-    /// A change, asked for on this host, with another header.
+    /// Returns a local POST request with one extra header.
     fn with(name: &str, value: &str) -> Parts {
         let mut head = in_process(Method::POST, "/", "").unwrap().into_parts().0;
         head.headers.insert(::http::HeaderName::try_from(name).unwrap(), value.parse().unwrap());
@@ -278,7 +277,7 @@ mod tests {
         }
         assert_eq!(status(&listed, "/", Some("Ring.Example.com.:8080")), Ok(()));
         assert_eq!(status(&listed, "/", Some("a.ring.example.com")), Err(421));
-        // A whole URL as the target stands above the header.
+        // The host of an absolute URL is checked as well as the header.
         assert_eq!(status(&admin(), "http://127.0.0.1/x", Some("localhost")), Ok(()));
         assert_eq!(status(&admin(), "http://evil.example/x", Some("localhost")), Err(421));
     }
@@ -307,7 +306,7 @@ mod tests {
             look(mode);
             assert_eq!(codes() == ["token_file_open_to_others"], open && cfg!(unix), "{mode:o}");
         }
-        // The last good one holds.
+        // The last good token stays valid.
         std::fs::write(&file, "").unwrap();
         look(0o600);
         assert!(may("two") && codes() == ["admin_token_unreadable"]);

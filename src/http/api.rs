@@ -1,4 +1,4 @@
-//! From a request to its handler: the one service that every server runs.
+//! The service that dispatches requests to handlers. Every server integration uses it.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -24,47 +24,46 @@ use super::shared::{ApiShared, LastLook};
 use super::stream::Streams;
 use crate::node::{Node, Severity};
 
-/// Largest body of a request, in bytes (16 MiB): the largest value that gossip takes.
+/// Maximum size of a request body in bytes (16 MiB), which is also the largest value that gossip accepts.
 pub const MAX_BODY: usize = 16 << 20;
 
-/// The same of a log-in, which anybody may send.
+/// Maximum size of a login form, which unauthenticated clients can send.
 const MAX_LOGIN: usize = 4 << 10;
 
-/// How long the body of a request may take to arrive.
+/// Timeout for receiving a request body.
 const BODY: Duration = Duration::from_secs(20);
 
-/// How long an answer may take to be found. Operations on stores have limits of their own, which are shorter; a write
-/// waits for the first attempts to join.
+/// Timeout for a handler. Store operations have shorter timeouts, but a write also waits for the first join attempts.
 const ANSWER: Duration = Duration::from_secs(120);
 
-/// For how long a server without a free place counts as something that is wrong.
+/// How long the `http_crowded` problem stays raised after the connection limit was reached.
 const CROWDED_SHOWN_FOR: Duration = Duration::from_secs(60);
 
-/// Answers requests about one node, as a [`tower_service::Service`]. Cheap to clone; clones answer alike.
+/// A node's pages and HTTP API, as a [`tower_service::Service`]. Clones are cheap and share their state.
 ///
-/// It takes requests as they came, every header included, and asks of a server one thing besides: that it says who
-/// sends them ([`Caller`](super::Caller)).
+/// The server must pass requests on with all their headers, and should add a [`Caller`](super::Caller) extension that
+/// identifies the client.
 #[derive(Clone)]
 pub struct Api {
     pub(super) shared: ApiShared,
-    /// What all paths begin with.
+    /// The path prefix under which the API is mounted.
     prefix: Arc<str>,
 }
 
 impl Api {
-    /// An API for this node. Reads the file of `http.admin_token_file`, if one is set; when it cannot be read, every
-    /// change is refused. To learn of that at start, use [`Admin::from_config`] and [`Api::with_admin`].
+    /// Creates the API for a node and reads `http.admin_token_file`, if set. If the file is unusable, all changes are
+    /// rejected. To get that error at startup instead, use [`Admin::from_config`] and [`Api::with_admin`].
     #[must_use]
     pub fn new(node: Node) -> Self {
         let admin = Admin::from_config(&node.config().http).unwrap_or_else(|error| {
-            tracing::error!(%error, "changes over HTTP are refused");
+            tracing::error!(%error, "cannot load the admin token; changes over HTTP are disabled");
             Admin::nobody(&node.config().http, &error)
         });
         Self::with_admin(node, admin)
     }
 
-    /// An API for this node, with a decision already made on who may change state. While the API is there, the node
-    /// reads the token file again every five seconds, and at [`Node::reload`].
+    /// Creates the API for a node with the given access policy. While the API exists, the node reloads the token file
+    /// every five seconds and on [`Node::reload`].
     #[must_use]
     pub fn with_admin(node: Node, admin: Admin) -> Self {
         admin.keep_fresh(&node);
@@ -72,26 +71,26 @@ impl Api {
         Self { shared, prefix: Arc::default() }
     }
 
-    /// The same below a path such as `/annulus`, for a server that passes on whole paths.
+    /// Mounts the API under a prefix such as `/annulus`, for servers that do not strip the prefix themselves.
     #[must_use]
     pub fn under(self, prefix: &str) -> Self {
         Self { prefix: prefix.trim_end_matches('/').into(), ..self }
     }
 
-    /// A server has no place left for a connection, but for those that it closes for it, or for probes.
+    /// Reports that the server has reached its connection limit.
     pub(super) fn crowded(&self) {
-        let text = "more clients hold HTTP connections than there are places: those that ask nothing are closed, and when \
-                    there are none, only /live, /ready and /metrics are answered; see who opens them, or keep them \
-                    away from this port";
+        let text = "the HTTP connection limit was reached. Idle connections are being closed, and if none is idle, new \
+                    connections can only use /live, /ready and /metrics. Find the clients that hold the connections, \
+                    or restrict access to this port";
         self.shared.node.hub().raise_for(CROWDED_SHOWN_FOR, "http_crowded", "", Severity::Warning, text);
     }
 
-    /// Ends all streams, so that a server can shut down. Further streams end at once.
+    /// Ends all event streams, so that the server can shut down. Streams opened later end immediately.
     pub fn close(&self) {
         self.shared.streams.closing.cancel();
     }
 
-    /// Answers a request. Never fails: an error is a response as well.
+    /// Handles a request. Errors are returned as HTTP error responses.
     pub async fn handle<B>(&self, request: Request<B>) -> Response
     where
         B: hyper::body::Body,
@@ -114,7 +113,7 @@ impl Api {
         B: hyper::body::Body,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
-        let nothing = || ApiError::not_found("there is nothing at this path; `/` lists what there is");
+        let nothing = || ApiError::not_found("unknown path; `GET /` lists all routes");
         let found = RouteMatch::at(path).ok_or_else(nothing)?;
         let handler = found.route.handler(&head.method)?;
         if !found.route.is_probe() {
@@ -126,11 +125,11 @@ impl Api {
             self.body(head, found.route, body).await?
         };
         let call = Call::new(self.shared.clone(), head.clone(), path, found.names()?, body)?;
-        let late = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, "no answer was found in time");
+        let late = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out");
         timeout(ANSWER, handler(call)).await.map_err(late)?
     }
 
-    /// The body of a request that may be carried out: it is not read of any other.
+    /// Authorises a change and returns its body. The body is read only for an authorised client, a session or a login.
     async fn body<B>(&self, head: &Parts, route: &Route, body: B) -> Result<Bytes, ApiError>
     where
         B: hyper::body::Body,
@@ -148,11 +147,11 @@ impl Api {
         if form.field("mark").is_some_and(|given| same(given, &mark)) {
             return Ok(body);
         }
-        Err(ApiError::forbidden("this form does not come from a page of this node; open the page again"))
+        Err(ApiError::forbidden("the form's session token is missing or invalid; reload the page and try again"))
     }
 }
 
-/// The whole body of a request.
+/// Reads a request body of at most `most` bytes.
 async fn read<B>(body: B, most: usize) -> Result<Bytes, ApiError>
 where
     B: hyper::body::Body,

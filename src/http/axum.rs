@@ -1,4 +1,4 @@
-//! What a node shows, in a host's own server with axum.
+//! Serves a node's pages and API from an application's axum server.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,11 +18,11 @@ use super::pages::to_directory;
 use super::response::Response;
 use crate::node::Node;
 
-/// All pages and the API of a node, to be nested under any path with [`Router::nest_service`]: what `nest` makes of a
-/// path has no slash at its end, and the links of the first page need one.
+/// Returns a router with the node's pages and API. Mount it under any path with [`Router::nest_service`]. Do not use
+/// `nest`, which does not route the trailing slash that the overview page's links need.
 ///
-/// Axum does not say on which address it listens, so whoever may change something needs a token
-/// (`http.admin_token_file`), also on this host.
+/// axum does not expose its listening address, so changes always need the admin token (`http.admin_token_file`), even
+/// from this host.
 ///
 /// ```no_run
 /// # async fn example(node: annulus::Node) -> std::io::Result<()> {
@@ -35,7 +35,7 @@ pub fn router(node: &Node) -> Router {
     Router::new().fallback_service(Mounted(Api::new(node.clone())))
 }
 
-/// The API, told who asks as far as axum says it.
+/// Wraps the API and adds the client's address, if axum provides it.
 #[derive(Clone)]
 struct Mounted(Api);
 
@@ -53,7 +53,7 @@ impl Service<Request> for Mounted {
             let listener = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
             request.extensions_mut().insert(Caller { peer: peer.ip(), listener });
         }
-        // Both are the root here, and only one of them is a directory to a browser.
+        // `/prefix` and `/prefix/` both arrive as `/`, but relative links only work with the trailing slash.
         let asked = request.extensions().get::<OriginalUri>().map_or("/", |uri| uri.path());
         if request.uri().path() == "/"
             && !asked.ends_with('/')

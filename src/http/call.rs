@@ -1,4 +1,4 @@
-//! What a handler is given: the node, the names in the path, the query, the body.
+//! The input of a handler: the node, path parameters, query and body.
 
 use std::str::FromStr;
 
@@ -16,18 +16,18 @@ use super::shared::{ApiShared, LastLook};
 use super::stream::Streams;
 use crate::node::Node;
 
-/// A request that may be carried out.
+/// An authorised request.
 pub(super) struct Call {
     node: Node,
     pub(super) streams: Streams,
-    /// The names in the path, by what the table of routes calls them.
+    /// Path parameters, named as in the route table.
     names: Vec<(String, String)>,
-    /// The query, in its order.
+    /// Query parameters, in request order.
     query: Vec<(String, String)>,
     pub(super) headers: HeaderMap,
-    /// Empty for a request that changes nothing.
+    /// Empty for `GET` and `HEAD`.
     pub(super) body: Bytes,
-    /// The way from its path to the root, for links: `./`, `../`.
+    /// The relative path to the root, for links, such as `./` or `../`.
     pub(super) root: String,
     pub(super) visitor: Visitor,
     pub(super) admin: Admin,
@@ -36,7 +36,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// `path` is that below the place where all this is mounted.
+    /// `path` is relative to the API's mount point.
     pub(super) fn new(
         shared: ApiShared,
         head: Parts,
@@ -52,12 +52,12 @@ impl Call {
         Ok(Self { node, streams, names, query, headers: head.headers, body, root, visitor, admin, fleet, over_tls })
     }
 
-    /// Whether a page is asked for, and not JSON.
+    /// Returns `true` if the client wants HTML instead of JSON.
     pub(super) fn wants_page(&self) -> bool {
         wants_page(&self.headers)
     }
 
-    /// The fields of the form that was sent.
+    /// Parses the body as a form.
     pub(super) fn form(&self) -> Result<Form, ApiError> {
         Form::parse(&self.body)
     }
@@ -66,17 +66,17 @@ impl Call {
         &self.node
     }
 
-    /// A name in the path.
+    /// Returns a path parameter.
     pub(super) fn name(&self, name: &str) -> &str {
         value(&self.names, name).unwrap_or_default()
     }
 
-    /// The first value of a parameter.
+    /// Returns the first value of a query parameter.
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
         value(&self.query, name)
     }
 
-    /// A parameter that is true or false; `?watch` alone is true.
+    /// Parses a boolean query parameter. A bare `?watch` is true.
     pub(super) fn flag(&self, name: &str) -> Result<bool, ApiError> {
         match self.parameter(name) {
             None | Some("false" | "0") => Ok(false),
@@ -85,7 +85,7 @@ impl Call {
         }
     }
 
-    /// A parameter that is a number.
+    /// Parses a numeric query parameter.
     pub(super) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, ApiError> {
         let bits = size_of::<T>() * 8;
         let parse = |text: &str| {
@@ -95,21 +95,21 @@ impl Call {
         self.parameter(name).map(parse).transpose()
     }
 
-    /// Refuses parameters that the route does not have: `?verison=3` must not become an unconditional write.
+    /// Rejects unknown query parameters, so that a typo like `?verison=3` does not cause an unconditional write.
     pub(super) fn allow_only(&self, names: &[&str]) -> Result<(), ApiError> {
         match self.query.iter().find(|(name, _)| !names.contains(&name.as_str())) {
             None => Ok(()),
             Some((name, _)) if names.is_empty() => {
-                Err(ApiError::bad_request(format!("unknown parameter {name:?}; this takes none")))
+                Err(ApiError::bad_request(format!("unknown parameter {name:?}; this route takes none")))
             }
             Some((name, _)) => {
-                Err(ApiError::bad_request(format!("unknown parameter {name:?}; there are {}", names.join(", "))))
+                Err(ApiError::bad_request(format!("unknown parameter {name:?}; this route takes {}", names.join(", "))))
             }
         }
     }
 }
 
-/// The fields of a form, as browsers and `curl -d` send them.
+/// The fields of a URL-encoded form, as sent by browsers and `curl -d`.
 pub(super) struct Form(Vec<(String, String)>);
 
 impl Form {
@@ -118,13 +118,13 @@ impl Form {
         Ok(Self(parse_query(text)?))
     }
 
-    /// The first value of a field.
+    /// Returns the first value of a field.
     pub(super) fn field(&self, name: &str) -> Option<&str> {
         value(&self.0, name)
     }
 }
 
-/// Whether the header `Accept` names HTML, as that of browsers does. Whoever takes anything is a program.
+/// Returns `true` if `Accept` explicitly lists HTML, as browsers do. A client that sends `*/*` gets JSON.
 pub(super) fn wants_page(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     accepted.flat_map(|value| value.split(',')).any(|range| {
@@ -134,7 +134,7 @@ pub(super) fn wants_page(headers: &HeaderMap) -> bool {
     })
 }
 
-/// The way from a path to the root.
+/// Returns the relative path from `path` to the root.
 pub(super) fn root_of(path: &str) -> String {
     match path.matches('/').count() {
         0 | 1 => "./".to_owned(),
@@ -155,21 +155,20 @@ fn parse_query(query: &str) -> Result<Vec<(String, String)>, ApiError> {
     decoded.collect()
 }
 
-/// A text as one name in a URL: nothing in it means anything there.
+/// Percent-encodes text as a single URL component.
 pub(super) fn encode(text: &str) -> String {
     utf8_percent_encode(text, NAME).to_string()
 }
 
-/// The same for a name whose slashes are those of the URL.
+/// Percent-encodes a path, keeping its slashes.
 pub(super) fn encode_path(text: &str) -> String {
     text.split('/').map(encode).collect::<Vec<_>>().join("/")
 }
 
-/// All but what RFC 3986 calls unreserved.
+/// All characters except RFC 3986's unreserved ones.
 const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// Undoes percent-encoding. What is not encoded as it should be is refused, and not passed on as it is: who sent it
-/// meant something else.
+/// Decodes percent-encoding. Malformed escapes are rejected, because passing them on would address the wrong name.
 pub(super) fn decode(text: &str) -> Result<String, ApiError> {
     let is_escape = |rest: &str| {
         let digits = rest.as_bytes().first_chunk::<2>();
@@ -222,7 +221,7 @@ mod tests {
         }
     }
 
-    /// Texts of any characters, every other one of ASCII. The same in each run.
+    /// Returns deterministic random strings in which about half the characters are ASCII.
     fn texts() -> Vec<String> {
         let mut rng = StdRng::seed_from_u64(1);
         let mut any = || if rng.random() { char::from(rng.random_range(0..128_u8)) } else { rng.random() };

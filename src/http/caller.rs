@@ -1,9 +1,8 @@
-//! Who sends a request, and whether that is somebody on this host.
+//! Identifies the client, and decides whether a request is local.
 //!
-//! That a request comes from this host is never concluded from headers that are *not* there: a proxy that runs on this
-//! host connects from the loopback interface and need not add any. It takes a server that listens on that interface
-//! alone, a peer on it, a `Host` that names it, and neither a proxy nor a page of another site that shows itself. A
-//! proxy may still look like that: behind one there must be a token.
+//! The absence of proxy headers is not enough, because a proxy on this host connects over loopback and may add none. A
+//! request is local only if the listener, the peer and `Host` are all loopback, and nothing indicates a proxy or a
+//! cross-site page. A proxy can still pass these checks, so a node behind a proxy needs an admin token.
 
 use std::net::IpAddr;
 
@@ -15,54 +14,54 @@ use http_body_util::Full;
 
 use super::hosts::Host;
 
-/// Who sends a request: a server puts it into the extensions of each ([`Request::extensions_mut`]).
+/// The client and listener addresses of a request. A server adds this to each request with
+/// [`Request::extensions_mut`].
 ///
-/// A request without it is taken for the worst: it changes nothing, unless there is a token.
+/// A request without it is treated as remote, so it needs the admin token to change state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The other end of the connection.
+    /// The client's address.
     pub peer: IpAddr,
-    /// The address that the server was told to listen on, which may be an unspecified one.
+    /// The address that the server is bound to, which may be unspecified (`0.0.0.0` or `::`).
     pub listener: IpAddr,
 }
 
-/// In the extensions of a request that came over TLS.
+/// Request extension that marks a request received over TLS.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OverTls;
 
-/// A request of this program itself, not of anybody on a network: asked for as on this host. Where there is a token,
-/// changes need it all the same.
+/// Builds a request for calling the API from within this process. It counts as local. If an admin token is configured,
+/// changes still need it.
 ///
 /// # Errors
-/// The target is no path.
+/// Returns an error if `target` is not a valid request target.
 pub fn in_process(method: Method, target: &str, body: impl Into<Bytes>) -> Result<Request<Full<Bytes>>, ::http::Error> {
     let here = IpAddr::from([127, 0, 0, 1]);
     let request = Request::builder().method(method).uri(target).header(HOST, "localhost");
     request.extension(Caller { peer: here, listener: here }).body(Full::new(body.into()))
 }
 
-/// Why a request does not count as one of this host. All must be right; that nothing is wrong with the headers is not
-/// enough.
+/// Returns the reason why a request does not count as local, or `None` if it passes every check.
 pub(super) fn why_not_local(head: &Parts) -> Option<&'static str> {
     let caller = head.extensions.get::<Caller>();
     let loopback = |address: Option<IpAddr>| address.is_some_and(|address| address.to_canonical().is_loopback());
     if !loopback(caller.map(|caller| caller.listener)) {
-        return Some("no changes are taken, since others reach this port (http.listen) and no token is set");
+        return Some("changes are disabled, because no token is set and http.listen is not known to be loopback");
     }
     if !loopback(caller.map(|caller| caller.peer)) {
-        return Some("changes are taken from this host only, since no token is set");
+        return Some("changes are accepted from this host only, because no token is set");
     }
     if is_forwarded(head) {
-        return Some("a proxy handed this on, so it may come from anywhere, and no token is set");
+        return Some("this request came through a proxy, so it may be remote, and no token is set");
     }
     if Host::parse(host(head)) != Some(Host::Local) {
-        return Some("changes are taken only where Host is localhost or a loopback address, since no token is set");
+        return Some("changes are accepted only if Host is localhost or a loopback address, because no token is set");
     }
-    (is_cross_site(head) || !origin_is_ours(head)).then_some("a page from elsewhere may not change state here")
+    (is_cross_site(head) || !origin_is_ours(head)).then_some("a page from another origin may not change state")
 }
 
-/// A browser on this host runs pages from everywhere. Their requests carry an `Origin`, which must be our own, by a
-/// name that nobody can point at this host from outside.
+/// Checks `Origin`, because a local browser also runs other sites' pages. If present, it must equal `Host` and be a
+/// loopback name or address, which DNS rebinding cannot imitate.
 fn origin_is_ours(head: &Parts) -> bool {
     let Some(origin) = only(&head.headers, &ORIGIN) else { return true };
     let authority = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
@@ -70,8 +69,7 @@ fn origin_is_ours(head: &Parts) -> bool {
     Host::parse(authority) == Some(Host::Local) && host(head) == authority
 }
 
-/// Whom a request is for: the header `Host`, or what HTTP/2 has in its place. Empty when it is missing, and when there
-/// are several, of which nobody knows which one counts.
+/// Returns the `Host` header or the HTTP/2 authority. Returns an empty string if the header is missing or repeated.
 pub(super) fn host(head: &Parts) -> &str {
     match head.uri.authority() {
         Some(authority) if head.version >= Version::HTTP_2 => authority.as_str(),
@@ -79,33 +77,32 @@ pub(super) fn host(head: &Parts) -> &str {
     }
 }
 
-/// The host that a whole URL as the target names, which stands above the header `Host`.
+/// Returns the host of an absolute-form request target, which takes precedence over `Host`.
 pub(super) fn host_of_target(head: &Parts) -> Option<&str> {
     let authority = head.uri.authority().filter(|_| head.version < Version::HTTP_2);
     authority.map(::http::uri::Authority::as_str)
 }
 
-/// Whether a proxy handed the request on, as far as it shows: a header is there that only proxies add, the target is a
-/// whole URL, or the protocol is older than HTTP/1.1, which is what programs of today speak, and some proxies speak
-/// less when nobody tells them to. That none of this is there proves nothing.
+/// Returns `true` if the request shows signs of a proxy: a proxy header, an absolute-form target, or a protocol older
+/// than HTTP/1.1, which some proxies use by default. `false` does not prove that there was no proxy.
 fn is_forwarded(head: &Parts) -> bool {
     host_of_target(head).is_some() || head.version < Version::HTTP_11 || head.headers.keys().any(is_of_a_proxy)
 }
 
-/// Whether a browser says that the page of another site sends this.
+/// Returns `true` if the browser reports that another site's page sent the request.
 fn is_cross_site(head: &Parts) -> bool {
     head.headers.get_all("sec-fetch-site").iter().any(|value| value != "same-origin" && value != "none")
 }
 
-/// The value of a header that may be there once. Several, and one that is no text, must not pass for one that is not
-/// there.
+/// Returns the value of a single-valued header. A repeated or non-text header yields an invalid value instead of
+/// `None`, so that it is not mistaken for an absent one.
 fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     let mut values = headers.get_all(name).iter();
     let first = values.next()?;
     Some(if values.next().is_some() { "" } else { first.to_str().unwrap_or("not text") })
 }
 
-/// Whether only proxies, load balancers and networks of caches add this header.
+/// Returns `true` for headers that only proxies, load balancers and CDNs add.
 fn is_of_a_proxy(name: &HeaderName) -> bool {
     const NAMES: [&str; 13] = [
         "via",
@@ -198,7 +195,7 @@ mod tests {
             assert_eq!(is_cross_site(&head("/", &[("sec-fetch-site", site.as_bytes())])), foreign, "{site}");
         }
     }
-    /// A change, asked for on this host but for what is different.
+    /// Checks a local POST request after modifying it.
     fn change<T>(different: impl FnOnce(&mut Parts) -> T) -> Option<&'static str> {
         let mut head = in_process(Method::POST, "/", "").unwrap().into_parts().0;
         different(&mut head);
@@ -226,7 +223,7 @@ mod tests {
         }
         assert!(change(|head| head.extensions.remove::<Caller>()).is_some());
         assert!(change(|head| head.headers.remove(HOST)).is_some());
-        // What a proxy on this host passes on of a request from elsewhere.
+        // A local proxy may forward a remote request's `Host`.
         for host in ["10.0.0.5", "ring.example.com"] {
             assert!(with("host", host).is_some(), "{host}");
         }

@@ -1,9 +1,8 @@
-//! Connections of the agent's server: how many there may be, and how slow they may be.
+//! Connection handling for the built-in server: connection limits and timeouts.
 //!
-//! A client that says nothing, says it one byte at a time, or does not read its answer costs a connection and its
-//! buffers. So each must send its head in 20 s, is closed when it takes nothing of an answer for 30 s, and there are
-//! 512 places. Nobody waits for one: see [`places`](super::places). Streams of events stay open as long as their reader
-//! keeps reading.
+//! A silent or slow client holds a connection and its buffers. A client must therefore send its request head within
+//! 20 s, and is disconnected if it reads nothing of a response for 30 s. There are 512 connection slots, and clients
+//! never queue for one (see [`places`](super::places)). Event streams stay open as long as the client keeps reading.
 
 use std::convert::Infallible;
 use std::io;
@@ -31,26 +30,25 @@ use super::response::{Body, Response};
 use super::security::{Io, Security};
 use crate::task;
 
-/// Connections at a time: twice as many as streams of events are allowed.
+/// Maximum concurrent connections: twice the limit on event streams.
 const MAX_CONNECTIONS: usize = 512;
 
-/// Connections besides, when all of those are in use, for probes.
+/// Extra connections reserved for probes when all others are busy.
 const FOR_PROBES: usize = 64;
 
-/// How long a client may take to send the head of a request, from when the connection is free for it: also how long a
-/// connection may stay open between two requests.
+/// Timeout for receiving a request head. It also limits the idle time between requests.
 const HEAD: Duration = Duration::from_secs(20);
 
-/// How long a client may take nothing of an answer that waits for it.
+/// How long a write may be blocked by a client that does not read.
 const STALLED: Duration = Duration::from_secs(30);
 
-/// Pause after a failed accept that is not of one client's making, such as a lack of file descriptors.
+/// Backoff after an accept error that is not caused by the client, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// The same when a connection could be closed for it.
+/// Backoff after such an error if an idle connection could be closed.
 const SHORT_PAUSE: Duration = Duration::from_millis(10);
 
-/// What the server allows its clients.
+/// The server's connection limits and timeouts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patience {
     pub(super) connections: usize,
@@ -65,16 +63,16 @@ impl Default for Patience {
     }
 }
 
-/// Whose request it is.
+/// The client of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
-    /// Its connection is one of those that are kept for probes.
+    /// Whether the connection uses a slot reserved for probes.
     pub(super) reserved: bool,
 }
 
-/// Accepts connections and answers their requests until `closing`, then waits for those that are being answered.
-/// `crowded` is called when there is no free place.
+/// Serves connections until `closing` is cancelled, then waits for requests in progress. Calls `crowded` when a
+/// connection arrives and no slot is free.
 pub(super) async fn serve<F, Answer>(
     listener: TcpListener,
     security: Security,
@@ -97,8 +95,8 @@ pub(super) async fn serve<F, Answer>(
             Ok(accepted) => accepted,
             Err(error) if is_of_the_client(&error) => continue,
             Err(error) => {
-                tracing::warn!(%error, "no connection could be accepted");
-                // What is lacking may be what an idle connection holds.
+                tracing::warn!(%error, "failed to accept an HTTP connection");
+                // Closing an idle connection may free the exhausted resource.
                 tokio::time::sleep(if places.close_one() { SHORT_PAUSE } else { ACCEPT_PAUSE }).await;
                 continue;
             }
@@ -110,28 +108,28 @@ pub(super) async fn serve<F, Answer>(
         let (closing, answer, security) = (closing.clone(), answer.clone(), security.clone());
         task::spawn(open.track_future(async move {
             let lost = taken.place().lost.clone();
-            // Events are small and rare: each should go out when it happens.
+            // Events are small and infrequent, so send each one immediately.
             let _ = stream.set_nodelay(true);
             let talk = async {
                 match tokio::time::timeout(patience.head, security.secure(stream)).await {
                     Ok(Ok(stream)) => converse(stream, peer, Arc::new(taken), patience, closing, answer).await,
-                    Ok(Err(error)) => tracing::debug!(%peer, %error, "no TLS with an HTTP client"),
-                    Err(_) => tracing::debug!(%peer, "an HTTP client began no TLS"),
+                    Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS handshake with an HTTP client failed"),
+                    Err(_) => tracing::debug!(%peer, "TLS handshake with an HTTP client timed out"),
                 }
             };
             tokio::select! {
                 () = talk => {}
-                () = lost.cancelled() => tracing::debug!(%peer, "an HTTP connection gave up its place to another"),
+                () = lost.cancelled() => tracing::debug!(%peer, "closed an HTTP connection to make room for another"),
             }
         }));
     }
-    // Who comes now is refused, and another may have the port.
+    // Refuse new connections and release the port.
     drop(listener);
     open.close();
     open.wait().await;
 }
 
-/// Answers the requests of one connection.
+/// Serves the requests of one connection.
 async fn converse<F, Answer>(
     stream: Box<dyn Io>,
     peer: SocketAddr,
@@ -162,11 +160,11 @@ async fn converse<F, Answer>(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%peer, %error, "an HTTP connection was given up");
+        tracing::debug!(%peer, %error, "an HTTP connection ended with an error");
     }
 }
 
-/// The body of an answer; while it is there, its connection is not idle.
+/// A response body that marks its connection as busy until it is dropped.
 struct Answered {
     body: Body,
     _answering: Answering,
@@ -197,11 +195,11 @@ fn is_of_the_client(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
-/// A stream whose writes fail when the other side takes nothing for a while.
+/// A stream whose writes time out if the peer stops reading.
 struct Impatient {
     stream: Box<dyn Io>,
     patience: Duration,
-    /// Runs while a write waits.
+    /// Timer that runs while a write is blocked.
     waiting: Option<Pin<Box<Sleep>>>,
     taken: Arc<Taken>,
 }
@@ -223,7 +221,7 @@ impl Impatient {
         }
         let patience = self.patience;
         let waiting = self.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience)));
-        waiting.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the client reads no more")))
+        waiting.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
     }
 }
 
@@ -274,7 +272,7 @@ mod tests {
     use super::*;
     use crate::http::response;
 
-    /// Fails a test that hangs; nothing is asserted about less.
+    /// Timeout that only catches hanging tests.
     const IN_TIME: Duration = Duration::from_secs(30);
 
     struct Served {
@@ -283,7 +281,7 @@ mod tests {
         task: tokio::task::JoinHandle<()>,
     }
 
-    /// Answers `/endless` without end, `/events` with an event each 10 ms, and all else at once.
+    /// Serves an endless body at `/endless`, an event every 10 ms at `/events`, and a short body elsewhere.
     async fn served(patience: Patience) -> Served {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -319,7 +317,7 @@ mod tests {
 
     async fn rest(stream: &mut TcpStream) -> String {
         let mut text = Vec::new();
-        // A reset is an end as well.
+        // A reset also ends the stream.
         let _ = soon(stream.read_to_end(&mut text)).await;
         String::from_utf8_lossy(&text).into_owned()
     }
@@ -346,8 +344,8 @@ mod tests {
     async fn a_client_that_reads_nothing_is_hung_up_on() {
         let served = served(SHORT).await;
         let mut deaf = ask(&served, "GET /endless HTTP/1.1\r\nhost: a\r\n\r\n").await;
-        // Nothing is read until the server has given up and ends: what was under way arrives, and then it is over,
-        // although the answer had no end.
+        // Read nothing until the server has timed out and stopped. The endless response then ends after the buffered
+        // data.
         served.closing.cancel();
         soon(served.task).await.unwrap();
         rest(&mut deaf).await;
@@ -362,13 +360,13 @@ mod tests {
             let mut stream = ask(&served, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
             rest(&mut stream).await
         };
-        // Those that ask nothing, or not all of it, give up their places.
+        // Connections without a complete request are evicted.
         let mut idle = Vec::new();
         for _ in 0..20 {
             idle.push(ask(&served, "GET / HTTP/1.1\r\nx-").await);
             assert!(hello().await.ends_with("hello"));
         }
-        // Those that are being answered do not; then there is another one.
+        // Busy connections are not evicted, so the next client gets a reserved slot.
         let mut readers = [ask(&served, EVENTS).await, ask(&served, EVENTS).await];
         for reader in &mut readers {
             assert!(soon(reader.read(&mut [0; 64])).await.unwrap() > 0);

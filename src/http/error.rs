@@ -1,4 +1,4 @@
-//! Why a request is not carried out, and which status says so.
+//! API errors and their HTTP status codes.
 
 use ::http::StatusCode;
 use ::http::header::{HeaderName, HeaderValue};
@@ -7,12 +7,12 @@ use annulus_core::wire::KeyError;
 
 use crate::node::KeyChangeError;
 
-/// An error of the API. Its message is for people: what happened, and what to do.
+/// An API error. The message states what failed and what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ApiError {
     pub(super) status: StatusCode,
     pub(super) message: String,
-    /// What the status asks for besides, such as `Allow`.
+    /// An extra header that the status requires, such as `Allow`.
     pub(super) header: Option<(HeaderName, HeaderValue)>,
 }
 
@@ -78,7 +78,7 @@ impl From<StoreError> for ApiError {
             StoreError::Conflict { .. } | StoreError::Aborted(_) => StatusCode::CONFLICT,
             StoreError::Decode { .. } | StoreError::Type { .. } => StatusCode::UNPROCESSABLE_ENTITY,
             StoreError::NoCodec { .. } | StoreError::Absent { .. } => StatusCode::NOT_FOUND,
-            // A panic of the application's own code, and errors of later versions of the core.
+            // A panic in application code, or a variant added to the core crate later.
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, error.to_string())

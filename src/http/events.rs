@@ -1,4 +1,4 @@
-//! What happens on this node, as it happens.
+//! Handler for the node's event stream.
 
 use super::call::Call;
 use super::error::ApiError;

@@ -1,4 +1,4 @@
-//! All nodes of the fleet, asked by one of them: members say where their API is.
+//! Collects a summary from every node, using the API addresses that members announce.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,33 +16,33 @@ use super::types::{Fleet, FleetNode, MemberState, RingSummary, Summary};
 use crate::node::{Node, RingHandle};
 use crate::task;
 
-/// How long all nodes together have to answer.
+/// Overall timeout for querying all nodes.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long a page waits for that before it shows what they said last.
+/// How long a page waits for the query before it shows the previous result.
 const GLANCE: Duration = Duration::from_millis(500);
 
-/// How many are asked at the same time.
+/// Maximum concurrent requests.
 const AT_ONCE: usize = 32;
 
-/// How long what they said is good for others who want to know: many may look, and each page looks again and again.
+/// How long a result is cached. Many pages may be open, and each one refreshes repeatedly.
 const FRESH: Duration = Duration::from_secs(2);
 
-/// What is asked of each.
+/// The path requested from each node.
 const PATH: &str = "/api/v1/summary";
 
-/// This node in short.
+/// Returns this node's summary.
 pub(super) async fn summary(call: Call) -> Result<Response, ApiError> {
     Ok(json(&summary_of(call.node())))
 }
 
-/// All nodes in short.
+/// Returns the summaries of all nodes.
 pub(super) async fn fleet(call: Call) -> Result<Response, ApiError> {
     Ok(json(&*call.fleet.look(call.node()).await))
 }
 
 impl LastLook {
-    /// Asks all nodes, unless somebody did so just now. Whoever comes meanwhile waits for the same answers.
+    /// Queries all nodes, unless the cached result is fresh. Concurrent callers share one query.
     pub(super) async fn look(&self, node: &Node) -> Arc<Fleet> {
         let _turn = self.asking.lock().await;
         if let Some(fleet) = self.fresh(node) {
@@ -61,7 +61,7 @@ impl LastLook {
                     match tokio::time::timeout_at(deadline, answer).await {
                         Ok(Ok(summary)) => (Some(summary), None),
                         Ok(Err(error)) => (None, Some(error)),
-                        Err(_) => (None, Some("did not answer in time".to_owned())),
+                        Err(_) => (None, Some("did not respond in time".to_owned())),
                     }
                 }
             };
@@ -77,12 +77,12 @@ impl LastLook {
         fleet
     }
 
-    /// The same for a page, which must not wait for a node that is slow: what they said before, if they take long.
+    /// Like `look`, but returns the previous result if the query is slow, so that a slow node does not delay a page.
     pub(super) async fn glance(&self, node: &Node) -> Arc<Fleet> {
         if let Some(fleet) = self.fresh(node) {
             return fleet;
         }
-        // It goes on when this page waits no longer, for the next one.
+        // The query continues after the timeout, so that the next page load can use its result.
         let (look, asking) = (self.clone(), node.clone());
         let looked = task::spawn(async move { look.look(&asking).await });
         if let Ok(Ok(fleet)) = tokio::time::timeout(GLANCE, looked).await {
@@ -94,7 +94,7 @@ impl LastLook {
             let own = FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None };
             Arc::new(Fleet {
                 nodes: vec![own],
-                wrong: vec!["the other nodes are being asked, and take long".to_owned()],
+                wrong: vec!["still waiting for the other nodes to respond".to_owned()],
                 unseen: None,
             })
         })
@@ -128,7 +128,7 @@ fn summary_of(node: &Node) -> Summary {
     }
 }
 
-/// What is wrong with all of them together.
+/// Describes the nodes that did not respond, and any disagreement about rings or stores.
 fn wrong(nodes: &[FleetNode]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     found.extend(nodes.iter().filter_map(|node| Some(format!("{} {}", node.name, node.error.as_ref()?))));

@@ -1,4 +1,4 @@
-//! What load balancers, scrapers and passers-by ask.
+//! Handlers for liveness, readiness, problems and metrics.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::response::{Response, json, text, whole};
 use super::types::Problems;
 use crate::node::{Exit, MetricsFormat, Node, Severity};
 
-/// How the node is, in one word.
+/// Returns the node's state as one word.
 pub(super) fn state(node: &Node) -> &'static str {
     match (ended(node), node.ready()) {
         (Some(Exit::Stopped), _) => "stopped",
@@ -24,16 +24,17 @@ pub(super) fn state(node: &Node) -> &'static str {
     }
 }
 
-/// How long the node's own thread may take for a task. By itself it holds nobody up for more than a few milliseconds.
+/// Timeout for the node's thread to run a task. The node's own work never blocks it for more than a few milliseconds.
 const HELD_UP: Duration = Duration::from_secs(3);
 
-/// Whether it makes sense to let the process go on: a node that has failed, or hangs, comes back by a restart only.
+/// Liveness probe. Fails if the node has failed or hangs, because only a restart fixes that.
 pub(super) async fn live(call: Call) -> Result<Response, ApiError> {
     Ok(match timeout(HELD_UP, call.node().pulse()).await {
         Ok(Ok(()) | Err(Exit::Stopped)) => text("live"),
         Ok(Err(Exit::Failed { actor, cause })) => unavailable(format!("the node has failed: {actor}: {cause}")),
         Err(_) => unavailable(format!(
-            "the node's thread has been held up for {} s, and others take this node for dead; see what its codecs wait for",
+            "the node's thread has been blocked for {} s, so peers will see this node as dead; check for a codec that \
+             blocks",
             HELD_UP.as_secs()
         )),
     })
@@ -41,10 +42,10 @@ pub(super) async fn live(call: Call) -> Result<Response, ApiError> {
 
 pub(super) async fn ready(call: Call) -> Result<Response, ApiError> {
     let reasons: Vec<_> = call.node().ready().err().unwrap_or_default().iter().map(ToString::to_string).collect();
-    // Those of severity `not_ready` are among the reasons.
+    // Problems of severity `not_ready` are already among the reasons.
     let warnings = call.node().problems().into_iter().filter(|problem| problem.severity == Severity::Warning);
     let warnings: String = warnings.map(|problem| format!("\nwarning: {problem}")).collect();
-    // The first line is what scripts look at.
+    // Scripts read the first line, so warnings go after it.
     Ok(match reasons.as_slice() {
         [] => text(format!("ready{warnings}")),
         reasons => unavailable(reasons.join("\n") + &warnings),
@@ -69,7 +70,7 @@ fn unavailable(reason: String) -> Response {
     response
 }
 
-/// How the node ended, if it has.
+/// Returns the node's exit status, if it has ended.
 fn ended(node: &Node) -> Option<Exit> {
     node.closed().now_or_never()
 }

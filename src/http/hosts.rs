@@ -1,30 +1,29 @@
-//! Which names this node answers to.
+//! Validation of the `Host` header, as protection against DNS rebinding.
 //!
-//! A browser lets a page read what comes from the page's own name, and whoever owns a name can point it at any address:
-//! at `127.0.0.1` of whoever looks at the page, or at an address of the network that only insiders reach ("DNS
-//! rebinding"). The header `Host` then has that name. So a request must name the node as no stranger's page can: by an
-//! IP address, as `localhost`, or by a name that the configuration lists.
+//! A browser lets a page read responses from the page's own domain. An attacker can point that domain at `127.0.0.1` or
+//! an internal address, but `Host` then still contains the attacker's domain. Requests must therefore use an IP
+//! address, `localhost`, or a name listed in the configuration.
 
 use std::net::{IpAddr, Ipv6Addr};
 
-/// What the header `Host` names.
+/// A parsed `Host` header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Host {
     /// `localhost`, or an address of the loopback interface.
     Local,
     /// Another IP address.
     Address,
-    /// A name, in lower case and without the dot at its end.
+    /// A host name, in lower case and without a trailing dot.
     Name(String),
 }
 
 impl Host {
-    /// The host of `host`, `host:port`, `[v6]` or `[v6]:port`. `None` when it is none of these.
+    /// Parses `host`, `host:port`, `[v6]` or `[v6]:port`. Returns `None` for anything else.
     pub(super) fn parse(authority: &str) -> Option<Self> {
         let name = match authority.strip_prefix('[') {
             Some(rest) => {
                 let (address, port) = rest.split_once(']')?;
-                // A zone tells which interface of ours it is, and nothing else.
+                // Ignore the zone ID, which only selects a local interface.
                 let address = address.split_once('%').map_or(address, |(address, _)| address);
                 address.parse::<Ipv6Addr>().ok().filter(|_| port.strip_prefix(':').map_or(port.is_empty(), is_port))?;
                 address
@@ -46,12 +45,12 @@ impl Host {
     }
 }
 
-/// May be empty: `host:` is `host`.
+/// Returns `true` for up to five digits. An empty port is valid: `host:` means `host`.
 fn is_port(text: &str) -> bool {
     text.len() <= 5 && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The names that `http.allowed_hosts` lists.
+/// The names in `http.allowed_hosts`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Hosts(Vec<String>);
 
@@ -60,11 +59,11 @@ impl Hosts {
         Self(allowed.iter().map(|name| name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase()).collect())
     }
 
-    /// Whether this node answers to that.
+    /// Returns `true` if the host is allowed.
     pub(super) fn has(&self, host: &Host) -> bool {
         let Host::Name(name) = host else { return true };
         self.0.iter().any(|allowed| match allowed.strip_prefix('*') {
-            // `*.example.com` stands for everything below, not for itself.
+            // `*.example.com` matches subdomains, but not `example.com` itself.
             Some(below) => name.len() > below.len() && name.ends_with(below),
             None => name == allowed,
         })
@@ -120,7 +119,7 @@ mod tests {
         ] {
             assert_eq!(Host::parse(text), None, "{text}");
         }
-        // Forms of addresses that browsers write differently before they send them.
+        // Browsers normalise these address forms before sending them.
         for text in ["2130706433", "0x7f.1", "127.1", "0177.0.0.1"] {
             assert!(matches!(Host::parse(text), Some(Host::Name(_))), "{text}");
         }

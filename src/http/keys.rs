@@ -1,4 +1,4 @@
-//! The gossip keys: what they are called, never what they are.
+//! Handlers for gossip encryption keys. Responses contain key IDs, never the keys.
 
 use annulus_core::wire::Key;
 
@@ -15,10 +15,10 @@ pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
 
 pub(super) async fn install(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    // The parser's message would quote the body.
+    // Drop the parser's message, which could quote the key.
     let body: InstallKey = serde_json::from_slice(&call.body)
         .map_err(|_| ApiError::bad_request(r#"the body must be {"key": "…"} with a key in base64"#))?;
-    let key = Key::from_base64(&body.key).map_err(|error| ApiError::bad_request(format!("the key: {error}")))?;
+    let key = Key::from_base64(&body.key).map_err(|error| ApiError::bad_request(format!("invalid key: {error}")))?;
     call.node().install_key(key).await?;
     Ok(all(call.node()))
 }
@@ -39,7 +39,7 @@ fn all(node: &Node) -> Response {
     let memberlist = &node.config().memberlist;
     let members = node.members();
     json(&Keys {
-        // Compared with the names of the members.
+        // Use the member name, because clients compare it with `members`.
         node: node.gossip_name().to_owned(),
         verify_incoming: memberlist.gossip_verify_incoming,
         verify_outgoing: memberlist.gossip_verify_outgoing,

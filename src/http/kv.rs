@@ -1,4 +1,4 @@
-//! The store, as people and scripts use it: values as JSON.
+//! Handlers that read and write store values as JSON.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::response::{Response, json};
 use super::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written};
 use crate::node::{Concern, Node};
 
-/// Longest wait for others to confirm a write, in milliseconds.
+/// Maximum wait for peers to confirm a write, in milliseconds.
 const MOST_PATIENT: u64 = 8000;
 
 type JsonMap = LwwMap<Json>;
@@ -43,7 +43,7 @@ pub(super) async fn get(call: Call) -> Result<Response, ApiError> {
     Ok(json(&read(call.node(), key).await?))
 }
 
-/// What is under a key.
+/// Reads a key and converts its value to JSON.
 pub(super) async fn read(node: &Node, key: &str) -> Result<StoreEntry, ApiError> {
     let (codec, entry) = (codec(node, key)?, node.store().get(key).await?);
     let entry = entry.ok_or_else(|| ApiError::not_found(format!("there is no key {key:?}")))?;
@@ -57,13 +57,13 @@ fn watch(call: &Call, changes: Watch) -> Result<Response, ApiError> {
     call.streams.begin(call.node(), shown)
 }
 
-/// What a watcher is sent. That the store is out of reach is not a change of the key.
+/// Converts a change for a watcher. Skips notifications that only report an unreachable store.
 fn show(codecs: &Codecs, change: &KeyChange) -> Option<StoreChange> {
     if !change.fresh {
         return None;
     }
     let value = match &change.entry {
-        // A value that has no JSON form comes as null with its version, which a deleted key does not have.
+        // A value without a JSON form is sent as null with a version. A deleted key has no version.
         Some(entry) => codecs.for_key(&change.key).and_then(|codec| codec.to_json(&entry.value).ok()),
         None => None,
     };
@@ -72,7 +72,7 @@ fn show(codecs: &Codecs, change: &KeyChange) -> Option<StoreChange> {
 }
 
 pub(super) async fn delete(call: Call) -> Result<Response, ApiError> {
-    // No store can delete on a condition, so `version` is refused here and not ignored.
+    // No store supports conditional deletes, so reject `version` instead of ignoring it.
     call.allow_only(&[])?;
     let key = call.name("key");
     codec(call.node(), key)?;
@@ -97,19 +97,19 @@ pub(super) async fn put(call: Call) -> Result<Response, ApiError> {
     Ok(json(&written))
 }
 
-/// Who must have a write before it is answered: `confirm=majority`, `zones`, or a number of nodes.
+/// Parses the `confirm` parameter: `majority`, `zones`, or a number of nodes.
 fn concern(call: &Call) -> Result<Option<Concern>, ApiError> {
     let named = |text: &str| match text {
         "majority" => Ok(Concern::Majority),
         "zones" => Ok(Concern::MajorityOfZones),
         number => number.parse().map(Concern::Nodes).map_err(|_| {
-            ApiError::bad_request(format!("confirm={text:?} is neither majority, nor zones, nor a number of nodes"))
+            ApiError::bad_request(format!("confirm={text:?} is invalid; use majority, zones or a number of nodes"))
         }),
     };
     call.parameter("confirm").map(named).transpose()
 }
 
-/// What came of a write, for who asked for it.
+/// Builds the response to a write.
 pub(super) async fn written(node: &Node, key: &str, outcome: &CasOutcome) -> Result<Written, ApiError> {
     let (is_written, version) = match outcome {
         CasOutcome::Written { version, .. } => (true, Some(*version)),
@@ -118,7 +118,7 @@ pub(super) async fn written(node: &Node, key: &str, outcome: &CasOutcome) -> Res
     Ok(Written { written: is_written, version, confirmed_by: Vec::new() })
 }
 
-/// Writes JSON under a key, on condition that it still has this version, if one is given.
+/// Writes JSON to a key. If `condition` is given, the key must have that version.
 pub(super) async fn write(node: &Node, key: &str, body: Json, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
     let codec = codec(node, key)?;
     let edit = Edit::parse(&*codec, key, body, node.env().now())?;
@@ -127,15 +127,15 @@ pub(super) async fn write(node: &Node, key: &str, body: Json, condition: Option<
         None => None,
         Some(version) => Some(base(&*store, &*codec, key, version).await?),
     };
-    // Why the callback gave up; the store passes on the words alone.
+    // Keeps the callback's full error, because the store passes on only the message.
     let refused = Arc::new(Mutex::new(None));
     let callback = {
         let (refused, env) = (refused.clone(), node.env().clone());
         move |current: Option<&Value>| {
-            // The callback sees no version: the same bytes as when the version was compared mean the same.
+            // The callback cannot see the version, so compare with the bytes read when the version was checked.
             let written = match &base {
                 Some(base) if current.map(|value| codec.encode(value)).transpose().ok().as_ref() != Some(base) => {
-                    Err(ApiError::conflict("the key was changed by somebody else meanwhile"))
+                    Err(ApiError::conflict("the key was changed concurrently; read it again and retry"))
                 }
                 _ => edit.apply(current, env.now()),
             };
@@ -155,7 +155,7 @@ pub(super) async fn write(node: &Node, key: &str, body: Json, condition: Option<
     })
 }
 
-/// The bytes of a key that has this version; `None` for version 0, which is that of a key that does not exist.
+/// Checks that the key has this version and returns its encoded value. Version 0 means a missing key and gives `None`.
 async fn base(store: &dyn Store, codec: &dyn Codec, key: &str, version: u64) -> Result<Option<Vec<u8>>, ApiError> {
     let current = store.get(key).await?;
     let found = current.as_ref().map_or(0, |entry| entry.version);
@@ -170,17 +170,17 @@ fn codec(node: &Node, key: &str) -> Result<Arc<dyn Codec>, ApiError> {
     node.codecs().for_key(key).ok_or_else(|| StoreError::NoCodec { key: key.to_owned() }.into())
 }
 
-/// What a PUT does to the value that it finds.
+/// The change that a PUT makes to the current value.
 enum Edit {
-    /// Entries of a map of JSON values: each is written, or removed if it is null; others stay.
+    /// Entries of a JSON map. Null removes an entry, and entries that are not listed are kept.
     Entries(Map<String, Json>),
-    /// A whole value, joined into what is there.
+    /// A whole value, merged into the current one.
     Join(Value),
 }
 
 impl Edit {
     fn parse(codec: &dyn Codec, key: &str, json: Json, now: Now) -> Result<Self, ApiError> {
-        // An application may use the same codec with values of a type of its own; their JSON form is then the codec's.
+        // An application may use the same codec with its own value type. The body is then in the codec's JSON form.
         let plain = codec.id() == LWW_MAP_CODEC && codec.encode(&Value::new(JsonMap::new())).is_ok();
         let (edit, value) = if plain {
             let Json::Object(entries) = json else {
@@ -193,10 +193,10 @@ impl Edit {
             let value = codec.parse_json(json)?;
             (Self::Join(value.clone()), value)
         };
-        // What peers could not read must not get into the store: too large, or nested too deeply for their decoder.
+        // Reject values that peers could not decode because they are too large or too deeply nested.
         let bytes = codec.encode(&value)?;
         if bytes.len() > MAX_VALUE_LEN {
-            let message = format!("the value of key {key:?} has {} bytes; at most {MAX_VALUE_LEN}", bytes.len());
+            let message = format!("the value of key {key:?} has {} bytes; the limit is {MAX_VALUE_LEN}", bytes.len());
             return Err(ApiError::too_large(message));
         }
         codec.decode(&bytes)?;

@@ -1,4 +1,4 @@
-//! Who sends which label, and what comes next in a change of label.
+//! Handlers for cluster label status and label change plans.
 
 use annulus_core::wire::Label;
 

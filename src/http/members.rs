@@ -1,4 +1,4 @@
-//! The members of the gossip cluster.
+//! Handler for the gossip member list.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -15,7 +15,7 @@ pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
     Ok(json(&membership(call.node())))
 }
 
-/// The members as this node sees them.
+/// Returns this node's view of the cluster membership.
 pub(super) fn membership(node: &Node) -> MembershipStatus {
     let now = node.env().instant();
     let members = node.members();
@@ -32,14 +32,14 @@ pub(super) fn membership(node: &Node) -> MembershipStatus {
     }
 }
 
-/// Why fewer members are seen than a ring has instances: before a move to gossip is through, nodes find each other in
-/// another store, and need not gossip yet. `None` where nobody is missing, and where gossip itself has the ring.
+/// Explains why there are fewer members than ring instances. Until a migration to gossip completes, instances register
+/// in another store and need not gossip. Returns `None` if no member is missing or gossip is the primary store.
 fn unseen(node: &Node) -> Option<String> {
     let store = node.migration().map_or_else(|| node.store().kind(), |status| status.primary);
     let live = node.members().list.iter().filter(|member| member.is_live()).count();
     let larger = |ring: RingHandle| {
         let snapshot = ring.snapshot();
-        // The dead are no members, either.
+        // Count only live instances, because dead ones would not be members either.
         let fresh = snapshot.heartbeats().filter(|(_, heartbeat)| heartbeat.fresh).count();
         (fresh > live.max(1)).then(|| format!("{} has {} instances", ring.name(), snapshot.instances().len()))
     };
@@ -48,20 +48,20 @@ fn unseen(node: &Node) -> Option<String> {
         return None;
     }
     let why = match live {
-        0 => "only this node is seen, because it does not gossip".to_owned(),
-        1 => "only this node is seen, because no other has joined its gossip cluster yet".to_owned(),
-        _ => format!("only {live} nodes are seen, because the others have not joined their gossip cluster yet"),
+        0 => "only this node is visible, because it does not gossip".to_owned(),
+        1 => "only this node is visible, because no other node has joined its gossip cluster yet".to_owned(),
+        _ => format!("only {live} nodes are visible, because the others have not joined their gossip cluster yet"),
     };
-    Some(format!("{why}. All instances are in {store}, where the ring is: {} (`annulus ring`)", larger.join(", ")))
+    Some(format!("{why}. The ring is stored in {store}, where {} (see `annulus ring`)", larger.join(", ")))
 }
 
 fn status(member: &Member, members: &Members, own: &str, now: Instant) -> MemberStatus {
     let detour = members.detours.get(&member.name);
-    // Of this node itself and of the dead there is nothing to show.
+    // This node and dead members are not probed.
     let reached = member.is_live() && member.name.as_str() != own;
     let since = now.saturating_duration_since(member.since).as_millis();
     let place = member.place();
-    // Members of dskit say nothing but that.
+    // A dskit member's metadata holds only its zone and role, which are shown separately.
     let says_more = place.is_none() || Trailer::of(&member.announced).is_some();
     MemberStatus {
         name: member.name.to_string(),
@@ -73,14 +73,14 @@ fn status(member: &Member, members: &Members, own: &str, now: Instant) -> Member
         role: place.map(|place| place.role),
         meta: if says_more { text(&member.meta) } else { String::new() },
         label: members.label_of(member).map(|label| text(label.as_bytes())),
-        // A member that we know from a rumour of its death only never told us what it speaks.
+        // The versions are unknown if the only message about a member was its death.
         protocol: (member.vsn != [0; 6]).then_some(member.vsn),
         reached_by: reached.then(|| detour.map_or(ProbeWay::Packets, |detour| detour.way)),
         since_ms: u64::try_from(since).unwrap_or(u64::MAX),
     }
 }
 
-/// The URL of a member's API. What it says comes from the network, and becomes a link.
+/// Returns the validated URL of a member's API. The value comes from the network and is shown as a link.
 fn api(member: &Member) -> Option<String> {
     let said = Trailer::of(&member.announced)?.api?;
     let at_port = |scheme, port: &str| {
@@ -95,7 +95,7 @@ fn api(member: &Member) -> Option<String> {
     (matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none()).then_some(url)
 }
 
-/// What a member says about itself, or its label: as text if it is one, else in hexadecimal digits after `0x`.
+/// Formats metadata or a label as text, or as `0x` and hexadecimal digits if it is not UTF-8.
 fn text(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),

@@ -1,4 +1,4 @@
-//! The latest gossiped messages, where `memberlist.message_history_buffer_bytes` keeps them.
+//! Handlers for the gossip message history (`memberlist.message_history_buffer_bytes`).
 
 use annulus_core::kv::gossip::{Contents, PastMessage};
 
@@ -8,7 +8,7 @@ use super::response::{Response, json};
 use super::types::{GossipedMessage, Messages, MessagesForgotten};
 use crate::node::Node;
 
-/// Most messages of each direction in one answer: the latest.
+/// Maximum messages per direction in a response.
 const MOST: usize = 1000;
 
 pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
@@ -16,7 +16,7 @@ pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
     Ok(json(&messages(history(call.node())?, MOST)))
 }
 
-/// The latest messages of each direction, these first.
+/// Returns the latest messages in each direction, newest first.
 pub(super) fn messages(history: &Contents, most: usize) -> Messages {
     let past = history.past_messages();
     let latest = |messages: Vec<PastMessage>| messages.iter().rev().take(most).map(shown).collect();
@@ -41,12 +41,12 @@ fn shown(message: &PastMessage) -> GossipedMessage {
 
 pub(super) async fn show(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    let id = call.name("id").parse().map_err(|_| ApiError::bad_request("a message is named by its number"))?;
+    let id = call.name("id").parse().map_err(|_| ApiError::bad_request("the message ID must be a number"))?;
     let message = history(call.node())?.past_message(id);
-    let message = message.ok_or_else(|| ApiError::not_found(format!("message {id} is not there, or not any more")))?;
+    let message = message.ok_or_else(|| ApiError::not_found(format!("message {id} is not in the history")))?;
     let pair = &message.pair;
     let codec = call.node().codecs().for_key_and_id(&pair.key, &pair.codec);
-    // Heartbeats have no value, and what could not be read cannot be read now.
+    // Omit the value for heartbeats, which have none, and for messages that cannot be decoded.
     let value = codec.filter(|_| !pair.value.is_empty()).and_then(|codec| {
         let value = codec.decode(&pair.value).ok()?;
         codec.to_json(&value).ok()
@@ -61,7 +61,6 @@ pub(super) async fn forget(call: Call) -> Result<Response, ApiError> {
 }
 
 fn history(node: &Node) -> Result<&Contents, ApiError> {
-    let reason =
-        "this node keeps no messages; set memberlist.message_history_buffer_bytes where the store is memberlist";
+    let reason = "this node keeps no messages; set memberlist.message_history_buffer_bytes (memberlist store only)";
     node.message_history().ok_or_else(|| ApiError::not_found(reason))
 }

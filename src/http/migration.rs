@@ -1,4 +1,4 @@
-//! Where the move from one store to the other stands.
+//! Handlers for store migration.
 
 use ::http::StatusCode;
 
@@ -13,7 +13,7 @@ pub(super) async fn status(call: Call) -> Result<Response, ApiError> {
     let (store, progress) = match node.migration() {
         Some(status) => (StoreKind::Multi, Progress::Multi(Box::new((*status).clone()))),
         None => {
-            // The only store that there is is the primary.
+            // A single store is reported as the primary.
             let primary = node.store().kind();
             (primary, Progress::Solo { phase: Solo::Solo, primary, mirror_enabled: false })
         }
@@ -51,13 +51,14 @@ pub(super) async fn guide(call: Call) -> Result<Response, ApiError> {
 
 pub(super) async fn lead(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    let order: GuideOrder = serde_json::from_slice(&call.body)
-        .map_err(|error| ApiError::bad_request(format!("the body must be as {{\"goal\": \"dual\"}}: {error}")))?;
+    let order: GuideOrder = serde_json::from_slice(&call.body).map_err(|error| {
+        ApiError::bad_request(format!("the body must be JSON such as {{\"goal\": \"dual\"}}: {error}"))
+    })?;
     guided(call.node(), order).await?;
     guide(call).await
 }
 
-/// Has this node lead the fleet.
+/// Makes this node coordinate the fleet's migration towards the requested stage.
 pub(super) async fn guided(node: &Node, order: GuideOrder) -> Result<(), ApiError> {
     node.guide(order).await.map_err(|error| match error {
         GuideError::Off => off(node),
@@ -71,11 +72,11 @@ pub(super) async fn log(call: Call) -> Result<Response, ApiError> {
     Ok(json(&call.node().guide_log().ok_or_else(|| off(call.node()))?))
 }
 
-/// There is nothing to lead: perhaps because the move is over, and the configuration knows one store.
+/// Returns the error for a node without guided migration. It may have only one store, for example after migrating.
 fn off(node: &Node) -> ApiError {
     if node.migration().is_none() { one_store() } else { ApiError::not_found(GuideError::Off.to_string()) }
 }
 
 fn one_store() -> ApiError {
-    ApiError::not_found("this node has one store; kv.store: multi has two, and a migration is between them")
+    ApiError::not_found("this node has one store; a migration needs two (kv.store: multi)")
 }

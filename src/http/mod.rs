@@ -1,8 +1,8 @@
-//! What a node shows and takes over HTTP: JSON under `/api/v1`, metrics, readiness.
+//! A node's HTTP interface: status pages, the JSON API under `/api/v1`, metrics and health probes.
 //!
-//! [`Api`] is a `tower` service and knows no web framework: a [`Request`](::http::Request) goes in, a [`Response`]
-//! comes out. [`server`] is the thin server around it that `annulus agent` runs; a host with a server of its own can
-//! answer these routes there. What the answers look like is in [`types`], for whoever reads them.
+//! [`Api`] is a framework-independent `tower` service that turns a [`Request`](::http::Request) into a [`Response`].
+//! [`server`] is the small server that `annulus agent` runs around it. An application can also mount the API in its own
+//! server. [`types`] defines the JSON request and response bodies.
 //!
 //! ```
 //! use annulus::http::{Api, Method, in_process};
@@ -20,26 +20,24 @@
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-//!
-//! # Layout
-//!
-//! | file | what |
-//! |---|---|
-//! | `types.rs` | what the API answers and takes |
-//! | `route.rs` | the table of all routes |
-//! | `api.rs` | from a request to its handler |
-//! | `health.rs`, `members.rs`, `rings.rs`, `kv.rs`, `keys.rs`, `labels.rs` | handlers, one subject a file |
-//! | `migration.rs`, `actors.rs`, `settings.rs`, `events.rs`, `messages.rs` | further handlers |
-//! | `shared.rs` | what all requests have in common |
-//! | `fleet.rs`, `other_node.rs` | asks all other nodes |
-//! | `call.rs`, `response.rs`, `error.rs` | what a handler is given, and what it gives |
-//! | `admin.rs`, `token.rs`, `session.rs`, `caller.rs` | who may change state, and who may ask at all |
-//! | `pages/` | the same for people |
-//! | `hosts.rs` | by which names the node may be asked |
-//! | `stream.rs` | server-sent events |
-//! | `axum.rs`, `actix.rs`, `until_ready.rs` | the same in a host's own server |
-//! | `server.rs`, `connection.rs`, `places.rs`, `security.rs` | the agent's server, its connections, limits, TLS |
-//! | `serve_node.rs` | a node in a host's process with that server |
+
+// Source layout:
+//
+// | file | content |
+// |---|---|
+// | `types.rs` | request and response bodies |
+// | `route.rs`, `api.rs` | the route table and request dispatch |
+// | `health.rs`, `members.rs`, `rings.rs`, `partitions.rs`, `kv.rs`, `keys.rs`, `labels.rs` | handlers |
+// | `migration.rs`, `actors.rs`, `settings.rs`, `events.rs`, `messages.rs` | more handlers |
+// | `shared.rs` | state shared by all requests |
+// | `fleet.rs`, `other_node.rs` | queries to other nodes |
+// | `call.rs`, `response.rs`, `error.rs` | handler input and output |
+// | `admin.rs`, `token.rs`, `session.rs`, `caller.rs`, `hosts.rs` | access control |
+// | `pages/` | HTML pages |
+// | `stream.rs` | server-sent events |
+// | `axum.rs`, `actix.rs`, `until_ready.rs` | integration with an application's server |
+// | `server.rs`, `connection.rs`, `places.rs`, `security.rs` | the built-in server, its limits and TLS |
+// | `serve_node.rs` | `NodeBuilder::serve` |
 
 #[cfg(feature = "actix-web")]
 pub mod actix;

@@ -1,7 +1,7 @@
-//! One question to another node.
+//! A minimal HTTP client for querying another node.
 //!
-//! Where its API is comes from the network, so nothing but this question goes there, and nothing comes back but an
-//! answer of the wanted form and a bounded size. The admin token never does.
+//! The peer's URL comes from the network and is untrusted. The client sends a single GET, never includes the admin
+//! token, and accepts only a response of the expected type and a bounded size.
 
 #[cfg(feature = "https")]
 use std::sync::{Arc, OnceLock};
@@ -20,27 +20,29 @@ use crate::config::HttpConfig;
 #[cfg(feature = "https")]
 use crate::tls::{Authorities, Connector};
 
-/// Most bytes of an answer that are read.
+/// Maximum size of a response body.
 const MOST: usize = 1 << 20;
 
 /// Connects to other nodes.
 #[derive(Clone, Default)]
 pub(super) struct OtherNodes {
-    /// Made when the first node wants TLS.
+    /// Created on the first HTTPS request.
     #[cfg(feature = "https")]
     tls: Arc<OnceLock<Result<Connector, String>>>,
 }
 
 impl OtherNodes {
-    /// What the node says at a path below its API.
+    /// Fetches and parses the JSON at `path` under the node's API URL.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         config: &HttpConfig,
         api: &str,
         path: &str,
     ) -> Result<T, String> {
-        let uri: Uri = format!("{}{path}", api.trim_end_matches('/')).parse().map_err(|_| "says no URL".to_owned())?;
-        let authority = uri.authority().ok_or("names no host")?;
+        let uri: Uri = format!("{}{path}", api.trim_end_matches('/'))
+            .parse()
+            .map_err(|_| "announced an invalid URL".to_owned())?;
+        let authority = uri.authority().ok_or("announced a URL without a host")?;
         let connection = TokioIo::new(self.connect(config, &uri).await?);
         let (mut sender, connection) = http1::handshake(connection).await.map_err(|error| error.to_string())?;
         let path = uri.path_and_query().map_or(path, |path| path.as_str());
@@ -50,19 +52,21 @@ impl OtherNodes {
             let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
             let status = response.status();
             let body = Limited::new(response.into_body(), MOST).collect().await.map_err(|error| error.to_string())?;
-            let other = |_| "answers something else; is it an annulus node of another version?".to_owned();
+            let other = |_| "sent an unexpected response; it may run another version of annulus".to_owned();
             match status {
                 StatusCode::OK => serde_json::from_slice(&body.to_bytes()).map_err(other),
                 StatusCode::MISDIRECTED_REQUEST => {
-                    Err(format!("does not answer to the name {authority}: add it to its http.allowed_hosts"))
+                    Err(format!("does not accept the host name {authority}; add the name to its http.allowed_hosts"))
                 }
-                status => Err(format!("answers {status}")),
+                status => Err(format!("responded with {status}")),
             }
         };
         tokio::select! {
             answer = answer => answer,
-            // It never ends before the answer, unless it breaks.
-            broken = connection => Err(broken.map_or_else(|error| error.to_string(), |()| "hung up".to_owned())),
+            // The connection ends before the response only if it fails.
+            broken = connection => {
+                Err(broken.map_or_else(|error| error.to_string(), |()| "closed the connection".to_owned()))
+            }
         }
     }
 
@@ -84,14 +88,13 @@ impl OtherNodes {
             Connector::new("other nodes", authorities, None)
         };
         let connector = self.tls.get_or_init(make).as_ref().map_err(Clone::clone)?;
-        let name =
-            host.to_owned().try_into().map_err(|_| format!("{host} is no name that a certificate could have"))?;
+        let name = host.to_owned().try_into().map_err(|_| format!("{host} is not a valid TLS server name"))?;
         let secured = connector.connect(name, stream).await;
-        Ok(Box::new(secured.map_err(|error| format!("{error}; its authority is named by http.tls_ca_path"))?))
+        Ok(Box::new(secured.map_err(|error| format!("{error}; check that http.tls_ca_path contains its CA"))?))
     }
 
     #[cfg(not(feature = "https"))]
     async fn secure(&self, _: &HttpConfig, _: &str, _: TcpStream) -> Result<Box<dyn Io>, String> {
-        Err("speaks TLS, which needs the crate's feature `https` here".to_owned())
+        Err("uses TLS, but this node was built without the feature `https`".to_owned())
     }
 }

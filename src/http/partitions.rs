@@ -1,4 +1,4 @@
-//! Rings of partitions.
+//! Handlers for partition rings.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(super) async fn change(call: Call) -> Result<Response, ApiError> {
     let ring = ring(call.node(), call.name("name"))?;
     let number = call.name("partition");
     let partition =
-        number.parse().map_err(|_| ApiError::bad_request(format!("{number:?} is no partition's number")))?;
+        number.parse().map_err(|_| ApiError::bad_request(format!("{number:?} is not a partition number")))?;
     let body: ChangePartition = serde_json::from_slice(&call.body).map_err(|error| {
         ApiError::bad_request(format!(
             r#"the body must be {{"state": "INACTIVE"}} or {{"state_change_locked": true}}: {error}"#
@@ -43,7 +43,7 @@ pub(super) async fn change(call: Call) -> Result<Response, ApiError> {
     Ok(json(&ring.status()))
 }
 
-/// Waits until the ring shows what was changed, or a moment: what is answered is the ring as look-ups see it.
+/// Waits briefly for the change to appear in the local ring snapshot, so that the response reflects it.
 pub(super) async fn shown(ring: &PartitionRingHandle, partition: i32, change: &ChangePartition) {
     let is_shown = |shown: &PartitionRing| {
         let known = shown.desc().partitions.get(&partition);

@@ -1,9 +1,8 @@
-//! Places for connections, and who gives up its place when there are none left.
+//! Connection slots ("places"), and eviction when they run out.
 //!
-//! A client that holds a connection and asks nothing, or asks one byte at a time, must not keep a probe waiting: a node
-//! whose `/ready` is not answered is taken out of service, or killed. So nobody waits for a place. When all are taken,
-//! the connection that has been idle longest is closed. When none is idle, there are some more places, on which nothing
-//! is answered but the probes.
+//! Idle or slow clients must not delay a probe, because a node that fails its probes is taken out of service or killed.
+//! New connections therefore never wait for a slot. When all slots are in use, the longest idle connection is closed.
+//! If none is idle, the new connection gets a reserved slot that serves only probes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -11,33 +10,33 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
-/// All places of a server.
+/// The connection slots of a server.
 pub(super) struct Places {
-    /// For every request.
+    /// Number of general slots.
     all: usize,
-    /// For probes, besides.
+    /// Number of extra slots for probes.
     reserve: usize,
     taken: Mutex<Vec<Arc<Place>>>,
-    /// Counts what clients do, to know who did something last.
+    /// Logical clock that orders client activity.
     clock: AtomicU64,
 }
 
-/// The place of one connection.
+/// The slot of one connection.
 #[derive(Debug)]
 pub(super) struct Place {
-    /// Only probes are answered here.
+    /// Whether the slot serves only probes.
     pub(super) reserved: bool,
-    /// Somebody else needs it more.
+    /// Cancelled when the connection is evicted.
     pub(super) lost: CancellationToken,
-    /// Requests that are being answered.
+    /// Number of requests in progress.
     answering: AtomicUsize,
-    /// Bytes wait until the client takes them.
+    /// Whether a write is waiting for the client to read.
     writing: AtomicBool,
-    /// When it did something last.
+    /// Logical time of the last activity.
     last: AtomicU64,
 }
 
-/// Held by a connection; its place is free again when it is dropped.
+/// A connection's guard, which frees its slot on drop.
 pub(super) struct Taken {
     places: Arc<Places>,
     place: Arc<Place>,
@@ -52,8 +51,7 @@ impl Places {
         self.taken.lock()
     }
 
-    /// A place for a new connection, and whether another had to give up its own or could not be given one for all
-    /// requests.
+    /// Allocates a slot, evicting a connection if necessary. Also returns whether all general slots were in use.
     pub(super) fn take(self: &Arc<Self>) -> (Taken, bool) {
         let mut taken = self.taken();
         let crowded = taken.len() >= self.all;
@@ -71,13 +69,13 @@ impl Places {
         (Taken { places: self.clone(), place }, crowded)
     }
 
-    /// Closes the connection that has been idle longest; whether there is one.
+    /// Closes the longest idle connection. Returns `false` if none is idle.
     pub(super) fn close_one(&self) -> bool {
         evict(&mut self.taken(), |place| place.is_idle())
     }
 }
 
-/// Of those that may go, the one that did nothing for longest goes.
+/// Evicts the least recently active connection that satisfies `may_go`.
 fn evict(taken: &mut Vec<Arc<Place>>, may_go: impl Fn(&Place) -> bool) -> bool {
     let candidates = taken.iter().enumerate().filter(|(_, place)| may_go(place));
     let Some((index, _)) = candidates.min_by_key(|(_, place)| place.last.load(Ordering::Relaxed)) else { return false };
@@ -96,13 +94,13 @@ impl Taken {
         &self.place
     }
 
-    /// A request is being answered, for as long as the result lives.
+    /// Marks a request as in progress until the returned guard is dropped.
     pub(super) fn answering(self: &Arc<Self>) -> Answering {
         self.place.answering.fetch_add(1, Ordering::Relaxed);
         Answering(self.clone())
     }
 
-    /// Whether bytes wait until the client takes them.
+    /// Records whether a write is waiting for the client to read.
     pub(super) fn writing(&self, waits: bool) {
         self.place.writing.store(waits, Ordering::Relaxed);
         self.touch();

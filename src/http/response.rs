@@ -1,4 +1,4 @@
-//! A response, and what all responses of this API have in common.
+//! Response types and the headers common to all responses.
 
 use std::convert::Infallible;
 
@@ -13,11 +13,11 @@ use serde::Serialize;
 use super::error::ApiError;
 use super::types::Failure;
 
-/// The body of a [`Response`]: whole, or server-sent events as they happen. Those end when the node does, or when
+/// The body of a [`Response`]: either complete, or a stream of server-sent events. A stream ends when the node stops or
 /// [`Api::close`](super::Api::close) is called.
 pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// What the API answers.
+/// An HTTP response from the API.
 pub type Response = ::http::Response<Body>;
 
 impl From<ApiError> for Response {
@@ -36,11 +36,11 @@ pub(super) fn text(text: impl Into<Bytes>) -> Response {
     whole(TEXT, text)
 }
 
-/// One of the [`types`](super::types) as JSON.
+/// Serialises one of the [`types`](super::types) as a JSON response.
 pub(super) fn json(value: &impl Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(bytes) => whole(JSON, bytes),
-        Err(error) => ApiError::internal(format!("the answer cannot be written as JSON: {error}")).into(),
+        Err(error) => ApiError::internal(format!("the response cannot be serialised as JSON: {error}")).into(),
     }
 }
 
@@ -56,7 +56,7 @@ fn response(content_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    // What a node knows is out of date at once; and values from the network are never to be taken for a page.
+    // Node state goes stale immediately, and browsers must never sniff untrusted values as HTML.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

@@ -1,4 +1,4 @@
-//! Rings, and who owns a key.
+//! Handlers for rings and lookups.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::types::{Forgotten, Lookup, Owner, ReadOnly, Rings, TenantShard};
 use crate::config::parse_duration;
 use crate::node::{Node, RingHandle};
 
-/// How long a request waits for the ring.
+/// How long a request waits for a change to appear in the ring.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
@@ -30,12 +30,12 @@ pub(super) async fn lookup(call: Call) -> Result<Response, ApiError> {
     let hash = match (key, call.number::<u32>("hash")?) {
         (Some(key), None) => key_hash(key),
         (None, Some(hash)) => hash,
-        _ => return Err(ApiError::bad_request("give either key=… or hash=…")),
+        _ => return Err(ApiError::bad_request("specify either key=… or hash=…")),
     };
     Ok(json(&owners(&ring(call.node(), call.name("name"))?, key, hash, operation)?))
 }
 
-/// Who owns a key, or its hash.
+/// Looks up the owners of a hash. `key` is only echoed in the result.
 pub(super) fn owners(
     ring: &RingHandle,
     key: Option<&str>,
@@ -60,8 +60,8 @@ pub(super) async fn shard(call: Call) -> Result<Response, ApiError> {
     let Some((tenant, size)) =
         call.parameter("tenant").and_then(|tenant| Some((tenant, asked.or_else(|| ring.shard_size(tenant))?)))
     else {
-        let missing =
-            "give tenant=… and size=…, how many instances it has; 0 is all. The application of this node does not say";
+        let missing = "specify tenant=… and size=… (the tenant's number of instances, or 0 for all); size is optional \
+                       only if the application provides shard sizes";
         return Err(ApiError::bad_request(missing));
     };
     let lookback = call.parameter("lookback").map_or(Ok(Duration::ZERO), parse_duration);
@@ -70,12 +70,12 @@ pub(super) async fn shard(call: Call) -> Result<Response, ApiError> {
     Ok(json(&TenantShard { tenant: tenant.to_owned(), instances: shard.instances().map(Owner::of).collect() }))
 }
 
-/// Switches this node's own instance.
+/// Makes this node's instance read-only.
 pub(super) async fn take_reads_only(call: Call) -> Result<Response, ApiError> {
     set_read_only(call, true).await
 }
 
-/// Switches it back.
+/// Makes this node's instance writable again.
 pub(super) async fn take_writes(call: Call) -> Result<Response, ApiError> {
     set_read_only(call, false).await
 }
@@ -83,10 +83,11 @@ pub(super) async fn take_writes(call: Call) -> Result<Response, ApiError> {
 async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
     let ring = ring(call.node(), call.name("name"))?;
-    // Over the store it takes a moment; longer when that is out of reach, and then it comes later.
+    // The change goes through the store. If the store is unreachable, it is applied after this request has timed out.
     let done = tokio::time::timeout(PATIENCE, ring.set_read_only(read_only)).await;
-    let done =
-        done.map_err(|_| ApiError::unavailable("the ring does not show it yet; it will, once the store takes it"))?;
+    let done = done.map_err(|_| {
+        ApiError::unavailable("the change is not in the ring yet; it will be once the store accepts it")
+    })?;
     done.map_err(|error| ApiError::conflict(error.to_string()))?;
     Ok(json(&ReadOnly { read_only }))
 }

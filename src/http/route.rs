@@ -1,7 +1,7 @@
-//! The table of all routes: a row has the path, what it is for, and who answers each method.
+//! The route table. Each row has a path, a description and a handler for each method.
 //!
-//! To add a route: give its answer a type in [`types`](super::types), write the handler, and add a row here and in
-//! `docs/reference/http.md`; a test compares the two tables.
+//! To add a route, define its response in [`types`](super::types), write the handler, and add a row here and in
+//! `docs/reference/http.md`. A test compares the two tables.
 
 use std::sync::LazyLock;
 
@@ -15,29 +15,29 @@ use super::response::{Response, json};
 use super::types::{Index, Link};
 use super::{actors, events, fleet, health, keys, kv, labels, members, messages, migration, pages, partitions, rings};
 
-/// Answers one method of one route.
+/// Handles one method of one route.
 pub(super) type Handler = fn(Call) -> BoxFuture<'static, Result<Response, ApiError>>;
 
-/// One row of the table of routes.
+/// A route of the HTTP API.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Route {
-    /// Its path; `{…}` stands for a name, `{…*}` for a name that may contain slashes.
+    /// The path. `{…}` is a parameter, and `{…*}` is a parameter that may contain slashes.
     pub path: &'static str,
-    /// What it is for.
+    /// A short description.
     pub about: &'static str,
     handlers: &'static [(Method, Handler)],
     kind: Kind,
 }
 
-/// Who may ask.
+/// The access rules of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Whoever names the node as it wants to be named.
+    /// Needs an allowed `Host`, and authorisation for changes.
     Usual,
-    /// Anybody.
+    /// Skips the `Host` check.
     Probe,
-    /// Anybody may send this form.
+    /// Accepts a form without authorisation.
     Login,
 }
 
@@ -64,75 +64,75 @@ macro_rules! routes {
     };
 }
 
-/// All routes, for the index and the reference. Who asks a `probe` may name the node as he likes, and is answered when
-/// nobody else is: orchestrators and scrapers ask by a pod's address or by a service's name.
+/// All routes, as listed by `GET /` and the reference.
+///
+/// The probe routes (`/live`, `/ready` and `/metrics`) accept any `Host`, because orchestrators and scrapers use pod
+/// addresses or service names. They are also served when all general connection slots are busy.
 pub static ROUTES: &[Route] = routes! {
-    "/" "a page: everything at a glance; for programs this index" { GET index }
-    "/live" "whether the process serves, and its node has not failed and does not hang" { GET health::live } probe
-    "/ready" "whether every joined ring is ready to serve, and the node stays" { GET health::ready } probe
-    "/api/v1/problems" "what is wrong on this node now" { GET health::problems }
+    "/" "overview page, or this route index as JSON" { GET index }
+    "/live" "liveness: the node has not failed and does not hang" { GET health::live } probe
+    "/ready" "readiness: every joined ring is ready and the node is not leaving" { GET health::ready } probe
+    "/api/v1/problems" "this node's current problems" { GET health::problems }
     "/metrics" "metrics, as Prometheus text or OpenMetrics" { GET health::metrics } probe
-    "/memberlist" "a page: the members; for programs as /api/v1/members" { GET pages::members::list }
+    "/memberlist" "members page; JSON as /api/v1/members" { GET pages::members::list }
     "/api/v1/members" "members of the gossip cluster" { GET members::list }
-    "/api/v1/messages" "the latest gossiped messages, where they are kept; forget them" {
-        GET messages::list, DELETE messages::forget
-    }
-    "/api/v1/messages/{id}" "one of them, with what was in it" { GET messages::show }
-    "/api/v1/summary" "this node in short" { GET fleet::summary }
-    "/api/v1/fleet" "all nodes in short, as this one reaches them" { GET fleet::fleet }
-    "/api/v1/label" "the labels that this node and the members send" { GET labels::status }
-    "/api/v1/label/plan" "what comes next in a change of label, and whether it is safe" { GET labels::plan }
-    "/api/v1/keys" "the gossip keys, by name; install one" { GET keys::list, POST keys::install }
+    "/api/v1/messages" "list or clear the gossip message history" { GET messages::list, DELETE messages::forget }
+    "/api/v1/messages/{id}" "one gossip message with its content" { GET messages::show }
+    "/api/v1/summary" "summary of this node" { GET fleet::summary }
+    "/api/v1/fleet" "summaries of all nodes, collected by this node" { GET fleet::fleet }
+    "/api/v1/label" "cluster labels sent by this node and the members" { GET labels::status }
+    "/api/v1/label/plan" "next step of a label change, and whether it is safe" { GET labels::plan }
+    "/api/v1/keys" "list gossip key IDs, or install a key" { GET keys::list, POST keys::install }
     "/api/v1/keys/{id}" "remove a gossip key" { DELETE keys::remove }
     "/api/v1/keys/{id}/use" "encrypt with a gossip key" { POST keys::make_primary }
-    "/ring" "a page: all rings; for programs as /api/v1/rings" { GET pages::rings::list }
-    "/ring/{name}" "a page: one ring, drawn; for programs as /api/v1/rings/{name}; POST forget=ID" {
+    "/ring" "ring list page; JSON as /api/v1/rings" { GET pages::rings::list }
+    "/ring/{name}" "ring page; JSON as /api/v1/rings/{name}; POST forget=ID removes an instance" {
         GET pages::ring::show, POST pages::ring::submit
     }
     "/api/v1/rings" "all rings" { GET rings::list }
-    "/api/v1/rings/{name}" "one ring; with the tokens of its instances: ?tokens" { GET rings::show }
+    "/api/v1/rings/{name}" "one ring; ?tokens includes each instance's tokens" { GET rings::show }
     "/api/v1/rings/{name}/lookup" "the owners of a key" { GET rings::lookup }
-    "/api/v1/rings/{name}/shard" "the instances that a tenant's data is on" { GET rings::shard }
-    "/api/v1/rings/{name}/read-only" "have this node's instance take reads only; writes, too" {
+    "/api/v1/rings/{name}/shard" "the instances in a tenant's shard" { GET rings::shard }
+    "/api/v1/rings/{name}/read-only" "make this node's instance read-only (PUT) or writable (DELETE)" {
         PUT rings::take_reads_only, DELETE rings::take_writes
     }
     "/api/v1/rings/{name}/forget/{id*}" "remove an instance that will not come back" { POST rings::forget }
-    "/partition-ring/{name}" "a page: one ring of partitions; for programs as /api/v1/partition-rings/{name}" {
+    "/partition-ring/{name}" "partition ring page; JSON as /api/v1/partition-rings/{name}" {
         GET pages::partitions::show, POST pages::partitions::submit
     }
-    "/api/v1/partition-rings" "all rings of partitions" { GET partitions::list }
-    "/api/v1/partition-rings/{name}" "one ring of partitions" { GET partitions::show }
-    "/api/v1/partition-rings/{name}/{partition}" "change the state of a partition, or lock it" { PUT partitions::change }
-    "/api/v1/kv" "keys of the store" { GET kv::list }
-    "/api/v1/kv/{key*}" "one key of the store" { GET kv::get, PUT kv::put, DELETE kv::delete }
-    "/store" "a page: the keys of the store; for programs as /api/v1/kv" { GET pages::store::list }
-    "/store/{key*}" "a page: one key; for programs as /api/v1/kv/{key}" { GET pages::store::show, POST pages::store::write }
-    "/migration" "a page: where the migration stands; for programs as /api/v1/migration" {
+    "/api/v1/partition-rings" "all partition rings" { GET partitions::list }
+    "/api/v1/partition-rings/{name}" "one partition ring" { GET partitions::show }
+    "/api/v1/partition-rings/{name}/{partition}" "change or lock the state of a partition" { PUT partitions::change }
+    "/api/v1/kv" "list or watch the store's keys" { GET kv::list }
+    "/api/v1/kv/{key*}" "read, watch, write or delete a key" { GET kv::get, PUT kv::put, DELETE kv::delete }
+    "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list }
+    "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" { GET pages::store::show, POST pages::store::write }
+    "/migration" "migration page; JSON as /api/v1/migration" {
         GET pages::migration::status, POST pages::guide::submit
     }
-    "/api/v1/migration" "where the migration stands" { GET migration::status }
-    "/api/v1/migration/history" "how the migration went since the node started" { GET migration::history }
-    "/api/v1/migration/parity" "both stores, compared now" { GET migration::parity }
-    "/api/v1/migration/preflight" "whether a flip is safe, and what stands in the way" { GET migration::preflight }
-    "/api/v1/migration/restore" "take over what only the other store has" { POST migration::restore }
-    "/api/v1/migration/guide" "where the guided migration stands; lead the fleet to another stage" {
+    "/api/v1/migration" "migration status" { GET migration::status }
+    "/api/v1/migration/history" "migration steps and mirror lag since the node started" { GET migration::history }
+    "/api/v1/migration/parity" "compare the two stores" { GET migration::parity }
+    "/api/v1/migration/preflight" "whether a flip is safe, and its blockers" { GET migration::preflight }
+    "/api/v1/migration/restore" "copy missing data from the secondary store to the primary" { POST migration::restore }
+    "/api/v1/migration/guide" "guided migration status, or move the fleet to another stage" {
         GET migration::guide, POST migration::lead
     }
-    "/api/v1/migration/log" "what was decided in the guided migration" { GET migration::log }
-    "/actors" "a page: the supervision tree; for programs as /api/v1/actors" {
+    "/api/v1/migration/log" "decision log of the guided migration" { GET migration::log }
+    "/actors" "actors page; JSON as /api/v1/actors" {
         GET pages::actors::list, POST pages::actors::drill
     }
     "/api/v1/actors" "the supervision tree" { GET actors::list }
-    "/api/v1/drills/{actor*}" "make an actor fail, for exercises" { POST actors::drill }
-    "/config" "the effective configuration, secrets hidden; a page or JSON" { GET pages::settings::config }
-    "/runtime_config" "the runtime configuration as last read; a page or JSON" { GET pages::settings::runtime_config }
-    "/login" "a page: log in with the admin token" { GET pages::login::ask, POST pages::login::log_in } login
+    "/api/v1/drills/{actor*}" "inject a fault into an actor" { POST actors::drill }
+    "/config" "effective configuration with secrets hidden, as a page or JSON" { GET pages::settings::config }
+    "/runtime_config" "last loaded runtime configuration, as a page or JSON" { GET pages::settings::runtime_config }
+    "/login" "log in with the admin token" { GET pages::login::ask, POST pages::login::log_in } login
     "/logout" "log out" { POST pages::login::log_out }
-    "/assets/{file}" "what the pages need" { GET pages::assets::show }
-    "/api/v1/events" "server-sent events of what happens on this node" { GET events::list }
+    "/assets/{file}" "the pages' style sheet, script and icon" { GET pages::assets::show }
+    "/api/v1/events" "this node's events, as server-sent events" { GET events::list }
 };
 
-/// The overview for a browser; for everybody else the table itself.
+/// Serves the overview page to browsers, and the route table as JSON to other clients.
 async fn index(call: Call) -> Result<Response, ApiError> {
     if call.wants_page() {
         return pages::overview::show(call).await;
@@ -147,11 +147,11 @@ async fn index(call: Call) -> Result<Response, ApiError> {
     }))
 }
 
-/// The table by path.
+/// The router built from [`ROUTES`].
 static ROUTER: LazyLock<matchit::Router<&'static Route>> = LazyLock::new(|| {
     let mut router = matchit::Router::new();
     for route in ROUTES {
-        // `{name*}` is `{*name}` to the router.
+        // matchit writes `{name*}` as `{*name}`.
         let names = route.path.split('{').map(|part| match part.split_once("*}") {
             Some((name, rest)) => format!("*{name}}}{rest}"),
             None => part.to_owned(),
@@ -162,34 +162,34 @@ static ROUTER: LazyLock<matchit::Router<&'static Route>> = LazyLock::new(|| {
     router
 });
 
-/// Where a path leads.
+/// A matched route.
 pub(super) struct RouteMatch {
     pub(super) route: &'static Route,
-    /// The names in the path, as they stand there.
+    /// Path parameters, still percent-encoded.
     names: Vec<(String, String)>,
 }
 
 impl RouteMatch {
-    /// The route of a percent-encoded path. An encoded slash belongs to a name.
+    /// Matches a percent-encoded path. An encoded slash is part of a parameter, not a separator.
     pub(super) fn at(path: &str) -> Option<Self> {
         let found = ROUTER.at(path).ok()?;
         let names = found.params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Some(Self { route: found.value, names })
     }
 
-    /// The names in the path, decoded.
+    /// Returns the decoded path parameters.
     pub(super) fn names(self) -> Result<Vec<(String, String)>, ApiError> {
         self.names.into_iter().map(|(name, value)| Ok((name, decode(&value)?))).collect()
     }
 }
 
-/// Whether orchestrators and scrapers ask this.
+/// Returns `true` if the path is a probe route.
 pub(super) fn is_probe(path: &str) -> bool {
     ROUTES.iter().any(|route| route.is_probe() && route.path == path)
 }
 
 impl Route {
-    /// What it takes, for example `GET, PUT`. `HEAD` is answered wherever `GET` is.
+    /// Returns the route's methods, such as `GET, PUT`. `HEAD` is supported wherever `GET` is.
     #[must_use]
     pub fn methods(&self) -> String {
         self.handlers.iter().map(|(method, _)| method.as_str()).collect::<Vec<_>>().join(", ")
@@ -199,7 +199,7 @@ impl Route {
         self.kind == Kind::Probe
     }
 
-    /// Whether a form is taken from whoever has no token yet.
+    /// Returns `true` if the route accepts a form from unauthenticated clients.
     pub(super) fn is_login(&self) -> bool {
         self.kind == Kind::Login
     }
@@ -221,7 +221,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// The path in the table, and the names.
+    /// Returns the matched route's path and its parameters.
     fn found(path: &str) -> Option<(&'static str, Vec<String>)> {
         let found = RouteMatch::at(path)?;
         let path = found.route.path;

@@ -1,4 +1,4 @@
-//! Whether the server speaks TLS.
+//! Optional TLS for the built-in server.
 
 use std::io;
 #[cfg(feature = "https")]
@@ -12,12 +12,12 @@ use crate::tls::Acceptor;
 
 use crate::config::HttpConfig;
 
-/// A connection, whatever is below it.
+/// A plaintext or TLS connection.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// Whether and how connections are made secure.
+/// The server's TLS settings.
 #[derive(Clone, Default)]
 pub(super) struct Security {
     #[cfg(feature = "https")]
@@ -25,7 +25,7 @@ pub(super) struct Security {
 }
 
 impl Security {
-    /// By `http.tls_cert_path` and `http.tls_key_path`. The error says which file cannot be used, and why.
+    /// Loads `http.tls_cert_path` and `http.tls_key_path`. An error names the unusable file and the reason.
     #[cfg(feature = "https")]
     pub(super) fn from_config(config: &HttpConfig) -> Result<Self, String> {
         if config.tls_cert_path.is_empty() {
@@ -35,7 +35,7 @@ impl Security {
         Ok(Self { acceptor: Some(Arc::new(Acceptor::new("HTTPS", b"http/1.1", cert, key)?)) })
     }
 
-    /// Not in this build.
+    /// Fails if TLS is configured, because this build does not support it.
     #[cfg(not(feature = "https"))]
     pub(super) fn from_config(config: &HttpConfig) -> Result<Self, String> {
         match config.tls_cert_path.is_empty() {
@@ -44,7 +44,7 @@ impl Security {
         }
     }
 
-    /// Whether there is TLS.
+    /// Returns `true` if TLS is enabled.
     pub(super) fn is_on(&self) -> bool {
         #[cfg(feature = "https")]
         return self.acceptor.is_some();
@@ -52,7 +52,7 @@ impl Security {
         false
     }
 
-    /// The connection as HTTP is spoken over it.
+    /// Performs the TLS handshake if TLS is enabled, and returns the stream.
     #[cfg_attr(not(feature = "https"), allow(clippy::unused_async))]
     pub(super) async fn secure(&self, stream: TcpStream) -> io::Result<Box<dyn Io>> {
         #[cfg(feature = "https")]

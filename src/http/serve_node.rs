@@ -1,4 +1,4 @@
-//! A node that answers at its `http.listen`.
+//! Starts a node together with the built-in HTTP server.
 
 use std::time::Duration;
 
@@ -8,21 +8,22 @@ use super::server::{ServeError, Server};
 use crate::node::{Node, NodeBuilder};
 use crate::task;
 
-/// How long a port that is in use is waited for: a node that has just ended in this process gives its own back a moment
+/// How long to retry a port that is in use. A node that has just stopped in this process releases its port a little
 /// later.
 const PORT_COMES_BACK: Duration = Duration::from_secs(1);
 
-/// How often it is tried.
+/// Interval between those retries.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 impl NodeBuilder {
-    /// Like [`NodeBuilder::start`], and answers at `http.listen`, if the configuration names an address: pages, API and
-    /// metrics, from tasks of the calling runtime, so that who asks much does not hold up the node. It ends when the
-    /// node is [stopped](Node::stop) or [leaves](Node::leave); that all handles are dropped does not end a node that
-    /// answers. Port 0 lets the system choose one, which the log tells.
+    /// Starts the node like [`NodeBuilder::start`], and serves its pages, API and metrics at `http.listen`, if set.
+    ///
+    /// The server runs on the caller's runtime, so heavy HTTP traffic does not block the node. It stops when the node
+    /// is [stopped](Node::stop) or [leaves](Node::leave). Dropping all handles does not stop a node that serves HTTP.
+    /// With port 0, a free port is chosen and logged.
     ///
     /// # Errors
-    /// [`ServeError`]: the node cannot start, or nobody could ask it. Nothing is left running then.
+    /// Returns a [`ServeError`] if the node or the server cannot start. Nothing is left running in that case.
     ///
     /// ```
     /// use annulus::{Config, Node, config::StoreKind};
@@ -33,7 +34,7 @@ impl NodeBuilder {
     /// config.kv.store = StoreKind::InMemory;
     /// config.http.listen = "127.0.0.1:0".to_owned();
     /// let node = Node::builder(config).serve().await?;
-    /// // A browser shows the ring now.
+    /// // The status pages are now being served.
     /// node.stop().await;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # })?;

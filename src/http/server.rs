@@ -1,7 +1,7 @@
-//! The server at `http.listen`: hyper around the [`Api`].
+//! The built-in HTTP server, which serves the [`Api`] at `http.listen` using hyper.
 //!
-//! Binding is a step of its own, so that a port in use is an error before anything else has started. `serve_node.rs`
-//! has both steps in one, for a node in a host's process.
+//! Binding is a separate step, so that a port conflict is reported before the node starts. `NodeBuilder::serve`
+//! combines both steps.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -25,54 +25,54 @@ use crate::config::HttpConfig;
 use crate::node::{Node, StartError};
 use crate::task;
 
-/// How long requests that are being answered have after the server was asked to end.
+/// How long requests in progress may continue after shutdown begins.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Why there is no server.
+/// An error from starting the HTTP server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// Another process has the port.
-    #[error("http.listen {listen}: the port is in use; stop the process that has it, or set http.listen to another")]
+    /// The port is already in use.
+    #[error("http.listen {listen}: the port is in use; stop the process that uses it, or choose another port")]
     PortInUse {
-        /// The address that was asked for.
+        /// The requested address.
         listen: SocketAddr,
     },
-    /// The process may not have the port.
+    /// The process lacks permission to bind the port.
     #[error(
         "http.listen {listen}: permission denied; ports below 1024 need a privilege (CAP_NET_BIND_SERVICE on Linux), \
          higher ones do not"
     )]
     PermissionDenied {
-        /// The address that was asked for.
+        /// The requested address.
         listen: SocketAddr,
     },
-    /// The address is not one of this host.
+    /// The address does not belong to this host.
     #[error("http.listen {listen}: this host has no such address; use one of its own, or 0.0.0.0 or [::] for all")]
     AddressNotAvailable {
-        /// The address that was asked for.
+        /// The requested address.
         listen: SocketAddr,
     },
-    /// Something else is wrong with the address.
+    /// Binding failed for another reason.
     #[error("http.listen {listen}: {source}")]
     Listen {
-        /// The address that was asked for.
+        /// The requested address.
         listen: SocketAddr,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The admin token cannot be had.
+    /// The admin token cannot be loaded.
     #[error(transparent)]
     Admin(#[from] AdminError),
     /// The certificate or its key cannot be used.
     #[error("HTTPS: {0}")]
     Tls(String),
-    /// The node did not start, so there is nothing to answer.
+    /// The node failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
 }
 
-/// A bound port, on which nothing is answered yet.
+/// A server that has bound its port but is not serving yet. Start it with [`Server::run`].
 pub struct Server {
     listener: TcpListener,
     local: SocketAddr,
@@ -80,10 +80,10 @@ pub struct Server {
     admin: Option<Admin>,
 }
 
-/// Binds a port; port 0 lets the system choose one.
+/// Binds a plain HTTP server to an address. Port 0 picks a free port.
 ///
 /// # Errors
-/// [`ServeError`]: the port cannot be had.
+/// Returns a [`ServeError`] if the address cannot be bound.
 pub async fn bind(listen: SocketAddr) -> Result<Server, ServeError> {
     let explain = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => ServeError::PortInUse { listen },
@@ -96,10 +96,10 @@ pub async fn bind(listen: SocketAddr) -> Result<Server, ServeError> {
     Ok(Server { listener, local, security: Security::default(), admin: None })
 }
 
-/// Binds and answers until `shutdown` is ready; see [`bind`] and [`Server::run`].
+/// Binds an address and serves until `shutdown` completes. See [`bind`] and [`Server::run`].
 ///
 /// # Errors
-/// [`ServeError`].
+/// Returns a [`ServeError`] if the address cannot be bound or the admin token cannot be loaded.
 pub async fn serve(
     node: Node,
     listen: SocketAddr,
@@ -109,11 +109,12 @@ pub async fn serve(
 }
 
 impl Server {
-    /// What `http.listen` asks for, with everything read that could be wrong: to be called before the node starts, and
-    /// shows itself to others. `None` where it is empty.
+    /// Loads the admin token and certificate, and binds `http.listen`. Returns `None` if `http.listen` is empty.
+    ///
+    /// Call this before starting the node, so that errors surface before the node joins the cluster.
     ///
     /// # Errors
-    /// [`ServeError`]: the port, the admin token or the certificate cannot be had.
+    /// Returns a [`ServeError`] if the port, the admin token or the certificate is unusable.
     pub async fn from_config(config: &HttpConfig) -> Result<Option<Self>, ServeError> {
         let Some(listen) = config.listen_address() else { return Ok(None) };
         let admin = Admin::from_config(config)?;
@@ -121,16 +122,16 @@ impl Server {
         Ok(Some(Self { security, admin: Some(admin), ..bind(listen).await? }))
     }
 
-    /// The address that was bound.
+    /// Returns the bound address.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
 
-    /// Answers until `shutdown` is ready. Then streams end, and requests that are being answered have five seconds.
+    /// Serves until `shutdown` completes. Event streams then end, and requests in progress get five seconds to finish.
     ///
     /// # Errors
-    /// [`ServeError`]: the admin token cannot be read.
+    /// Returns a [`ServeError`] if the admin token cannot be loaded.
     pub async fn run(self, node: Node, shutdown: impl Future<Output = ()> + Send + 'static) -> Result<(), ServeError> {
         let admin = match self.admin {
             Some(admin) => admin,
@@ -140,7 +141,7 @@ impl Server {
         tracing::info!(address = %self.local, url = %format!("{scheme}://{}/", self.local), "HTTP is listening");
         if let Some(url) = advertised(&node, self.local, scheme) {
             let node = node.clone();
-            // Nobody waits for it, and a node that does not gossip has nobody to tell.
+            // Announce the URL in the background, so that serving does not wait for gossip.
             task::spawn(async move { node.announce_api(url).await });
         }
         let api = Api::with_admin(node, admin);
@@ -169,16 +170,16 @@ impl std::fmt::Debug for Server {
     }
 }
 
-/// Where others reach this server, as far as the node may tell.
+/// Returns the API address to announce to other members, if any.
 fn advertised(node: &Node, listener: SocketAddr, scheme: &str) -> Option<String> {
     let gossip = node.gossip_addr()?.ip();
     match node.config().http.advertise.as_str() {
         "none" => None,
-        // At the address of the member, which it may know better than we do.
+        // Announce only the scheme and port. Peers combine them with this member's gossip address.
         "" if listener.ip().is_unspecified() || listener.ip() == gossip => {
             Some(format!("{}:{}", if scheme == "https" { scheme } else { "" }, listener.port()))
         }
-        // Only who is on this host reaches it, and so do all members where they are.
+        // A loopback listener is reachable by peers only if gossip also uses loopback.
         "" if listener.ip().is_loopback() && !gossip.is_loopback() => None,
         "" => Some(format!("{scheme}://{listener}")),
         url => Some(url.trim_end_matches('/').to_owned()),
@@ -187,7 +188,7 @@ fn advertised(node: &Node, listener: SocketAddr, scheme: &str) -> Option<String>
 
 async fn answer(api: Api, listener: IpAddr, client: Peer, mut request: Request<Incoming>) -> Response {
     if client.reserved && !is_probe(request.uri().path()) {
-        let busy = "all connections are in use, and this one is for /live, /ready and /metrics; ask again later";
+        let busy = "all connections are in use, and only /live, /ready and /metrics are being served; try again later";
         return ApiError::unavailable(busy).with_header(CONNECTION, HeaderValue::from_static("close")).into();
     }
     request.extensions_mut().insert(Caller { peer: client.address.ip(), listener });

@@ -1,8 +1,8 @@
-//! The admin token in a browser: whoever types it gets a cookie that stands for it for some hours.
+//! Browser sessions. Logging in with the admin token sets a cookie that is valid for some hours.
 //!
-//! Nothing is kept on the node: the cookie says until when it holds, signed with what is kept of the token, so another
-//! token ends all sessions, and every node with the same token takes it. The cookie alone changes nothing, as a page
-//! from elsewhere could make a browser send it: a form must carry a mark besides, which only our own pages know.
+//! Sessions are stateless. The cookie holds its expiry time, signed with the token's digest. Changing the token ends
+//! all sessions, and every node with the same token accepts the cookie. Another site could make a browser send the
+//! cookie, so forms must also carry a CSRF token (the `mark`), which only this node's pages contain.
 
 use std::time::Duration;
 
@@ -21,22 +21,22 @@ const NAME: &str = "annulus_session";
 /// How long a session lasts.
 const LASTS: Duration = Duration::from_secs(8 * 3600);
 
-/// What whoever looks at a page may change.
+/// The permissions of a page's visitor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Visitor {
-    /// Everything. Forms carry the mark, if there is one.
+    /// May change state.
     Admin {
-        /// That of the session.
+        /// The CSRF token for forms, if the visitor has a session.
         mark: Option<String>,
     },
-    /// Nothing without the admin token.
+    /// Must log in with the admin token to change state.
     Stranger,
-    /// Nothing, for this reason.
+    /// Cannot change state, for the given reason.
     Guest(String),
 }
 
-/// The value of `Set-Cookie` for who has given the token. It is sent back to this directory only, is not shown to
-/// scripts, and not sent along from other sites; nor in clear text, where it was given over TLS.
+/// Returns the `Set-Cookie` value that starts a session. The cookie is limited to the current directory, `HttpOnly` and
+/// `SameSite=Strict`. It is also `Secure` if the login used TLS.
 pub(super) fn begin(token: &Digest, now: Now, over_tls: bool) -> String {
     let until = now.unix_secs().saturating_add_unsigned(LASTS.as_secs());
     let signature = sign(token, "session", &until.to_string());
@@ -44,12 +44,12 @@ pub(super) fn begin(token: &Digest, now: Now, over_tls: bool) -> String {
     format!("{NAME}={until}.{signature}; Max-Age={}; HttpOnly; SameSite=Strict{secure}", LASTS.as_secs())
 }
 
-/// The value of `Set-Cookie` that ends a session.
+/// Returns the `Set-Cookie` value that ends a session.
 pub(super) fn end() -> String {
     format!("{NAME}=; Max-Age=0; HttpOnly; SameSite=Strict")
 }
 
-/// The mark of the session that a request belongs to, if there is one and it lasts.
+/// Returns the CSRF token of the request's session, if it has a valid, unexpired one.
 pub(super) fn mark(token: &Digest, headers: &HeaderMap, now: Now) -> Option<String> {
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut values =
@@ -61,13 +61,13 @@ pub(super) fn mark(token: &Digest, headers: &HeaderMap, now: Now) -> Option<Stri
     })
 }
 
-/// Compares in constant time: how long it takes shows nothing.
+/// Compares two strings in constant time.
 pub(super) fn same(given: &str, expected: &str) -> bool {
     given.as_bytes().ct_eq(expected.as_bytes()).into()
 }
 
 fn sign(token: &Digest, purpose: &str, text: &str) -> String {
-    // Keys of every length are taken.
+    // This cannot fail, because HMAC accepts keys of any length.
     let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(token) else { return String::new() };
     mac.update(purpose.as_bytes());
     mac.update(&[0]);

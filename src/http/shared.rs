@@ -1,4 +1,4 @@
-//! What all requests to one node have in common.
+//! State shared by all requests to one node.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use super::stream::Streams;
 use super::types::Fleet;
 use crate::node::Node;
 
-/// Clones share it.
+/// The API's state. Clones share it.
 #[derive(Clone)]
 pub(super) struct ApiShared {
     pub(super) node: Node,
@@ -21,11 +21,11 @@ pub(super) struct ApiShared {
     pub(super) fleet: LastLook,
 }
 
-/// What the nodes said last. Clones share it.
+/// The cached result of the last fleet query. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct LastLook {
     pub(super) others: OtherNodes,
     pub(super) said: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
-    /// Held by who asks them.
+    /// Held while a query is running.
     pub(super) asking: Arc<Mutex<()>>,
 }

@@ -1,4 +1,4 @@
-//! Server-sent events: how many streams there may be, what they look like, and when they end.
+//! Server-sent event streams: limits, framing and shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use super::error::ApiError;
 use super::response::{self, Response};
 use crate::node::Node;
 
-/// How often a silent stream sends a comment, so that proxies keep it open and a reader that is gone is noticed.
+/// Interval between keep-alive comments, which keep proxies from closing the stream and detect disconnected clients.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
-/// Most streams at the same time.
+/// Maximum concurrent streams.
 const MAX_STREAMS: usize = 256;
 
-/// All streams of one API: their places, and the sign that ends them. Clones share both.
+/// The stream limit and shutdown signal of one API. Clones share both.
 #[derive(Clone)]
 pub(super) struct Streams {
     places: Arc<Semaphore>,
-    /// When this is cancelled, all streams end, and further ones end at once.
+    /// Cancelling this ends all current and future streams.
     pub(super) closing: CancellationToken,
 }
 
@@ -35,13 +35,13 @@ impl Default for Streams {
 }
 
 impl Streams {
-    /// Begins a stream that ends with its items, with the node, or when all streams are closed.
+    /// Starts a stream. It ends when `items` ends, the node stops, or `closing` is cancelled.
     pub(super) fn begin<T: Serialize>(
         &self,
         node: &Node,
         items: impl Stream<Item = T> + Send + 'static,
     ) -> Result<Response, ApiError> {
-        let too_many = |_| ApiError::unavailable("too many streams are open; close some, or ask again later");
+        let too_many = |_| ApiError::unavailable("too many streams are open; close some, or try again later");
         let place = self.places.clone().try_acquire_owned().map_err(too_many)?;
         let (node, closing) = (node.clone(), self.closing.clone());
         let over = async move {
@@ -58,10 +58,10 @@ impl Streams {
     }
 }
 
-/// One `data:` line of JSON for each item. A comment comes first: whoever has read it misses nothing from then on.
+/// Encodes each item as a `data:` line of JSON. An initial comment signals that the subscription is active.
 fn frames<T: Serialize>(items: impl Stream<Item = T> + Send + 'static) -> impl Stream<Item = Bytes> + Send + 'static {
     let frames = items.map(|item| {
-        // JSON has no line breaks of its own, so an item cannot end its line.
+        // Compact JSON has no line breaks, so an item cannot break the framing.
         let json = serde_json::to_string(&item).unwrap_or_else(|_| "null".to_owned());
         Some(Bytes::from(format!("data: {json}\n\n")))
     });
@@ -71,7 +71,7 @@ fn frames<T: Serialize>(items: impl Stream<Item = T> + Send + 'static) -> impl S
         Some((Some(Bytes::from_static(b": still here\n\n")), interval))
     });
     let hello = stream::once(async { Some(Bytes::from_static(b": connected\n\n")) });
-    // The end of the items is the end of the stream, although ticks never end.
+    // The ticks never end, so mark the end of the items with `None`.
     let frames = frames.chain(stream::once(async { None }));
     hello
         .chain(stream::select(frames, ticks))

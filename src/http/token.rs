@@ -1,75 +1,75 @@
-//! The file with the admin token.
+//! Reads the admin token file.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-/// Largest token file that is read.
+/// Maximum size of the token file.
 const MAX_FILE: u64 = 64 << 10;
 
-/// What is kept of a token, and compared.
+/// A token's digest, which is stored and compared instead of the token.
 pub(super) type Digest = [u8; 32];
 
-/// The SHA-256 of a token.
+/// Returns the SHA-256 of a token.
 pub(super) fn digest(token: &str) -> Digest {
     Sha256::digest(token).into()
 }
 
-/// Why the admin token cannot be had. Nothing is served then.
+/// An error from loading the admin token. The built-in server does not start after this error.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
     /// The file cannot be read.
-    #[error("http.admin_token_file {}: {source}; let the user that runs this process read it", file.display())]
+    #[error("http.admin_token_file {}: {source}; check that it exists and is readable", file.display())]
     Unreadable {
-        /// The file.
+        /// The path of the token file.
         file: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The file holds no token.
+    /// The file is empty or contains only whitespace.
     #[error("http.admin_token_file {}: the file is empty; write the token into it", file.display())]
     Empty {
-        /// The file.
+        /// The path of the token file.
         file: PathBuf,
     },
-    /// What the file holds can be no token.
+    /// The file's content is not a valid token.
     #[error("http.admin_token_file {}: the file {reason}", file.display())]
     Unusable {
-        /// The file.
+        /// The path of the token file.
         file: PathBuf,
-        /// What is wrong with it, and what to do.
+        /// The reason why the content is invalid.
         reason: TokenError,
     },
 }
 
-/// Why no request could carry what a token file holds. Each reads on from "the file".
+/// The reason why a token file is unusable. Each message continues a sentence that starts with "the file".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TokenError {
-    /// As some editors of Windows save it.
+    /// The file is in UTF-16, as some Windows editors save it.
     #[error("is written in UTF-16; write the token in ASCII")]
     Utf16,
-    /// It is not UTF-8.
+    /// The file is not UTF-8.
     #[error("is not text; write the token in ASCII")]
     NoText,
-    /// It is text that fits no header.
+    /// The text cannot be sent in an HTTP header.
     #[error("has more than one line, or characters that no HTTP header can carry; write one token in ASCII")]
     NoHeader,
-    /// It is a directory, a pipe or a device.
-    #[error("is no regular file")]
+    /// The path is a directory, a pipe or a device.
+    #[error("is not a regular file")]
     NoFile,
-    /// It has more than 64 KiB.
-    #[error("has more than 64 KiB; write nothing but the token into it")]
+    /// The file is larger than 64 KiB.
+    #[error("is larger than 64 KiB; it must contain only the token")]
     TooLarge,
 }
 
-/// The token in the bytes of a token file: what is left without a byte order mark and the white space around it. Empty
-/// when there is nothing in it.
+/// Extracts the token from a file's content, removing a byte order mark and surrounding whitespace. Returns an empty
+/// string if nothing remains.
 ///
 /// # Errors
-/// [`TokenError`].
+/// Returns a [`TokenError`] if the content is not a single line of printable ASCII.
 pub fn token_of(bytes: &[u8]) -> Result<&str, TokenError> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         return Err(TokenError::Utf16);
@@ -82,11 +82,11 @@ pub fn token_of(bytes: &[u8]) -> Result<&str, TokenError> {
     Ok(token)
 }
 
-/// What a token file holds.
+/// A loaded token file.
 pub(super) struct TokenFile {
     /// The SHA-256 of the token.
     pub(super) digest: Digest,
-    /// Its mode, when users that it does not belong to may read or replace it.
+    /// The file's mode, if it lets other users read or replace the token.
     pub(super) open: Option<u32>,
 }
 
@@ -94,7 +94,7 @@ pub(super) fn read(file: &Path) -> Result<TokenFile, AdminError> {
     let unreadable = |source| AdminError::Unreadable { file: file.to_owned(), source };
     let unusable = |reason| AdminError::Unusable { file: file.to_owned(), reason };
     let metadata = std::fs::metadata(file).map_err(unreadable)?;
-    // Opening anything else may wait for ever.
+    // Opening a pipe or device could block forever.
     if !metadata.is_file() {
         return Err(unusable(TokenError::NoFile));
     }
@@ -110,7 +110,7 @@ pub(super) fn read(file: &Path) -> Result<TokenFile, AdminError> {
     }
 }
 
-/// Whether others may read the file, or others or its group may write it.
+/// Returns the file's mode if it is world-readable, world-writable or group-writable.
 #[cfg(unix)]
 fn open_to_others(metadata: &std::fs::Metadata) -> Option<u32> {
     let mode = std::os::unix::fs::PermissionsExt::mode(&metadata.permissions()) & 0o777;

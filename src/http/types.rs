@@ -1,6 +1,6 @@
-//! What the API answers and takes, one type for each: the handlers write them, `annulus` and tests read them.
+//! The JSON request and response bodies of the HTTP API.
 //!
-//! Fields may be added; whoever reads passes over those that it does not know. `docs/reference/http.md` shows the JSON.
+//! Later versions may add fields, so clients should ignore unknown ones. `docs/reference/http.md` shows the JSON.
 
 mod store;
 
@@ -24,19 +24,19 @@ pub use annulus_core::ring::{InstanceState, Operation};
 pub use annulus_core::swim::{NodeRole, ProbeWay};
 pub use annulus_core::wire::message::MemberState;
 
-/// Every error: what happened, and what to do.
+/// The body of an error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// In words.
+    /// A message that states what failed and what to do.
     pub error: String,
 }
 
-/// `GET /`.
+/// The response to `GET /`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Index {
-    /// The node's id.
+    /// The node's ID.
     pub name: String,
-    /// The version that it runs.
+    /// The node's Annulus version.
     pub version: String,
     /// `starting`, `ready`, `leaving`, `stopped` or `failed`.
     pub state: String,
@@ -44,84 +44,83 @@ pub struct Index {
     pub links: Vec<Link>,
 }
 
-/// One route.
+/// A route listed in the [`Index`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// What it takes.
+    /// The supported methods, such as `GET, PUT`.
     pub methods: String,
-    /// Its path, with names in braces.
+    /// The path, with parameters in braces.
     pub path: String,
-    /// What it is for.
+    /// A short description.
     pub about: String,
 }
 
-/// `GET /api/v1/problems`.
+/// The response to `GET /api/v1/problems`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problems {
-    /// What is wrong now.
+    /// The node's current problems.
     pub problems: Vec<Problem>,
 }
 
-/// `GET /api/v1/members`.
+/// The response to `GET /api/v1/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipStatus {
     /// Lifeguard's local health score: 0 is healthy.
     pub health_score: u32,
-    /// Messages that wait to be gossiped.
+    /// The number of messages waiting to be gossiped.
     pub queued_broadcasts: usize,
-    /// The members, by name; none on a node that does not gossip.
+    /// The members, sorted by name. Empty if the node does not gossip.
     pub members: Vec<MemberStatus>,
-    /// The zones in which live members say that they are; none without zone-aware routing.
+    /// The zones announced by live members. Empty without zone-aware routing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<ZoneStatus>,
     /// The seeds, with one entry for each address.
     pub seeds: Vec<SeedStatus>,
-    /// Why there are fewer live members than instances, and where those are: the ring is not in gossip. Absent where
-    /// nobody is missing.
+    /// An explanation, present if a ring kept outside gossip has more instances than there are live members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen: Option<String>,
 }
 
-/// `GET /api/v1/summary`: a node in short.
+/// The response to `GET /api/v1/summary`: an overview of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Its id.
+    /// The node's ID.
     pub node: String,
-    /// The version that it runs.
+    /// The node's Annulus version.
     pub version: String,
-    /// As in [`Index`].
+    /// The node's state, as in [`Index`].
     pub state: String,
-    /// The store that it reads.
+    /// The store that the node reads.
     pub store: StoreKind,
-    /// Its rings.
+    /// The node's rings.
     pub rings: Vec<RingSummary>,
-    /// What is wrong on it now.
+    /// The node's current problems.
     pub problems: Vec<Problem>,
-    /// Whether it could flip to its other store; absent where there is none.
+    /// Whether the node could flip to its secondary store. `None` if it has only one store.
     pub preflight: Option<Preflight>,
 }
 
-/// A ring in short.
+/// An overview of one ring.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingSummary {
-    /// Its name.
+    /// The ring's name.
     pub name: String,
-    /// How many instances it has.
+    /// The number of instances.
     pub instances: usize,
-    /// How many of them have a recent heartbeat.
+    /// The number of instances with a recent heartbeat.
     pub healthy: usize,
-    /// As in [`RingStatus`]: nodes that see the same owners have the same.
+    /// The ring's fingerprint, as in [`RingStatus`]. It is equal on nodes that see the same owners.
     pub digest: String,
 }
 
-/// `GET /api/v1/fleet`: all nodes in short, as the one that is asked reaches them.
+/// The response to `GET /api/v1/fleet`: the summaries of all nodes, collected by the queried node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fleet {
-    /// The live members, by name.
+    /// The live members, sorted by name.
     pub nodes: Vec<FleetNode>,
-    /// What they do not agree on, and who does not answer.
+    /// Descriptions of disagreements between nodes, and of nodes that did not respond.
     pub wrong: Vec<String>,
-    /// As in [`MembershipStatus`].
+    /// An explanation of missing members, as in [`MembershipStatus`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen: Option<String>,
 }
@@ -129,65 +128,65 @@ pub struct Fleet {
 /// One node of the fleet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FleetNode {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Where its API is; absent for the node that was asked, and for programs that do not say.
+    /// The URL of the node's API. `None` for the queried node and for members that announce none.
     pub api: Option<String>,
-    /// What it says; absent when it was not asked, or did not answer.
+    /// The node's summary. `None` if it announces no API or the request failed.
     pub summary: Option<Summary>,
-    /// Why there is no answer.
+    /// The reason why the request failed.
     pub error: Option<String>,
 }
 
 /// One member of the gossip cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its address, unless it never announced one.
+    /// The member's gossip address, if it has announced one.
     pub address: Option<String>,
-    /// Its state, as this node sees it.
+    /// The member's state, as seen by this node.
     pub state: MemberState,
-    /// Its incarnation.
+    /// The member's incarnation number.
     pub incarnation: u32,
-    /// Where its HTTP API is, if it says so.
+    /// The URL of the member's HTTP API, if announced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
-    /// Its zone, where it announces one for zone-aware routing.
+    /// The member's zone, if it uses zone-aware routing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// What it does for that zone.
+    /// The member's role in zone-aware routing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<NodeRole>,
-    /// What it says about itself: text, or `0x` and hexadecimal digits when it is not UTF-8.
+    /// The member's metadata, as text, or as `0x` and hexadecimal digits if it is not UTF-8.
     pub meta: String,
-    /// The label of its last packet, in the same form; empty for none. Absent for this node itself, and for a member
-    /// that was not heard yet.
+    /// The label of the member's last packet, encoded like `meta`, or empty if it had none. `None` for this node and
+    /// for members from which no packet has been received.
     pub label: Option<String>,
-    /// The six versions that it announced.
+    /// The six memberlist version numbers that the member announced, if known.
     pub protocol: Option<[u8; 6]>,
-    /// How it answered its last probe; absent for this node itself and for the dead.
+    /// The path by which the member's last probe succeeded. `None` for this node and for members that are not live.
     pub reached_by: Option<ProbeWay>,
-    /// For how long it has been in its state, in milliseconds.
+    /// The time spent in the current state, in milliseconds.
     pub since_ms: u64,
 }
 
-/// `GET /api/v1/keys`, and the answer to every change of them.
+/// The response to `GET /api/v1/keys` and to every change of the gossip keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
-    /// The node.
+    /// The node's member name.
     pub node: String,
-    /// Whether it refuses what is not encrypted.
+    /// Whether the node rejects unencrypted gossip.
     pub verify_incoming: bool,
-    /// Whether it encrypts.
+    /// Whether the node encrypts outgoing gossip.
     pub verify_outgoing: bool,
-    /// Its keys; the first one encrypts.
+    /// The installed keys. The first one encrypts.
     pub keys: Vec<KeyStatus>,
-    /// The live members of its cluster.
+    /// The names of the cluster's live members.
     pub members: Vec<String>,
 }
 
-/// The body of `POST /api/v1/keys`. No `Debug`: the key must not reach a log.
+/// The body of `POST /api/v1/keys`. Does not implement `Debug`, to keep the key out of logs.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct InstallKey {
@@ -195,47 +194,47 @@ pub struct InstallKey {
     pub key: String,
 }
 
-/// `GET /api/v1/rings`.
+/// The response to `GET /api/v1/rings`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Rings {
     /// The rings, in the order of the configuration.
     pub rings: Vec<RingStatus>,
 }
 
-/// `GET /api/v1/rings/{name}/lookup`.
+/// The response to `GET /api/v1/rings/{name}/lookup`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lookup {
-    /// The key, unless its hash was given.
+    /// The key, or `None` if the request gave a hash.
     pub key: Option<String>,
-    /// Its hash.
+    /// The hash that was looked up.
     pub hash: u32,
-    /// What the lookup was for.
+    /// The operation for which owners were selected.
     pub operation: Operation,
     /// The owners.
     pub instances: Vec<Owner>,
-    /// How many of them may fail.
+    /// The number of owners that may fail without losing the quorum.
     pub max_errors: usize,
 }
 
-/// `GET /api/v1/rings/{name}/shard`.
+/// The response to `GET /api/v1/rings/{name}/shard`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantShard {
     /// The tenant.
     pub tenant: String,
-    /// The instances that its data is on, in the order of their ids.
+    /// The instances in the tenant's shard, sorted by ID.
     pub instances: Vec<Owner>,
 }
 
 /// An instance that owns a key, or is in a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// Its id.
+    /// The instance's ID.
     pub id: String,
-    /// Where the application's peers dial it.
+    /// The address at which peers reach the application.
     pub address: String,
-    /// Its failure domain.
+    /// The instance's availability zone.
     pub zone: String,
-    /// Its state.
+    /// The instance's state.
     pub state: InstanceState,
 }
 
@@ -250,66 +249,66 @@ impl Owner {
     }
 }
 
-/// `GET /api/v1/partition-rings`.
+/// The response to `GET /api/v1/partition-rings`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PartitionRings {
     /// The rings, in the order of the configuration.
     pub partition_rings: Vec<PartitionRingStatus>,
 }
 
-/// The body of `PUT /api/v1/partition-rings/{name}/{partition}`: what to change.
+/// The body of `PUT /api/v1/partition-rings/{name}/{partition}`. Fields that are `None` are left unchanged.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangePartition {
     /// The new state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<PartitionState>,
-    /// Whether the state is locked afterwards.
+    /// Whether to lock or unlock the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_change_locked: Option<bool>,
 }
 
-/// `PUT` and `DELETE /api/v1/rings/{name}/read-only`.
+/// The response to `PUT` and `DELETE /api/v1/rings/{name}/read-only`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOnly {
-    /// Whether this node's instance takes reads only.
+    /// Whether this node's instance is read-only.
     pub read_only: bool,
 }
 
-/// `POST /api/v1/rings/{name}/forget/{id}`.
+/// The response to `POST /api/v1/rings/{name}/forget/{id}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forgotten {
-    /// Whether there was such an instance.
+    /// Whether the instance was in the ring.
     pub forgotten: bool,
 }
 
-/// `GET /api/v1/migration`.
+/// The response to `GET /api/v1/migration`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Migration {
-    /// The kind of the node's store; `multi` for two of them.
+    /// The node's store, or `multi` if it has two.
     pub store: StoreKind,
-    /// Where this node is, by the name that people read; absent of a node with one store.
+    /// The node's migration stage. `None` if it has only one store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<Stage>,
-    /// The guided migration that it takes part in.
+    /// The guided migration that the node takes part in, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guided: Option<GuidedMove>,
-    /// Where the move stands.
+    /// The detailed migration status.
     #[serde(flatten)]
     pub progress: Progress,
-    /// Lookups that were answered from both stores, by ring.
+    /// For each ring, statistics of the lookups that were compared between both stores.
     pub shadow_lookups: Vec<ShadowStatus>,
-    /// The runtime configuration, where there is one.
+    /// The runtime configuration, if a file is configured.
     pub runtime_config: Option<RuntimeView>,
 }
 
-/// Where the move of a node from one store to the other stands.
+/// A node's migration status.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Progress {
-    /// It has two stores.
+    /// The node has two stores.
     Multi(Box<MigrationStatus>),
-    /// It has one.
+    /// The node has one store.
     Solo {
         /// Always `solo`.
         phase: Solo,
@@ -324,46 +323,46 @@ pub enum Progress {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Solo {
-    /// There is nothing to move between.
+    /// No migration is configured.
     #[default]
     Solo,
 }
 
-/// `POST /api/v1/migration/restore`.
+/// The response to `POST /api/v1/migration/restore`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreBegun {
     /// Always `true`.
     pub begun: bool,
 }
 
-/// `GET /api/v1/actors`.
+/// The response to `GET /api/v1/actors`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Actors {
-    /// The supervision tree, in the order of its start.
+    /// The actors of the supervision tree, in start order.
     pub actors: Vec<ActorStatus>,
-    /// For how long the node has been running, in milliseconds.
+    /// The node's uptime in milliseconds.
     pub uptime_ms: u64,
 }
 
-/// `POST /api/v1/drills/{actor}`.
+/// The response to `POST /api/v1/drills/{actor}`, which injects a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drill {
     /// The actor.
     pub actor: String,
-    /// What it was made to do.
+    /// The injected fault.
     pub fault: Fault,
 }
 
-/// What `/api/v1/events` sends, for those who follow rings. All events are in [`NodeEvent`](crate::NodeEvent).
+/// An event from `/api/v1/events`, for clients that only track rings. [`NodeEvent`](crate::NodeEvent) has all events.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum RingEvent {
     /// The set of instances, their tokens or their states changed.
     RingChanged {
-        /// Which ring.
+        /// The ring's name.
         ring: String,
     },
-    /// Anything else.
+    /// Any other event.
     #[serde(other)]
     Other,
 }

@@ -1,4 +1,4 @@
-//! A host's own routes wait for its node.
+//! Middleware that makes an application's routes depend on the node's readiness.
 
 use std::task::{Context, Poll};
 
@@ -9,8 +9,8 @@ use tower_service::Service;
 
 use crate::node::Node;
 
-/// A layer that answers 503 in place of a host's own routes until the node is ready, and again when it leaves. The
-/// reasons are in the answer.
+/// A `tower` layer that responds with 503 until the node is ready, and again once it starts leaving. The response body
+/// lists the reasons.
 ///
 /// ```no_run
 /// # fn example(node: annulus::Node, app: axum::Router) -> axum::Router {
@@ -21,7 +21,7 @@ use crate::node::Node;
 pub struct UntilReady(Node);
 
 impl UntilReady {
-    /// For the routes of a host that embeds this node.
+    /// Creates a layer that follows this node's readiness.
     #[must_use]
     pub const fn new(node: Node) -> Self {
         Self(node)
@@ -36,7 +36,7 @@ impl<S> Layer<S> for UntilReady {
     }
 }
 
-/// What [`UntilReady`] makes of a service.
+/// The service produced by [`UntilReady`].
 #[derive(Clone, Debug)]
 pub struct Waiting<S> {
     node: Node,

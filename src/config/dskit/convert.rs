@@ -1,4 +1,4 @@
-//! A file or command line of theirs to a file of ours, which says of every setting what became of it.
+//! Converts a dskit file or command line to an Annulus file, with comments for the settings that were not carried over.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::config::load::{parse_text, read_file};
 use crate::config::text::TopLevel;
 use crate::config::units::split_list;
 
-/// Turns a configuration of Mimir, Loki or Tempo into one of ours.
+/// Converts a Mimir, Loki or Tempo configuration to an Annulus configuration.
 #[derive(Clone)]
 #[must_use = "a converter does nothing until `convert` is called"]
 pub struct Converter {
@@ -29,7 +29,7 @@ pub struct Converter {
     expand: Option<Variables>,
 }
 
-/// What goes in has secrets in it.
+/// Omits the input, which may contain secrets.
 impl fmt::Debug for Converter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { program, file, .. } = self;
@@ -38,42 +38,42 @@ impl fmt::Debug for Converter {
 }
 
 impl Converter {
-    /// For files of this program.
+    /// Creates a converter for the given program's configuration.
     pub fn new(program: Program) -> Self {
         Self { program, text: None, file: "theirs.yaml".into(), flags: Vec::new(), expand: None }
     }
 
-    /// Takes their file: YAML, or the arguments of their command line, one a line.
+    /// Reads the input from a file that contains either YAML or command-line arguments, one per line.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Returns an error if the file cannot be read or is not UTF-8.
     pub fn file(self, path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let (path, bytes) = (path.as_ref(), read_file(path.as_ref())?);
         let not_text = |_| ConfigError::Syntax { file: path.to_owned(), reason: "it is not UTF-8".to_owned() };
         Ok(Self { file: path.to_owned(), ..self.text(String::from_utf8(bytes).map_err(not_text)?) })
     }
 
-    /// Takes a text in place of a file.
+    /// Uses a string as the input instead of a file.
     pub fn text(self, text: impl Into<String>) -> Self {
         Self { text: Some(text.into()), ..self }
     }
 
-    /// Adds arguments of their command line, which go over the file as with them.
+    /// Adds command-line arguments. As in dskit, they override the file.
     pub fn flags<I: IntoIterator<Item: Into<String>>>(mut self, arguments: I) -> Self {
         self.flags.extend(arguments.into_iter().map(Into::into));
         self
     }
 
-    /// Replaces `${NAME}` by variables of this process now. Otherwise they stay, for
+    /// Expands `${NAME}` from this process's environment during the conversion. By default, placeholders are kept for
     /// [`Loader::expand_env`](crate::config::Loader::expand_env).
     pub fn expand_env(self) -> Self {
         Self { expand: Some(Variables::of_process()), ..self }
     }
 
-    /// Makes ours.
+    /// Runs the conversion.
     ///
     /// # Errors
-    /// [`ConfigError::Syntax`] when theirs cannot be parsed.
+    /// Returns [`ConfigError::Syntax`] if the input cannot be parsed.
     pub fn convert(self) -> Result<Converted, ConfigError> {
         let text = self.text.unwrap_or_default();
         let (mut table, mut arguments) = (TopLevel::new(), self.flags);
@@ -85,7 +85,7 @@ impl Converter {
         flatten("", &table, &mut work.given);
         let flags = flags::read(self.program, &arguments);
         for (key, values) in flags.values {
-            // As with them: what may be repeated adds to what the file says, of others the last counts.
+            // As in dskit, a repeatable flag appends to the file's list. For other flags, the last value wins.
             let value = if adds_up(&key) {
                 let in_file = work.given.get(&key).and_then(items).unwrap_or_default();
                 let given = values.iter().flat_map(|value| split_list(value)).map(str::to_owned);
@@ -105,14 +105,14 @@ impl Converter {
     }
 }
 
-/// Whether the flag of a key may be repeated.
+/// Returns `true` if the key's flag is repeatable.
 fn adds_up(key: &str) -> bool {
     ["join_members", "rejoin_seed_nodes", "bind_addr", "endpoints", "interface_names"]
         .iter()
         .any(|end| key.ends_with(end))
 }
 
-/// All values with the whole name of their key.
+/// Collects all values under their full dotted keys.
 fn flatten(path: &str, table: &TopLevel, into: &mut BTreeMap<String, Value>) {
     for (name, value) in table {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };

@@ -1,4 +1,4 @@
-//! The file that is being made: keys of ours with their values, and what there is to say about the rest.
+//! The converter's output while it is being built: Annulus keys with values, and comments on the other settings.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,25 @@ use crate::config::schema;
 /// Keys with their values as YAML, and comments.
 #[derive(Debug, Default)]
 pub(super) struct Draft {
-    /// By dotted key, with the indexes of rings.
+    /// Values by dotted key, including ring indexes.
     values: BTreeMap<String, String>,
-    /// By section.
+    /// Pairs of section and comment.
     comments: Vec<(String, String)>,
 }
 
 impl Draft {
-    /// Sets a key, unless it has a value already. Returns that one then, if it is another.
+    /// Sets a key unless it is already set. Returns the existing value if it differs.
     pub(super) fn set(&mut self, key: &str, value: String) -> Option<&str> {
         let known = self.values.entry(key.to_owned()).or_insert_with(|| value.clone());
         (*known != value).then_some(known.as_str())
     }
 
-    /// Sets a key whatever it was.
+    /// Sets a key, replacing any existing value.
     pub(super) fn put(&mut self, key: &str, value: impl Into<String>) {
         self.values.insert(key.to_owned(), value.into());
     }
 
-    /// Takes a key out again. Returns whether it was there.
+    /// Removes a key. Returns `true` if it was set.
     pub(super) fn drop(&mut self, key: &str) -> bool {
         self.values.remove(key).is_some()
     }
@@ -35,14 +35,14 @@ impl Draft {
         self.values.get(key).map(String::as_str)
     }
 
-    /// Says something in a section: `memberlist`, `rings[0]`, or nothing for the head of the file.
+    /// Adds a comment to a section such as `memberlist` or `rings[0]`. An empty section means the top of the file.
     pub(super) fn say(&mut self, section: &str, text: String) {
         if !self.comments.iter().any(|(_, said)| *said == text) {
             self.comments.push((section.to_owned(), text));
         }
     }
 
-    /// The file, with its keys in the order of the reference.
+    /// Renders the file, with keys in the order of the reference.
     pub(super) fn yaml(&self) -> String {
         let mut lines: Vec<Line<'_>> = Vec::new();
         self.comments_of("", &mut lines);

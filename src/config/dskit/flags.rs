@@ -1,18 +1,18 @@
-//! Their command lines: flags to the keys that the same settings have in their files.
+//! Maps dskit command-line flags to the corresponding keys of dskit's YAML files.
 
 use std::collections::BTreeMap;
 
 use super::rings::{Form, Program, Ring};
 use super::table::{MEMBERLIST, RUNTIME_CONFIG, STORE, Theirs};
 
-/// The values of each key, in the order in which they were given; and the flags that set none.
+/// A parsed command line: each key's values in the order given, and the arguments that match no key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Flags {
     pub(super) values: BTreeMap<String, Vec<String>>,
     pub(super) others: Vec<String>,
 }
 
-/// Reads a command line: `-name=value`, `--name=value`, `-name value`, and `-name` alone for a switch.
+/// Parses a command line. Accepts `-name=value`, `--name=value`, `-name value`, and `-name` for a boolean.
 pub(super) fn read(program: Program, arguments: &[String]) -> Flags {
     let (keys, mut flags) = (keys(program), Flags::default());
     let mut arguments = arguments.iter().map(|argument| argument.trim()).peekable();
@@ -33,7 +33,7 @@ pub(super) fn read(program: Program, arguments: &[String]) -> Flags {
     flags
 }
 
-/// The arguments in a file that has nothing else: one a line, as a shell or the manifest of a container has them.
+/// Parses a file with one argument per line, in shell or container manifest style. Returns `None` for other files.
 pub(super) fn in_file(text: &str) -> Option<Vec<String>> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let argument = |line: &str| {
@@ -46,7 +46,7 @@ pub(super) fn in_file(text: &str) -> Option<Vec<String>> {
     (!arguments.is_empty()).then_some(arguments)
 }
 
-/// The key of each flag.
+/// Returns a map from flag name to key.
 fn keys(program: Program) -> BTreeMap<String, String> {
     let mut keys = BTreeMap::new();
     let mut add = |settings: &[Theirs], path: &str, flag: &dyn Fn(&str) -> String| {
@@ -60,7 +60,7 @@ fn keys(program: Program) -> BTreeMap<String, String> {
     for ring in program.rings() {
         let Some(prefix) = ring.flags else { continue };
         add(ring.form.settings(), ring.path, &|flag| of_ring(ring, prefix, flag));
-        // Without a prefix the store's own two are called after the ring.
+        // Without a prefix, the `store` and `prefix` flags are named `ring.store` and `ring.prefix`.
         add(STORE, &ring.store(), &|flag| match flag {
             "store" | "prefix" if prefix.is_empty() => format!("ring.{flag}"),
             _ => format!("{prefix}{flag}"),
@@ -81,7 +81,7 @@ fn keys(program: Program) -> BTreeMap<String, String> {
     keys
 }
 
-/// dskit's own block says `ingester.` where it has no prefix.
+/// Returns a ring flag's full name. Lifecycler flags start with `ingester.` unless the ring has its own prefix.
 fn of_ring(ring: &Ring, prefix: &str, flag: &str) -> String {
     match flag.strip_prefix("ingester.") {
         Some(flag) if ring.form == Form::Lifecycler && !prefix.is_empty() => format!("{prefix}{flag}"),

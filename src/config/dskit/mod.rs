@@ -1,8 +1,8 @@
-//! What Mimir, Loki and Tempo call the settings, and their files turned into ours.
+//! Conversion of Mimir, Loki and Tempo configurations.
 //!
-//! These programs share dskit, Grafana's library, and with it the blocks `memberlist`, `kvstore`, and those of their
-//! rings. One table says of each setting in them what it is here (`table.rs`). The converter goes by it, the reference
-//! has its column "dskit" from it, and a key of theirs in a file of ours is refused with what to write instead.
+//! These programs use Grafana's dskit library, so they share the `memberlist`, `kvstore` and ring blocks. One table
+//! maps each setting in these blocks to its Annulus equivalent. The table drives the [`Converter`], the "dskit" column
+//! of the configuration reference, and the hint shown when an Annulus file contains a dskit key.
 //!
 //! ```
 //! use annulus::config::dskit::{Converter, Program};
@@ -13,14 +13,16 @@
 //! assert!(ours.yaml.contains("compression: none"));
 //! # Ok::<(), annulus::config::ConfigError>(())
 //! ```
-//!
-//! | file | what |
-//! |---|---|
-//! | `table.rs` | every setting of theirs, and what it is here |
-//! | `rings.rs` | the rings of each program |
-//! | `flags.rs` | their command lines |
-//! | `values.rs` | their values as ours are written |
-//! | `convert.rs`, `work.rs`, `draft.rs` | their file to ours |
+
+// Source layout:
+//
+// | file | content |
+// |---|---|
+// | `table.rs` | every dskit setting and its Annulus equivalent |
+// | `rings.rs` | the rings of each program |
+// | `flags.rs` | command-line parsing |
+// | `values.rs` | value conversion |
+// | `convert.rs`, `work.rs`, `draft.rs` | file conversion |
 
 mod convert;
 mod converted;
@@ -38,7 +40,7 @@ pub use self::converted::Converted;
 pub use self::rings::Program;
 use self::table::{BLOCKS, Here, LIFECYCLER, MEMBERLIST, PARTITION_RING, RING, STORE, Theirs};
 
-/// Sections that only their files have at the top.
+/// Top-level sections that identify a Mimir, Loki or Tempo file.
 const SECTIONS: &[&str] = &[
     "alertmanager",
     "auth_enabled",
@@ -70,8 +72,8 @@ const SECTIONS: &[&str] = &[
     "target",
 ];
 
-/// What to write in place of a key that is theirs: `memberlist.compression_enabled`, `rings[].kvstore`, `lifecycler`.
-/// `None` when they have no such key either, or it is ours.
+/// Returns a hint on what to write instead of a dskit key, such as `memberlist.compression_enabled`, `rings[].kvstore`
+/// or `lifecycler`. Returns `None` if the key is not a known dskit key.
 pub(super) fn instead(path: &str) -> Option<String> {
     let of = |settings: &[Theirs], key: &str| settings.iter().find(|setting| setting.key == key).map(said);
     if let Some(key) = path.strip_prefix("memberlist.") {
@@ -82,13 +84,13 @@ pub(super) fn instead(path: &str) -> Option<String> {
     }
     let ring = path.strip_prefix("rings[].").or_else(|| path.strip_prefix("partition_rings[]."));
     match ring.unwrap_or(path) {
-        "kvstore" => Some("write the section `kv`, which is the store of all rings".to_owned()),
+        "kvstore" => Some("write the section `kv`, which configures the store for all rings".to_owned()),
         "ring" | "sharding_ring" | "lifecycler" => Some("write an item of the list `rings`".to_owned()),
         "partition_ring" => Some("write an item of the list `partition_rings`".to_owned()),
-        "multi_kv_config" => Some("it belongs into the runtime file, which runtime_config.file names".to_owned()),
+        "multi_kv_config" => Some("move it to the runtime file, and set runtime_config.file to that file".to_owned()),
         key if ring.is_some() => of(RING, key).or_else(|| of(LIFECYCLER, key)).or_else(|| of(PARTITION_RING, key)),
         section if SECTIONS.contains(&section) => {
-            Some("this looks like a file of theirs; `annulus config convert --from mimir|loki|tempo` makes one of ours from it".to_owned())
+            Some("convert this file with `annulus config convert --from mimir|loki|tempo`".to_owned())
         }
         _ => None,
     }
@@ -98,11 +100,11 @@ fn said(setting: &Theirs) -> String {
     match setting.here {
         Here::Key(key) => format!("write {key}"),
         Here::Part(_, text) | Here::Instead(text) => text.to_owned(),
-        Here::Nothing(why) => format!("nothing is to be written: {why}"),
+        Here::Nothing(why) => format!("remove it, because {why}"),
     }
 }
 
-/// What dskit calls one of our keys, for the reference: its key where that has another name, and its flag.
+/// Returns the reference's "dskit" cell for an Annulus key: the dskit key, if it differs, and the flag.
 pub(super) fn name_of(ours: &str) -> String {
     let own = ours.rsplit('.').next().unwrap_or_default();
     let mut names = Vec::new();
@@ -123,7 +125,7 @@ pub(super) fn name_of(ours: &str) -> String {
     if names.is_empty() { "–".to_owned() } else { names.join(", ") }
 }
 
-/// The settings of dskit that are no keys here, for the reference.
+/// Returns the reference's table rows for dskit settings that have no direct equivalent.
 pub(super) fn without_key() -> String {
     let mut out = String::new();
     for (block, _, settings) in BLOCKS {

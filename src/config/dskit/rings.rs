@@ -1,12 +1,12 @@
-//! Which rings Mimir, Loki and Tempo have, where they stand in their files, and what a node must know to be in one.
+//! The rings of Mimir, Loki and Tempo: their configuration paths, store keys and defaults.
 
 use super::table::{LIFECYCLER, PARTITION_RING, RING, Theirs};
 
-/// Whose file it is.
+/// The program whose configuration is converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
 #[strum(serialize_all = "lowercase")]
 pub enum Program {
-    /// Grafana Mimir; Cortex has the same blocks.
+    /// Grafana Mimir. Also use this for Cortex, which has the same blocks.
     Mimir,
     /// Grafana Loki.
     Loki,
@@ -14,25 +14,25 @@ pub enum Program {
     Tempo,
 }
 
-/// One ring of theirs.
+/// A ring of Mimir, Loki or Tempo.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ring {
-    /// Where its block stands.
+    /// Dotted path of the ring's configuration block.
     pub(super) path: &'static str,
-    /// What its flags begin with; `None` where it has none.
+    /// Prefix of the ring's flags, or `None` if it has no flags.
     pub(super) flags: Option<&'static str>,
     pub(super) form: Form,
-    /// What we call it.
+    /// Ring name in the converted file.
     pub(super) name: &'static str,
-    /// Its key in the store, behind the prefix.
+    /// Key in the store, after the prefix.
     pub(super) key: &'static str,
-    /// That prefix, unless it is set.
+    /// Default key prefix.
     pub(super) prefix: &'static str,
-    /// Tokens of an instance and owners of a key, where theirs are others than ours unless it is said: 0 for the same.
+    /// The program's default token count and replication factor. 0 means the same as the Annulus default.
     pub(super) usual: (u32, u32),
 }
 
-/// Which settings a ring has.
+/// The kind of configuration block that a ring uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     Own,
@@ -51,7 +51,7 @@ impl Form {
 }
 
 impl Ring {
-    /// Where the block of its store stands.
+    /// Returns the dotted path of the ring's `kvstore` block.
     pub(super) fn store(&self) -> String {
         format!("{}{}.kvstore", self.path, if self.form == Form::Lifecycler { ".ring" } else { "" })
     }
@@ -82,7 +82,7 @@ const fn below(prefix: &'static str, ring: Ring) -> Ring {
     Ring { prefix, ..ring }
 }
 
-/// The rings of each program, that of the ingesters first.
+/// Mimir's rings. In each program's list, the ingester ring comes first.
 const MIMIR: &[Ring] = &[
     ring("ingester.ring", Some("ingester.ring."), ("ingester", "ring"), (0, 0)),
     lifecycler("ingester.lifecycler", Some(""), ("ingester", "ring")),
@@ -132,7 +132,7 @@ const LOKI: &[Ring] = &[
 ];
 
 const TEMPO: &[Ring] = &[
-    // 2.x has ingesters and compactors, 3.x has live stores and workers in their place.
+    // Tempo 2.x has ingesters and compactors. 3.x replaces them with live stores and workers.
     lifecycler("ingester.lifecycler", None, ("ingester", "ring")),
     ring("live_store.ring", None, ("live-store", "live-store"), (1, 1)),
     partitions("live_store.partition_ring", "live-store.partition-ring.", "livestore-partitions"),
@@ -143,7 +143,7 @@ const TEMPO: &[Ring] = &[
 ];
 
 impl Program {
-    /// All of them.
+    /// All supported programs.
     pub const ALL: [Self; 3] = [Self::Mimir, Self::Loki, Self::Tempo];
 
     pub(super) fn rings(self) -> &'static [Ring] {

@@ -1,30 +1,29 @@
-//! What each setting of dskit is here: another key, something else to write, or nothing. One row a setting, in the
-//! blocks in which Mimir, Loki and Tempo have them.
+//! Maps each dskit setting to its Annulus equivalent. There is one row per setting, grouped by dskit block.
 //!
-//! `tests/data/dskit/keys.tsv` lists what there is upstream, and a test asks for a row of each.
+//! `tests/data/dskit/keys.tsv` lists the upstream settings, and a test checks that each one has a row.
 
 use self::Here::{Instead, Key, Nothing, Part};
 
-/// A setting of theirs.
+/// A dskit setting.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::config) struct Theirs {
-    /// Its key, below that of its block.
+    /// YAML key, relative to its block.
     pub(in crate::config) key: &'static str,
-    /// Its flag, behind the prefix of its block.
+    /// Flag name, without the block's prefix.
     pub(in crate::config) flag: &'static str,
     pub(in crate::config) here: Here,
 }
 
-/// What a setting of theirs is here.
+/// The Annulus equivalent of a dskit setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::config) enum Here {
-    /// This key, which takes the same values.
+    /// This key, which accepts the same values.
     Key(&'static str),
-    /// A part of what this key says, or the same in another form; what to write. The converter does.
+    /// A key that covers the setting in a different form, and a hint for the user. The converter translates these.
     Part(&'static str, &'static str),
-    /// Something else says the same; what to write.
+    /// No key. The hint describes another way to get the same effect.
     Instead(&'static str),
-    /// Nothing is to be written, and why.
+    /// No equivalent is needed, for the given reason.
     Nothing(&'static str),
 }
 
@@ -34,7 +33,7 @@ const fn row(key: &'static str, flag: &'static str, here: Here) -> Theirs {
 
 const COMPRESSION: &str = "write memberlist.compression: none, lzw or snappy";
 
-/// The block `memberlist`, with flags behind `-memberlist.`.
+/// The `memberlist` block. Its flags start with `-memberlist.`.
 pub(in crate::config) const MEMBERLIST: &[Theirs] = &[
     row("node_name", "nodename", Key("memberlist.node_name")),
     row("randomize_node_name", "randomize-node-name", Key("memberlist.randomize_node_name")),
@@ -51,12 +50,12 @@ pub(in crate::config) const MEMBERLIST: &[Theirs] = &[
     row(
         "received_messages_queue_size",
         "received-messages-queue-size",
-        Nothing("what waits is bounded by its bytes, and what is dropped comes again with the next push/pull"),
+        Nothing("the receive queue is limited by bytes, and the next push/pull recovers dropped messages"),
     ),
     row(
         "processed_messages_queue_size",
         "processed-messages-queue-size",
-        Nothing("messages are merged as they come, and no key has a queue"),
+        Nothing("messages are merged on arrival, without per-key queues"),
     ),
     row("advertise_addr", "advertise-addr", Key("memberlist.advertise_addr")),
     row("advertise_port", "advertise-port", Key("memberlist.advertise_port")),
@@ -89,7 +88,7 @@ pub(in crate::config) const MEMBERLIST: &[Theirs] = &[
     row(
         "broadcast_timeout_for_local_updates_on_shutdown",
         "broadcast-timeout-for-local-updates-on-shutdown",
-        Instead("memberlist.leave_timeout bounds that as well"),
+        Instead("use memberlist.leave_timeout, which also limits this wait"),
     ),
     row("message_history_buffer_bytes", "message-history-buffer-bytes", Key("memberlist.message_history_buffer_bytes")),
     row("watch_prefix_buffer_size", "watch-prefix-buffer-size", Key("memberlist.watch_prefix_buffer_size")),
@@ -101,9 +100,9 @@ pub(in crate::config) const MEMBERLIST: &[Theirs] = &[
     row(
         "acquire_writer_timeout",
         "acquire-writer-timeout",
-        Nothing("packets do not wait for a writer, but in a queue that has a place for each member"),
+        Nothing("packets are queued per member instead of waiting for a writer"),
     ),
-    row("", "transport-debug", Instead("give annulus agent --log annulus::transport=debug,info")),
+    row("", "transport-debug", Instead("run annulus agent with --log annulus::transport=debug,info")),
     row("tls_enabled", "tls-enabled", Key("memberlist.tls_enabled")),
     row("tls_cert_path", "tls-cert-path", Key("memberlist.tls_cert_path")),
     row("tls_key_path", "tls-key-path", Key("memberlist.tls_key_path")),
@@ -141,9 +140,9 @@ pub(in crate::config) const MEMBERLIST: &[Theirs] = &[
     ),
 ];
 
-const RUSTLS: &str = "TLS 1.2 and 1.3 are spoken, with the ciphers that rustls holds safe";
+const RUSTLS: &str = "the client always uses TLS 1.2 or 1.3 with rustls's safe cipher suites";
 
-/// The block `kvstore`, with flags behind the prefix of its ring.
+/// The `kvstore` block. Its flags start with the ring's prefix.
 pub(in crate::config) const STORE: &[Theirs] = &[
     row("store", "store", Key("kv.store")),
     row("prefix", "prefix", Key("kv.prefix")),
@@ -152,12 +151,12 @@ pub(in crate::config) const STORE: &[Theirs] = &[
     row(
         "consul.http_client_timeout",
         "consul.client-timeout",
-        Nothing("it follows from heartbeat_timeout: a server that hangs must be noticed before instances look dead"),
+        Nothing("the timeout is derived from heartbeat_timeout, to detect a hung server before instances look dead"),
     ),
     row("consul.consistent_reads", "consul.consistent-reads", Key("kv.consul.consistent_reads")),
     row("consul.watch_rate_limit", "consul.watch-rate-limit", Key("kv.consul.watch_rate_limit")),
     row("consul.watch_burst_size", "consul.watch-burst-size", Key("kv.consul.watch_burst_size")),
-    row("consul.cas_retry_delay", "consul.cas-retry-delay", Nothing("pauses grow from 20ms to 1s")),
+    row("consul.cas_retry_delay", "consul.cas-retry-delay", Nothing("retries back off from 20ms to 1s")),
     row("etcd.endpoints", "etcd.endpoints", Key("kv.etcd.endpoints")),
     row("etcd.dial_timeout", "etcd.dial-timeout", Key("kv.etcd.dial_timeout")),
     row("etcd.max_retries", "etcd.max-retries", Key("kv.etcd.max_retries")),
@@ -169,7 +168,7 @@ pub(in crate::config) const STORE: &[Theirs] = &[
     row(
         "etcd.tls_insecure_skip_verify",
         "etcd.tls-insecure-skip-verify",
-        Instead("name the authority by kv.etcd.tls_ca_path; unchecked certificates are not taken"),
+        Instead("set kv.etcd.tls_ca_path; etcd's certificate is always verified"),
     ),
     row("etcd.tls_cipher_suites", "etcd.tls-cipher-suites", Nothing(RUSTLS)),
     row("etcd.tls_min_version", "etcd.tls-min-version", Nothing(RUSTLS)),
@@ -182,10 +181,10 @@ pub(in crate::config) const STORE: &[Theirs] = &[
 ];
 
 const ADDRESS: &str = "write node.address: host:port, or :port alone";
-const OWN_ALONE: &str = "readiness looks at this node's own instance, never at the rest of the ring";
-const STABLE: &str = "the application decides what it waits for: RingHandle::wait_for_instances, or annulus wait";
+const OWN_ALONE: &str = "readiness checks only this node's instance, never the rest of the ring";
+const STABLE: &str = "the application does the waiting, with RingHandle::wait_for_instances or annulus wait";
 
-/// A ring as the programs have it, `ring` or `sharding_ring`, with flags behind a prefix of its own.
+/// A `ring` or `sharding_ring` block. Each ring has its own flag prefix.
 pub(in crate::config) const RING: &[Theirs] = &[
     row("heartbeat_period", "heartbeat-period", Key("rings[].heartbeat_period")),
     row("heartbeat_timeout", "heartbeat-timeout", Key("rings[].heartbeat_timeout")),
@@ -226,15 +225,15 @@ pub(in crate::config) const RING: &[Theirs] = &[
     row("wait_active_instance_timeout", "wait-active-instance-timeout", Nothing(STABLE)),
 ];
 
-/// dskit's own block, `lifecycler`, as Loki and Tempo have it for ingesters, and Mimir before 2.0. Its flags begin with
-/// `-ingester.` or with a prefix of their own, and those of its ring with the prefix alone.
+/// dskit's `lifecycler` block, used for ingesters by Loki, Tempo and Mimir before 2.0. Its flags start with
+/// `-ingester.` or a custom prefix. The flags of its nested `ring` block use only the custom prefix.
 pub(in crate::config) const LIFECYCLER: &[Theirs] = &[
     row("num_tokens", "ingester.num-tokens", Key("rings[].num_tokens")),
     row("heartbeat_period", "ingester.heartbeat-period", Key("rings[].heartbeat_period")),
     row(
         "heartbeat_timeout",
         "ingester.heartbeat-timeout",
-        Nothing("theirs is for a page alone; the timeout of instances is that of the ring below it"),
+        Nothing("dskit uses it only for a status page; the effective timeout is the nested ring.heartbeat_timeout"),
     ),
     row("observe_period", "ingester.observe-period", Key("rings[].observe_period")),
     row("join_after", "ingester.join-after", Key("rings[].join_after")),
@@ -256,9 +255,9 @@ pub(in crate::config) const LIFECYCLER: &[Theirs] = &[
 ];
 
 const DERIVED: &str =
-    "partitions have their tokens in the ring here: leave it off in theirs while nodes of ours read that ring";
+    "Annulus reads partition tokens from the ring; keep this disabled in dskit while Annulus nodes read that ring";
 
-/// A ring of partitions, `partition_ring`, with flags behind a prefix of its own.
+/// A `partition_ring` block. Each ring has its own flag prefix.
 pub(in crate::config) const PARTITION_RING: &[Theirs] = &[
     row(
         "min_partition_owners_count",
@@ -280,18 +279,14 @@ pub(in crate::config) const PARTITION_RING: &[Theirs] = &[
     row(
         "ingesters_page_link_template",
         "ingesters-page-link-template",
-        Nothing("pages link to members by what they say of themselves (http.advertise)"),
+        Nothing("pages link to the URL that each member announces (http.advertise)"),
     ),
-    row(
-        "shuffle_shard_cache_size",
-        "shuffle-shard-cache-size",
-        Nothing("shards are worked out when they are asked for"),
-    ),
+    row("shuffle_shard_cache_size", "shuffle-shard-cache-size", Nothing("shards are computed on demand")),
 ];
 
 const FILES_ALONE: &str = "the runtime configuration is read from files, not over HTTP";
 
-/// The block `runtime_config`, with flags behind `-runtime-config.`.
+/// The `runtime_config` block. Its flags start with `-runtime-config.`.
 pub(in crate::config) const RUNTIME_CONFIG: &[Theirs] = &[
     row("file", "file", Key("runtime_config.file")),
     row("period", "reload-period", Key("runtime_config.period")),
@@ -300,10 +295,10 @@ pub(in crate::config) const RUNTIME_CONFIG: &[Theirs] = &[
     row("http_client_disable_keep_alives", "http-client-disable-keep-alives", Nothing(FILES_ALONE)),
 ];
 
-/// The block `multi_kv_config` of the runtime file, which is read as it is.
+/// The keys of the runtime file's `multi_kv_config` block, which needs no conversion.
 pub(in crate::config) const MULTI_KV_CONFIG: [&str; 2] = ["primary", "mirror_enabled"];
 
-/// Each block: how it is shown, and the prefix of its flags.
+/// Each block's display name, flag prefix and settings.
 pub(in crate::config) const BLOCKS: [(&str, &str, &[Theirs]); 6] = [
     ("memberlist", "memberlist.", MEMBERLIST),
     ("kvstore", "<ring>.", STORE),

@@ -1,4 +1,4 @@
-//! The table beside our own keys. `tests/dskit_files.rs` has it beside theirs.
+//! Checks the dskit mapping table against the Annulus keys, and tests the converter.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,7 +25,7 @@ fn every_key_that_the_table_names_is_there() {
 fn keys_of_theirs_say_what_to_write() {
     for (path, part) in [
         ("memberlist.compression_enabled", "memberlist.compression: none"),
-        ("memberlist.acquire_writer_timeout", "nothing is to be written"),
+        ("memberlist.acquire_writer_timeout", "remove it, because"),
         ("kv.consul.http_client_timeout", "heartbeat_timeout"),
         ("rings[].instance_addr", "node.address"),
         ("rings[].instance_id", "write node.id"),
@@ -92,8 +92,8 @@ fn what_is_wrong_or_unknown_is_said_and_secrets_are_not() {
          memberlist: {bind_port: 99999}\ndistributor: {ring: {kvstore: {consul: {acl_token: hunter3}}}}\n",
     );
     for part in [
-        "num_tokens = many is left out: here it must be a whole number",
-        "ingester.ring.nmu_tokens is left out: it is not known here",
+        "num_tokens = many is left out: the value must be a whole number",
+        "ingester.ring.nmu_tokens is left out: unknown key",
         "memberlist.bind_port = 99999",
         "TO DO: rings[0].heartbeat_timeout",
         "acl_token: \"hunter2\"",

@@ -1,5 +1,4 @@
-//! Their values as ours are written: Go's durations, texts that a flag has for everything, and what would be refused
-//! here.
+//! Converts dskit values to Annulus syntax. Handles Go durations and flag values, which are always strings.
 
 use std::time::Duration;
 
@@ -8,12 +7,12 @@ use ::config::{Value, ValueKind};
 use crate::config::schema::Kind;
 use crate::config::units::{format_duration, split_list};
 
-/// The value as YAML for a key of this kind.
+/// Formats the value as YAML for a key of this kind.
 ///
 /// # Errors
-/// In words, when it is none that the key takes.
+/// Returns a message if the key does not accept the value.
 pub(super) fn written(kind: Kind, value: &Value) -> Result<String, String> {
-    let refused = || Err(format!("here it must be {}", kind.describe()));
+    let refused = || Err(format!("the value must be {}", kind.describe()));
     if let Kind::TextList | Kind::SecretList | Kind::AddressList | Kind::IntegerList(_) = kind {
         return match items(value) {
             Some(items) => Ok(format!("[{}]", items.iter().map(|item| quoted(item)).collect::<Vec<_>>().join(", "))),
@@ -22,7 +21,7 @@ pub(super) fn written(kind: Kind, value: &Value) -> Result<String, String> {
     }
     let Some(text) = plain(value) else { return refused() };
     let text = text.trim();
-    // What is replaced later has any type then.
+    // A placeholder's type is unknown until it is expanded.
     if text.contains("${") {
         let is_text = matches!(kind, Kind::Text | Kind::Secret);
         return Ok(if is_text { quoted(text) } else { text.to_owned() });
@@ -45,7 +44,7 @@ pub(super) fn written(kind: Kind, value: &Value) -> Result<String, String> {
     made.map_or_else(refused, Ok)
 }
 
-/// A value in one word, as a flag has it.
+/// Returns a scalar value as a string.
 pub(super) fn plain(value: &Value) -> Option<String> {
     match &value.kind {
         ValueKind::String(text) => Some(text.clone()),
@@ -57,7 +56,7 @@ pub(super) fn plain(value: &Value) -> Option<String> {
     }
 }
 
-/// A list, or one text with commas.
+/// Returns the items of a list or a comma-separated string.
 pub(super) fn items(value: &Value) -> Option<Vec<String>> {
     match &value.kind {
         ValueKind::Array(items) => items.iter().map(plain).collect(),
@@ -69,7 +68,7 @@ pub(super) fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// A duration as Go writes it, `1m0s` or `1.5h`. A number alone counts nanoseconds there.
+/// Parses a Go duration such as `1m0s` or `1.5h`. A bare number means nanoseconds.
 pub(super) fn duration(text: &str) -> Option<Duration> {
     if let Ok(nanoseconds) = text.parse() {
         return Some(Duration::from_nanos(nanoseconds));

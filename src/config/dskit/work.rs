@@ -1,4 +1,4 @@
-//! What becomes of each of their settings: a key of ours, a comment, or both.
+//! Translates each dskit setting to an Annulus key, a comment, or both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,19 +15,19 @@ use crate::config::expand::Variables;
 use crate::config::load::check_text;
 use crate::config::schema;
 
-/// Their port for gRPC, which a ring announces where nobody says another.
+/// The default gRPC port, which dskit registers in a ring unless another port is configured.
 const PORT: &str = "9095";
 
-/// Their settings on the way to ours.
+/// The state of a conversion.
 pub(super) struct Work {
     program: Program,
     pub(super) given: BTreeMap<String, Value>,
-    /// Keys of which something became, if only a comment.
+    /// Keys that have been handled, even if they only produced a comment.
     used: BTreeSet<String>,
-    /// Those that are written in another form here, so that the table need not be asked.
+    /// Keys with special handling, for which the mapping table is skipped.
     done: BTreeSet<String>,
     draft: Draft,
-    /// Host and port of the instances, as far as they are said.
+    /// The instance's host and port, if configured.
     address: (Option<String>, Option<String>),
 }
 
@@ -42,13 +42,14 @@ impl Work {
         self.say(
             "",
             format!(
-                "Made from {file} of {program} by `annulus config convert`. `annulus config reference` has all keys."
+                "Converted from {file} ({program}) by `annulus config convert`. `annulus config reference` lists all \
+                 keys."
             ),
         );
         if !other_flags.is_empty() {
             self.say(
                 "",
-                format!("Flags that are not about gossip, stores or rings, and left out: {}", other_flags.join(", ")),
+                format!("Flags unrelated to gossip, stores or rings are left out: {}", other_flags.join(", ")),
             );
         }
     }
@@ -57,15 +58,15 @@ impl Work {
         self.draft.say(section, text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect());
     }
 
-    /// A value in one word, if it is there and not empty.
+    /// Marks a key as used and returns its scalar value, unless that is missing or empty.
     fn text(&mut self, path: &str) -> Option<String> {
         let text = plain(self.given.get(path)?);
         self.used.insert(path.to_owned());
         text.filter(|text| !text.is_empty())
     }
 
-    /// Takes over all settings of a block of theirs that stands at `path`. Keys of a ring go to `item`; what `above`
-    /// has set already stays.
+    /// Converts the dskit block at `path`. Ring keys are written under `item`. Keys that are already set keep their
+    /// values. If `above` is true, the block only holds shared defaults, so such conflicts are not reported.
     pub(super) fn apply(&mut self, settings: &[Theirs], path: &str, section: &str, item: &str, above: bool) {
         for setting in settings {
             let path = format!("{path}.{}", if setting.key.is_empty() { setting.flag } else { setting.key });
@@ -85,10 +86,10 @@ impl Work {
 
     fn key(&mut self, path: &str, value: &Value, ours: &str, section: &str, item: &str, above: bool) {
         let Some(known) = schema::find(ours) else {
-            return self.say(section, format!("{path} is left out: this version has no {ours} yet"));
+            return self.say(section, format!("{path} is left out: this version does not support {ours}"));
         };
         let shown = items(value).unwrap_or_default().join(", ");
-        // An empty text is what they have where nothing is said.
+        // dskit uses an empty string for an unset value.
         if shown.is_empty() {
             return;
         }
@@ -98,8 +99,10 @@ impl Work {
             Err(reason) => self.say(section, format!("{path} = {shown} is left out: {reason}")),
             Ok(value) => {
                 if let Some(other) = self.draft.set(&ours, value).map(str::to_owned).filter(|_| !above) {
-                    let other = if known.kind.is_secret() { "another".to_owned() } else { other };
-                    let text = format!("{path} = {shown} is left out: {ours} is {other} already, and a node has one");
+                    let other = if known.kind.is_secret() { "another value".to_owned() } else { other };
+                    let text = format!(
+                        "{path} = {shown} is left out: {ours} applies to the whole node and is already set to {other}"
+                    );
                     self.say(section, text);
                 }
             }
@@ -114,19 +117,19 @@ impl Work {
             let algorithm = self.text(algorithm).unwrap_or_else(|| "lzw".to_owned());
             self.draft.put("memberlist.compression", if enabled { algorithm } else { "none".to_owned() });
         }
-        // A configuration that was printed whole has it always.
+        // A full configuration dump always contains this key.
         let port = "memberlist.advertise_port";
         if self.text("memberlist.advertise_addr").is_none()
             && let Some(shown) = self.text(port)
         {
             self.done.insert(port.to_owned());
-            let text = format!("{port} = {shown} is left out: theirs counts only together with advertise_addr");
+            let text = format!("{port} = {shown} is left out: dskit ignores it unless advertise_addr is set");
             self.say("memberlist", text);
         }
         self.apply(MEMBERLIST, "memberlist", "memberlist", "", false);
     }
 
-    /// The rings that their file speaks of, or that of the ingesters.
+    /// Converts the rings that the input mentions, or the ingester ring if it mentions none.
     pub(super) fn rings(&mut self) {
         let spoken_of = |ring: &&Ring| {
             self.given.keys().any(|key| key.strip_prefix(ring.path).is_some_and(|rest| rest.starts_with('.')))
@@ -140,7 +143,7 @@ impl Work {
             let store = self.store(&ring);
             if let Some(other) = self.draft.set("kv.store", store.clone()).map(str::to_owned) {
                 let text = format!(
-                    "{} is left out: it is kept in {store}, and a node here has one store for all rings, {other}",
+                    "{} is left out: it is kept in {store}, but a node uses one store for all rings, here {other}",
                     ring.path
                 );
                 self.say("", text);
@@ -165,7 +168,7 @@ impl Work {
         }
     }
 
-    /// In which store a ring of theirs is kept, by their rules.
+    /// Returns the store that holds a ring, applying the program's own defaults.
     fn store(&mut self, ring: &Ring) -> String {
         let mut places = vec![format!("{}.store", ring.store())];
         if self.program == Program::Loki {
@@ -181,7 +184,7 @@ impl Work {
     fn prefix(&mut self, ring: &Ring) -> String {
         let places = [format!("{}.prefix", ring.store()), "common.ring.kvstore.prefix".to_owned()];
         self.used.extend(places.clone());
-        // An empty one is one, too.
+        // An explicitly empty prefix overrides the default.
         places.iter().find_map(|path| plain(self.given.get(path)?)).unwrap_or_else(|| ring.prefix.to_owned())
     }
 
@@ -193,7 +196,7 @@ impl Work {
         }
         if let Some(forgets) = self.text(&format!("{}.auto_forget_enabled", ring.path)) {
             self.done.insert(format!("{}.auto_forget_enabled", ring.path));
-            // Ten periods are what they take by themselves.
+            // The programs' default is ten periods.
             let periods = if forgets == "false" { "0" } else { "10" };
             self.draft.put(&format!("{item}.auto_forget_unhealthy_periods"), periods);
         }
@@ -212,7 +215,7 @@ impl Work {
         }
     }
 
-    /// Loki has a section for what its rings have in common; what a ring says itself goes over it.
+    /// Applies Loki's `common` section, which holds defaults for all rings.
     fn common(&mut self, ring: &Ring, item: &str) {
         self.done.extend(["common.ring.kvstore.store", "common.ring.kvstore.prefix"].map(str::to_owned));
         self.address_at("common");
@@ -236,7 +239,7 @@ impl Work {
         self.used.extend(common.map(|key| format!("common.{key}")));
     }
 
-    /// Host and port of instances, which they have apart.
+    /// Records the instance's host and port, which are separate settings in dskit.
     fn address_at(&mut self, path: &str) {
         for (key, port) in [("instance_addr", false), ("address", false), ("instance_port", true), ("port", true)] {
             let path = format!("{path}.{key}");
@@ -252,7 +255,7 @@ impl Work {
         }
     }
 
-    /// Where rings have prefixes of their own, their keys have them.
+    /// Sets `kv.prefix` and the ring keys. If the rings' prefixes differ, each prefix becomes part of its ring's key.
     fn keys(&mut self, stored: &[(String, String, &str)]) {
         let common = stored.first().map(|(_, prefix, _)| prefix.clone()).unwrap_or_default();
         let is_common = stored.iter().all(|(_, prefix, _)| *prefix == common);
@@ -268,7 +271,8 @@ impl Work {
             self.draft.put("node.id", quoted("${HOSTNAME}"));
             self.say(
                 "node",
-                "Theirs are called after their host. Start it with --expand-env, or write a name of its own."
+                "dskit uses the host name as the instance ID. Start the node with --expand-env, or set a unique ID \
+                 here."
                     .to_owned(),
             );
         }
@@ -281,13 +285,16 @@ impl Work {
                 let host = if host.contains(':') && !host.contains("${") { format!("[{host}]") } else { host };
                 self.draft.put("node.address", quoted(&format!("{host}:{port}")));
                 if self.draft.drop("node.instance_interface_names") {
-                    self.say("node", "Their interfaces are left out, as the address is written out.".to_owned());
+                    self.say(
+                        "node",
+                        "The interface names are left out, because the address is set explicitly.".to_owned(),
+                    );
                 }
             }
         }
     }
 
-    /// What nobody asked for.
+    /// Adds comments for the keys that no other step used.
     pub(super) fn rest(&mut self) {
         let rest: Vec<String> = self.given.keys().filter(|key| !self.used.contains(*key)).cloned().collect();
         let known =
@@ -298,29 +305,28 @@ impl Work {
             if path.strip_prefix("multi_kv_config.").is_some_and(|key| MULTI_KV_CONFIG.contains(&key)) {
                 self.say(
                     "",
-                    format!("{path}: this is the runtime file, which is read as it is; name it by runtime_config.file"),
+                    format!(
+                        "{path}: this is the runtime file, which needs no conversion; add it to runtime_config.file"
+                    ),
                 );
             } else if known.iter().any(|known| path.starts_with(known)) {
                 self.say(
                     "",
-                    format!("{path} is left out: it is not known here. Is it mistyped, or newer than this version?"),
+                    format!("{path} is left out: unknown key. It may be mistyped, or newer than this version."),
                 );
             } else if let Some((owner, _)) = path.split_once(".kvstore.") {
-                self.say(
-                    "",
-                    format!("{owner} is left out: it has a store, and is none of the rings that are known here"),
-                );
+                self.say("", format!("{owner} is left out: it has a kvstore block, but is not a known ring"));
             } else if !path.starts_with("x-") {
                 others.insert(self.shortest(&path).to_owned());
             }
         }
         if !others.is_empty() {
             let others: Vec<String> = others.into_iter().collect();
-            self.say("", format!("Not about gossip, stores or rings, and left out: {}", others.join(", ")));
+            self.say("", format!("Settings unrelated to gossip, stores or rings are left out: {}", others.join(", ")));
         }
     }
 
-    /// The highest section above a key that nothing was taken from.
+    /// Returns the outermost section of `path` from which no key was used.
     fn shortest<'a>(&self, path: &'a str) -> &'a str {
         let ends = path.match_indices('.').map(|(at, _)| at).chain([path.len()]);
         let mut sections = ends.filter_map(|at| path.get(..at));
@@ -333,7 +339,7 @@ impl Work {
     }
 
     pub(super) fn finish(mut self, file: &Path) -> Converted {
-        // Their own variables are known to whoever starts the node.
+        // Variables in the input get their values only when the node starts, so validation errors may be spurious.
         let hidden = self.given.values().filter_map(items).flatten().any(|text| text.contains("${"));
         let mut variables = Variables::default();
         variables.extend([("HOSTNAME".to_owned(), "host".to_owned())]);

@@ -1,13 +1,12 @@
-//! The last good runtime configuration on disk, so that a node which restarts in the middle of a migration knows the
-//! primary before its first write, even when the runtime file is missing at that moment.
+//! Caches the last good runtime configuration on disk. A node that restarts during a migration then knows the primary
+//! store before its first write, even if the runtime file is missing at that moment.
 //!
-//! The file is YAML with a last line `# sha256: …` over everything before it. It is written beside, synced, and
-//! renamed, so it is old or new and never half; and a file that was damaged anyway is refused instead of believed.
-//! When a new configuration cannot be written, the old file is put aside before the new one is in force: it names a
-//! primary that may be the wrong one by then, and a node that starts must rather wait than believe it.
+//! The cache is YAML whose last line, `# sha256: …`, is a checksum of the rest. It is replaced atomically, and rejected
+//! if the checksum does not match. If a new configuration cannot be saved, the old file is set aside before the new
+//! configuration takes effect. The old file may name the wrong primary, and it is safer for a starting node to wait.
 //!
-//! When the section goes away, a comment remembers the primary that it named last: a running node keeps that one, and a
-//! node that starts does not ([`last_named_primary`]).
+//! When the section is removed from the runtime file, a comment in the cache records the last primary. A running node
+//! keeps that primary, but a starting node does not (see [`last_named_primary`]).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,13 +19,13 @@ use crate::config::StoreKind;
 use crate::config::durable;
 use crate::config::text::{self, FileError};
 
-/// Name of the file in `node.data_dir`.
+/// Name of the cache file in `node.data_dir`.
 pub const CACHE_FILE: &str = "runtime-config.last-good.yaml";
 
 const CHECKSUM: &str = "# sha256: ";
 const LAST_NAMED: &str = "# last primary: ";
 
-/// Why the cache could not be written or read. The node goes on without it.
+/// An error from reading or writing the runtime configuration cache. The node continues without the cache.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CacheError {
@@ -38,16 +37,16 @@ pub enum CacheError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The checksum is missing or does not fit: the file was cut or edited. It is not used.
-    #[error("{}: damaged (its checksum does not fit), not used; delete it", file.display())]
+    /// The checksum is missing or wrong, because the file was truncated or edited. The file is ignored.
+    #[error("{}: damaged (checksum mismatch) and not used; delete it", file.display())]
     Damaged {
         /// The cache file.
         file: PathBuf,
     },
-    /// Writing failed, and the file that is there, which is older than what is in force, could not be put aside.
+    /// Writing failed, and the stale file could not be moved out of the way.
     #[error(
-        "{}: {source}; the copy that is there is out of date and could not be put aside: delete it before this node starts \
-         again, and check that node.data_dir is writable",
+        "{}: {source}; the existing file is out of date and could not be renamed or removed. Delete it before \
+         restarting this node, and check that node.data_dir is writable",
         file.display()
     )]
     Stays {
@@ -56,38 +55,37 @@ pub enum CacheError {
         /// The operating system's error when writing.
         source: io::Error,
     },
-    /// There is only a copy that went out of date: a later configuration was in force, and could not be saved. It is
-    /// not used.
+    /// Only a stale copy exists, because a newer configuration took effect but could not be saved. The copy is ignored.
     #[error(
-        "{}: put aside, because a later runtime config was in force and could not be saved; not used. Mend the runtime file, \
-         or, if you know this copy to be right, give it its name without `.outdated`",
+        "{}: not used, because a newer runtime config took effect but could not be saved. Fix the runtime file or, if \
+         you know that this copy is correct, remove `.outdated` from its name",
         file.display()
     )]
     Outdated {
-        /// Where the copy is.
+        /// The path of the stale copy.
         file: PathBuf,
     },
-    /// The checksum fits but the content is not understood, as after a downgrade. It is not used.
+    /// The checksum matches but the content is invalid, for example after a downgrade. The file is ignored.
     #[error("cached {0}")]
     Content(#[from] RuntimeError),
 }
 
-/// Writes `config` to `dir` in one step: readers see the old file or the new one, also after a crash. Where that
-/// fails, the old file, which is out of date now, is put aside.
+/// Saves `config` atomically in `dir`. Readers see either the old or the new file, even after a crash. If saving fails,
+/// the stale file is renamed to end in `.outdated`.
 ///
 /// # Errors
 ///
-/// [`CacheError::Io`]; [`CacheError::Stays`] if the old file is still there.
+/// Returns [`CacheError::Io`] if writing fails, or [`CacheError::Stays`] if the stale file also remains in place.
 pub fn save_last_good(dir: &Path, config: &RuntimeConfig) -> Result<(), CacheError> {
     let file = dir.join(CACHE_FILE);
     let mut body = config.to_yaml();
     if config.multi_kv_config.primary.is_none()
-        // An earlier file that cannot be believed has nothing to say.
+        // Ignore an earlier file that is unreadable or damaged.
         && let Ok(Some(primary)) = last_named_primary(dir)
     {
         body.push_str(&format!("{LAST_NAMED}{primary}\n"));
     }
-    // A disk that is full must not cost a copy that is right.
+    // Skip the write if the file is current, so that a full disk does not invalidate a correct copy.
     if load(&file).is_ok_and(|saved| saved.as_deref() == Some(body.as_bytes())) {
         return Ok(());
     }
@@ -98,11 +96,11 @@ pub fn save_last_good(dir: &Path, config: &RuntimeConfig) -> Result<(), CacheErr
     })
 }
 
-/// Reads what [`save_last_good`] wrote; `None` when there is none yet.
+/// Loads the configuration saved by [`save_last_good`]. Returns `None` if there is no cache yet.
 ///
 /// # Errors
 ///
-/// [`CacheError`] when there is one that cannot be read or trusted.
+/// Returns a [`CacheError`] if the cache is unreadable, damaged or stale.
 pub fn load_last_good(dir: &Path) -> Result<Option<RuntimeConfig>, CacheError> {
     let file = dir.join(CACHE_FILE);
     match load(&file)? {
@@ -111,12 +109,12 @@ pub fn load_last_good(dir: &Path) -> Result<Option<RuntimeConfig>, CacheError> {
     }
 }
 
-/// The primary that the cached configuration names, or, where it names none, the last one that did. `None` when no
-/// configuration has named one yet.
+/// Returns the primary store named by the cached configuration, or else by the last configuration that named one.
+/// Returns `None` if no configuration has named one.
 ///
 /// # Errors
 ///
-/// [`CacheError`] when there is a cache that cannot be read or trusted.
+/// Returns a [`CacheError`] if the cache is unreadable, damaged or stale.
 pub fn last_named_primary(dir: &Path) -> Result<Option<StoreKind>, CacheError> {
     let file = dir.join(CACHE_FILE);
     let Some(body) = load(&file)? else { return Ok(None) };
@@ -127,7 +125,7 @@ pub fn last_named_primary(dir: &Path) -> Result<Option<StoreKind>, CacheError> {
     Ok(text.lines().find_map(|line| line.strip_prefix(LAST_NAMED)?.parse().ok()))
 }
 
-/// What is before the checksum line, which fits it.
+/// Reads the file, verifies its checksum and returns the content before the checksum line.
 fn load(file: &Path) -> Result<Option<Vec<u8>>, CacheError> {
     let io = |kind: io::Error| CacheError::Io { file: file.to_owned(), source: kind };
     let damaged = || CacheError::Damaged { file: file.to_owned() };
@@ -144,7 +142,7 @@ fn load(file: &Path) -> Result<Option<Vec<u8>>, CacheError> {
     Ok(Some(verified(&bytes).ok_or_else(damaged)?.to_vec()))
 }
 
-/// The text before a checksum line that fits it.
+/// Returns the content before the checksum line, if the checksum matches.
 fn verified(bytes: &[u8]) -> Option<&[u8]> {
     let text = std::str::from_utf8(bytes).ok()?;
     let start = text.rfind(CHECKSUM)?;

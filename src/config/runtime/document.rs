@@ -1,4 +1,4 @@
-//! One runtime file: its text to our section, strictly; and the merge of several.
+//! Strict parsing of the `multi_kv_config` section of one runtime file, and merging of several files.
 
 use std::fmt;
 use std::path::Path;
@@ -12,10 +12,10 @@ use crate::config::{StoreKind, text};
 
 pub(super) const SECTION: &str = "multi_kv_config";
 
-/// Our section of one file, still telling a key that is absent (`None`) from one that is null (`Some(None)`).
+/// The section from one file. Distinguishes an absent key (`None`) from a null one (`Some(None)`).
 ///
-/// The merge needs the difference: a later null takes back an earlier value of the same key, while a null section, like
-/// an absent one, takes back nothing (dskit merges it as an empty map).
+/// Merging needs the difference, because a null in a later file clears an earlier value. A null or absent section
+/// clears nothing, since dskit merges it as an empty map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Document {
     mirror_enabled: Option<Option<bool>>,
@@ -33,7 +33,7 @@ impl Document {
             got: describe(got),
         };
         let unknown = |key: String| RuntimeError::UnknownKey { file: file.to_owned(), key };
-        // A section that comes in by a merge key is easily overlooked by whoever reads the file.
+        // Reject a section that comes from a merge key, because a person reading the file could easily miss it.
         if found.merged {
             return Err(unknown(MERGE.to_owned()));
         }
@@ -47,7 +47,7 @@ impl Document {
         for (key, value) in entries {
             let Some(name) = found.name(key) else { return Err(unknown(format!("{SECTION}.{}", describe(key)))) };
             let dotted = format!("{SECTION}.{name}");
-            let twice = || syntax(format!("`{dotted}` stands there twice; leave one"));
+            let twice = || syntax(format!("`{dotted}` appears twice; remove one"));
             let value = found.follow(value);
             let scalar = if let YamlNode::Scalar(scalar) = value { Some(scalar) } else { None };
             let nothing = scalar.is_some_and(Scalar::is_nothing);
@@ -71,7 +71,7 @@ impl Document {
         Ok(document)
     }
 
-    /// Lays a later file over this one.
+    /// Applies a later file's values on top of this one.
     pub(super) fn merge(&mut self, later: Self) {
         self.mirror_enabled = later.mirror_enabled.or(self.mirror_enabled);
         self.primary = later.primary.or(self.primary);
@@ -87,7 +87,7 @@ impl Document {
     }
 }
 
-/// A store that can be the primary.
+/// Parses the name of a store that can be the primary.
 fn store(name: &str, file: &Path) -> Result<StoreKind, RuntimeError> {
     name.parse().ok().filter(|store| *store != StoreKind::Multi).ok_or_else(|| RuntimeError::UnknownStore {
         file: file.to_owned(),
@@ -96,14 +96,14 @@ fn store(name: &str, file: &Path) -> Result<StoreKind, RuntimeError> {
     })
 }
 
-/// The names of the stores that can be the primary.
+/// Returns the comma-separated names of the stores that can be the primary.
 pub(in crate::config) fn primaries() -> String {
     let all = StoreKind::VARIANTS.iter().copied();
     all.filter(|name| *name != StoreKind::Multi.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// YAML, except that a text which begins with a brace is tried as JSON first, as in dskit: JSON may be indented with
-/// tabs.
+/// Finds the section in a YAML file. As in dskit, text that begins with a brace is tried as JSON first, because JSON
+/// may be indented with tabs.
 fn find(bytes: &[u8]) -> Result<Found, String> {
     let text = std::str::from_utf8(bytes).map_err(|e| format!("not UTF-8: {e}"))?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
@@ -115,12 +115,12 @@ fn find(bytes: &[u8]) -> Result<Found, String> {
         found.section = section;
         return Ok(found);
     }
-    // A panic inside a parser is an error for us, never the end of the actor that reads the file.
+    // Turn a parser panic into an error, so that it does not kill the actor that reads the file.
     let parsed = std::panic::catch_unwind(|| events::find(text, SECTION));
-    parsed.unwrap_or_else(|_| Err("the parser failed on this text".to_owned()))
+    parsed.unwrap_or_else(|_| Err("the parser failed on this file".to_owned()))
 }
 
-/// Takes our section out of a JSON object; the rest is passed over without being built.
+/// Extracts the section from a JSON object and skips the rest without building it.
 struct Json;
 
 impl Json {
@@ -152,8 +152,7 @@ impl<'de> Visitor<'de> for Json {
     }
 }
 
-/// A JSON value as a node. What stands twice in an object was overwritten before it comes here, as in other readers of
-/// JSON.
+/// Converts a JSON value to a node. As in other JSON readers, the last duplicate key has already replaced earlier ones.
 fn from_json(value: serde_json::Value) -> YamlNode {
     use serde_json::Value;
     let scalar = |text: String, plain| YamlNode::Scalar(Scalar { text, plain });
@@ -172,13 +171,13 @@ fn from_json(value: serde_json::Value) -> YamlNode {
 
 fn describe(value: &YamlNode) -> String {
     match value {
-        YamlNode::Scalar(scalar) if scalar.is_nothing() => "nothing".to_owned(),
+        YamlNode::Scalar(scalar) if scalar.is_nothing() => "empty".to_owned(),
         YamlNode::Scalar(scalar) if scalar.boolean().is_some() || scalar.is_number() => scalar.text.clone(),
-        YamlNode::Scalar(scalar) => format!("the text {:?}", scalar.text.chars().take(60).collect::<String>()),
+        YamlNode::Scalar(scalar) => format!("the string {:?}", scalar.text.chars().take(60).collect::<String>()),
         YamlNode::Map(_) => "a section".to_owned(),
         YamlNode::List(_) => "a list".to_owned(),
         YamlNode::Alias(_) | YamlNode::Foreign => {
-            "something with the tag of another program, or too many aliases deep".to_owned()
+            "a value with an unsupported YAML tag or too many levels of aliases".to_owned()
         }
     }
 }

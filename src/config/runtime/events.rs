@@ -1,60 +1,59 @@
-//! Our section out of a file that belongs to several programs, whatever the others put into it.
+//! Extracts one section from a YAML file shared with other programs, whatever the other sections contain.
 //!
-//! The file is read as a stream of YAML's events and never becomes a tree: a tree would need rules for what is none of
-//! our business (keys that are no texts, keys that stand twice, tags, other documents), room for what aliases repeat,
-//! and a stack as deep as somebody else's nesting. What is kept is our section, and what an anchor names, a few levels
-//! deep, in case our section refers to it. So the work and the memory are those of the bytes, and an alias is followed,
-//! not copied.
+//! The file is read as a stream of events. Building a tree would require rules for content that does not concern
+//! Annulus (non-string keys, duplicate keys, tags, other documents), memory for expanded aliases, and a stack as deep
+//! as the nesting. The reader keeps only the wanted section and anchored nodes, which the section may refer to, and
+//! only a few levels deep. Aliases are followed instead of copied, so time and memory are linear in the file size.
 
 use std::collections::{HashMap, HashSet};
 
 use yaml_rust2::parser::{Event, Parser, Tag};
 use yaml_rust2::scanner::TScalarStyle;
 
-/// How deep below our section, or below an anchor, nodes are kept.
+/// Levels of nesting kept below the section or an anchor.
 const LEVELS: usize = 3;
 
-/// Most aliases of aliases that are followed.
+/// Maximum length of an alias chain.
 const MOST_HOPS: usize = 16;
 
 /// YAML's merge key.
 pub(super) const MERGE: &str = "<<";
 
-/// A node of the file, as far as it is kept.
+/// A retained YAML node.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum YamlNode {
-    /// A text, a number, a nothing: as it was written.
+    /// A string, number, boolean or null, as written.
     Scalar(Scalar),
-    /// What this anchor names.
+    /// A reference to the anchor with this ID.
     Alias(usize),
-    /// Keys and values, in their order.
+    /// Keys and values, in file order.
     Map(Vec<(Self, Self)>),
-    /// Items.
+    /// A sequence.
     List(Vec<Self>),
-    /// Something that is too deep to be ours, or has a tag of another program.
+    /// A node that is nested too deeply or has an application-specific tag.
     Foreign,
 }
 
-/// A scalar before anything is made of it.
+/// An uninterpreted scalar.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Scalar {
     pub(super) text: String,
-    /// Written without quotes and without a tag, so that it may be a number, a boolean or nothing.
+    /// Whether the scalar is unquoted and untagged, so that it may be a number, a boolean or null.
     pub(super) plain: bool,
 }
 
-/// What a file says of one section, and what the anchors in it name.
+/// The section found in a file, and the file's anchored nodes.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// The section, where there is one.
+    /// The section, if present.
     pub(super) section: Option<YamlNode>,
-    /// Whether a merge key at the top brings the section in from elsewhere.
+    /// Whether a top-level merge key supplies the section.
     pub(super) merged: bool,
     anchors: HashMap<usize, YamlNode>,
 }
 
 impl Found {
-    /// The node behind aliases.
+    /// Resolves aliases and returns the target node.
     pub(super) fn follow<'a>(&'a self, node: &'a YamlNode) -> &'a YamlNode {
         let mut node = node;
         for _ in 0..MOST_HOPS {
@@ -66,7 +65,7 @@ impl Found {
         &YamlNode::Foreign
     }
 
-    /// A node as the name of a key.
+    /// Returns the node's text if it resolves to a scalar.
     pub(super) fn name<'a>(&'a self, node: &'a YamlNode) -> Option<&'a str> {
         match self.follow(node) {
             YamlNode::Scalar(scalar) => Some(&scalar.text),
@@ -74,7 +73,7 @@ impl Found {
         }
     }
 
-    /// Whether what is merged into the top has the section, or so much around it that we cannot tell.
+    /// Returns `true` if a top-level merge supplies the section, or is nested too deeply to rule that out.
     fn brings(&self, merged: &YamlNode, section: &str) -> bool {
         let mut seen = HashSet::new();
         let mut left = vec![merged];
@@ -100,23 +99,22 @@ impl Found {
 /// An open list or map.
 struct Frame {
     anchor: usize,
-    /// How many levels below it are kept; 0 keeps nothing of it.
+    /// Levels to keep below this node. 0 discards it.
     levels: usize,
     map: bool,
-    /// The top of a document.
+    /// Whether this is the root of a document.
     top: bool,
-    /// Its tag is another program's.
+    /// Whether the node has an application-specific tag.
     foreign: bool,
     /// The key whose value comes next.
     key: Option<YamlNode>,
     entries: Vec<(YamlNode, YamlNode)>,
 }
 
-/// Reads a file for one of the sections at its top, in whichever document that stands.
+/// Finds a top-level section in any document of the file.
 ///
 /// # Errors
-/// In words, with the line: when the text is no YAML, when its top has no sections, and when the section stands there
-/// twice.
+/// Returns a message if the text is not YAML, the root is not a map, or the section appears twice.
 pub(super) fn find(text: &str, section: &str) -> Result<Found, String> {
     let mut reader = Reader { section, found: Found::default(), open: Vec::new(), top: None, merges: Vec::new() };
     let mut parser = Parser::new_from_str(text);
@@ -134,9 +132,9 @@ struct Reader<'a> {
     section: &'a str,
     found: Found,
     open: Vec<Frame>,
-    /// What stood at the top of the first document, if that was no map.
+    /// A description of the first document's root, or an empty string if the root is a map or null.
     top: Option<&'static str>,
-    /// What is merged into the tops of documents that do not have the section themselves.
+    /// Top-level merge values of the documents that do not contain the section directly.
     merges: Vec<YamlNode>,
 }
 
@@ -204,7 +202,7 @@ impl Reader<'_> {
         for (key, value) in &frame.entries {
             match self.found.name(key) {
                 Some(name) if name == self.section && self.found.section.is_some() => {
-                    return Err(format!("`{name}` stands there twice; leave one"));
+                    return Err(format!("`{name}` appears twice; remove one"));
                 }
                 Some(name) if name == self.section => {
                     ours = true;
@@ -222,7 +220,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// A node is whole: it goes to its anchor, and to what it stands in.
+    /// Registers a finished node under its anchor and adds it to its parent.
     fn complete(&mut self, anchor: usize, node: YamlNode) -> Result<(), String> {
         let node = if anchor == 0 {
             node
@@ -232,9 +230,9 @@ impl Reader<'_> {
         };
         let found = &self.found;
         let Some(parent) = self.open.last_mut() else {
-            // A document that is one scalar: empty, or no file of sections.
+            // The document is a single scalar, so it is either empty or not a runtime file.
             let empty = matches!(found.follow(&node), YamlNode::Scalar(scalar) if scalar.is_nothing());
-            self.top.get_or_insert(if empty { "" } else { "a text" });
+            self.top.get_or_insert(if empty { "" } else { "a string" });
             return Ok(());
         };
         if !parent.map {
@@ -259,9 +257,9 @@ impl Reader<'_> {
 
     fn end(mut self) -> Result<Found, String> {
         if self.found.section.is_none() {
-            // Without our section, what stands here instead must at least be a file of sections.
+            // A file without the section must still be a map.
             if let Some(top) = self.top.filter(|top| !top.is_empty()) {
-                return Err(format!("there should be sections at the top, but it is {top}"));
+                return Err(format!("the top level must be a map of sections, but it is {top}"));
             }
             self.found.merged = self.merges.iter().any(|merged| self.found.brings(merged, self.section));
         }
@@ -270,12 +268,12 @@ impl Reader<'_> {
 }
 
 impl Scalar {
-    /// Whether it is YAML's way to say nothing.
+    /// Returns `true` if the scalar is a YAML null.
     pub(super) fn is_nothing(&self) -> bool {
         self.plain && matches!(self.text.as_str(), "" | "~" | "null" | "Null" | "NULL")
     }
 
-    /// The boolean that it is.
+    /// Returns the scalar's value if it is a boolean.
     pub(super) fn boolean(&self) -> Option<bool> {
         match self.text.as_str() {
             "true" | "True" | "TRUE" if self.plain => Some(true),
@@ -284,7 +282,7 @@ impl Scalar {
         }
     }
 
-    /// Whether it is a number, which is no text.
+    /// Returns `true` if the scalar is a number.
     pub(super) fn is_number(&self) -> bool {
         let text = self.text.trim_start_matches(['+', '-']);
         let based = ["0x", "0o"].iter().any(|base| text.starts_with(base));
@@ -296,14 +294,14 @@ impl Scalar {
     }
 }
 
-/// What a tag means to us.
+/// The classification of a node's tag.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Tagged {
-    /// There is none.
+    /// No tag.
     No,
-    /// It is YAML's own for what stands there.
+    /// The standard YAML tag for this type of node.
     Expected,
-    /// It is for a program that is not this one.
+    /// Any other tag.
     Foreign,
 }
 

@@ -1,4 +1,4 @@
-//! Reads the runtime files again and again, and reports whether anything changed.
+//! Polls the runtime files and reports changes.
 
 use std::path::{Path, PathBuf};
 
@@ -10,50 +10,50 @@ use super::{RuntimeConfig, RuntimeError};
 use crate::config::StoreKind;
 use crate::config::text::{self, FileError};
 
-/// What a look at the files gave.
+/// The result of [`RuntimeLoader::poll`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Poll {
-    /// The files are, byte for byte, those of the last good configuration.
+    /// The files are byte for byte the same as at the last successful load.
     Unchanged,
-    /// A new good configuration; the first good one is always new.
+    /// The files changed and are valid. The first successful load always counts as a change.
     Changed(RuntimeConfig),
-    /// Something is wrong; the last good configuration stays in force, and the next poll tries again.
+    /// Loading failed. The last good configuration stays in effect, and the next poll retries.
     Failed(RuntimeError),
 }
 
-/// Reads the files of the runtime configuration, by content every time.
+/// Loads the runtime configuration files and detects changes.
 ///
-/// By content, because Kubernetes replaces a ConfigMap by swapping a symbolic link: neither the time nor the size of
-/// the path need change.
+/// Each poll compares file contents. Kubernetes updates a ConfigMap by swapping a symbolic link, so the path's
+/// modification time and size may not change.
 #[derive(Clone, Debug)]
 pub struct RuntimeLoader {
     files: Vec<PathBuf>,
     stores: Vec<StoreKind>,
-    /// Digest of each file of the last good set, and what they said.
+    /// The digest of each file at the last successful load, and the resulting configuration.
     good: Option<(Vec<[u8; 32]>, RuntimeConfig)>,
     error: Option<RuntimeError>,
-    /// What in the files of the last good set seems to be meant for our section.
+    /// Keys from the last successful load that look like a misspelled or misplaced `multi_kv_config`.
     misnamed: Vec<String>,
 }
 
 impl RuntimeLoader {
-    /// A loader for these files, merged from left to right. Without files it is always healthy and never has anything.
+    /// Creates a loader for the given files. Later files override earlier ones. With no files, the loader is always
+    /// healthy and never returns a configuration.
     #[must_use]
     pub fn new(files: Vec<PathBuf>) -> Self {
         Self { files, stores: Vec::new(), good: None, error: None, misnamed: Vec::new() }
     }
 
-    /// Accepts as `primary` only the stores that this node has, see
-    /// [`KvConfig::stores`](crate::config::KvConfig::stores). An empty list, which is also what a new loader has,
-    /// accepts every store there is.
+    /// Restricts `primary` to the given stores, usually [`KvConfig::stores`](crate::config::KvConfig::stores). An empty
+    /// list, the default, accepts any store.
     #[must_use]
     pub fn with_stores(mut self, stores: Vec<StoreKind>) -> Self {
         self.stores = stores;
         self
     }
 
-    /// Reads all files, and takes them over if they are good and differ from the last good ones.
+    /// Reads all files, and adopts their configuration if they are valid and have changed.
     pub fn poll(&mut self) -> Poll {
         if self.files.is_empty() {
             return Poll::Unchanged;
@@ -106,36 +106,36 @@ impl RuntimeLoader {
         Ok(config)
     }
 
-    /// The last good configuration, `None` before the first.
+    /// Returns the last good configuration, or `None` before the first successful load.
     #[must_use]
     pub fn last_good(&self) -> Option<&RuntimeConfig> {
         self.good.as_ref().map(|(_, config)| config)
     }
 
-    /// Keys in the files of the last good configuration that seem to be meant for `multi_kv_config` and are passed
-    /// over, each with its file: another spelling, or a place below another key.
+    /// Returns the ignored keys that look like a misspelled or misplaced `multi_kv_config`, each with its file name, as
+    /// of the last successful load.
     #[must_use]
     pub fn misnamed(&self) -> &[String] {
         &self.misnamed
     }
 
-    /// True unless the last poll failed.
+    /// Returns `true` unless the last poll failed.
     #[must_use]
     pub fn healthy(&self) -> bool {
         self.error.is_none()
     }
 
-    /// Why the last poll failed.
+    /// Returns the error of the last poll, if it failed.
     #[must_use]
     pub fn last_error(&self) -> Option<&RuntimeError> {
         self.error.as_ref()
     }
 
-    /// SHA-256, in hexadecimal, over names and contents of the last good files; empty before the first.
+    /// Returns the hexadecimal SHA-256 of the last good files, or an empty string before the first successful load.
     ///
-    /// Equal on all nodes that have taken over the same files under the same paths (metric `runtime_config_hash`). It
-    /// is dskit's: for each file the length of its name as eight bytes, big endian, the name, and the SHA-256 of its
-    /// content.
+    /// Nodes that loaded the same files from the same paths have the same hash (metric `runtime_config_hash`). As in
+    /// dskit, the input for each file is the length of its name (eight bytes, big endian), the name, and the SHA-256 of
+    /// its content.
     #[must_use]
     pub fn hash(&self) -> String {
         let Some((digests, _)) = &self.good else { return String::new() };
@@ -160,7 +160,7 @@ fn read(file: &Path) -> Result<Vec<u8>, RuntimeError> {
     })
 }
 
-/// Bytes in hexadecimal.
+/// Encodes bytes as hexadecimal.
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

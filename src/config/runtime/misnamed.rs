@@ -1,22 +1,20 @@
-//! Finds our section under another name, or in another place: `Multi_kv_config`, or `multi_kv_config` below
-//! `overrides`.
+//! Detects a misspelled or misplaced section, such as `Multi_kv_config`, or `multi_kv_config` under `overrides`.
 //!
-//! The file belongs to other programs as well, so what is not ours is passed over, whatever it is called. A flip that
-//! is written under a mistyped name is then passed over, too, and nothing happens. So it is no error, and has to be
-//! said.
+//! Other programs share the file, so unknown sections are ignored and cannot be errors. A flip written under a mistyped
+//! name would then silently do nothing, so the node reports such keys.
 
 use yaml_rust2::parser::{Event, Parser};
 
 use super::document::SECTION;
 use crate::config::layer::edit_distance;
 
-/// Most places that are named.
+/// Maximum number of keys reported per file.
 const NAMED: usize = 8;
 
-/// What the names that are meant for our section begin with, without case and separators.
+/// Prefix of suspicious names, ignoring case and separators.
 const STEM: &str = "multikv";
 
-/// Where a file has something that seems to be meant for our section: dotted keys. A text that does not parse has none.
+/// Returns the dotted keys that look like a misspelled or misplaced section. Returns none for unparsable text.
 pub(super) fn places(text: &str) -> Vec<String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.trim_start().starts_with('{')
@@ -26,16 +24,16 @@ pub(super) fn places(text: &str) -> Vec<String> {
         in_json(&json, &mut Vec::new(), &mut found);
         return found;
     }
-    // As where the section itself is looked for: a parser that panics must not end whoever reads the file.
+    // A parser panic must not kill the caller.
     std::panic::catch_unwind(|| in_yaml(text)).unwrap_or_default()
 }
 
-/// Whether a key in this place is probably meant to be our section, and is not.
+/// Returns `true` if the key `name` under the path `above` looks like a failed attempt to write the section.
 fn is_misnamed(above: &[String], name: &str) -> bool {
     if above.is_empty() && name == SECTION {
         return false;
     }
-    // Inside our own section everything is strict anyway.
+    // Keys inside the real section are already checked strictly.
     if above.first().is_some_and(|top| top == SECTION) || name.len() > 4 * SECTION.len() {
         return false;
     }
@@ -68,7 +66,7 @@ fn in_json(value: &serde_json::Value, above: &mut Vec<String>, found: &mut Vec<S
 /// An open list or map of a YAML file.
 struct Open {
     map: bool,
-    /// Whether a key was read whose value comes next; its name is then the last of the path.
+    /// Whether the next node is a value. If so, its key is the last element of the path.
     has_key: bool,
 }
 
@@ -87,7 +85,7 @@ fn in_yaml(text: &str) -> Vec<String> {
             Event::Scalar(..) | Event::Alias(_) => {}
             _ => continue,
         }
-        // A node is whole: a key, or what belongs to one.
+        // A node is complete. It is either a key or a key's value.
         let Some(parent) = open.last_mut().filter(|parent| parent.map) else { continue };
         if std::mem::replace(&mut parent.has_key, false) {
             path.pop();

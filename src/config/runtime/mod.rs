@@ -1,13 +1,12 @@
-//! The configuration that changes while a node runs.
+//! The configuration that can change while a node runs.
 //!
-//! It is the `multi_kv_config` section of the file that Mimir and Loki reload (dskit `runtimeconfig`), with the same
-//! keys and the same effects, so that one file can drive a mixed fleet. Sections of other programs in that file are
-//! passed over whatever is in them, as long as the file is YAML or JSON at all, and so are further documents; inside
-//! its own section everything is strict, because a typing mistake there would silently keep a node on
-//! the wrong store.
+//! Annulus reads the `multi_kv_config` section of the runtime file used by Mimir and Loki (dskit `runtimeconfig`). The
+//! keys and their effects are the same, so one file can control a mixed fleet. Other sections and documents are
+//! ignored, provided that the file is valid YAML or JSON. The section itself is checked strictly, because a typo there
+//! would silently keep a node on the wrong store.
 //!
-//! [`RuntimeLoader`] reads the files and remembers the last good set. It starts nothing and reads no clock: whoever
-//! owns it calls [`RuntimeLoader::poll`] every `runtime_config.period`.
+//! [`RuntimeLoader`] reads the files and keeps the last good configuration. It has no background task or timer: its
+//! owner calls [`RuntimeLoader::poll`] every `runtime_config.period`.
 //!
 //! ```no_run
 //! use annulus::config::{Poll, RuntimeLoader};
@@ -36,34 +35,35 @@ pub use cache::{CACHE_FILE, CacheError, last_named_primary, load_last_good, save
 pub(super) use document::primaries;
 pub use loader::{Poll, RuntimeLoader};
 
-/// What the runtime files say, merged. Everything left out means "no change". Files are read by
-/// [`RuntimeConfig::parse`], which says what is wrong and where; serde's form is that of status pages.
+/// The merged content of the runtime files. An omitted setting means "no change".
+///
+/// Use [`RuntimeConfig::parse`] to read a file, because it gives detailed errors. The serde form is for status pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuntimeConfig {
-    /// The section of the multi store.
+    /// The settings of the `multi` store.
     pub multi_kv_config: MultiKvConfig,
 }
 
-/// Which store is read, and whether both are written.
+/// The `multi_kv_config` section, which selects the primary store and controls mirroring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MultiKvConfig {
-    /// Write to both stores; `None` leaves it as it is.
+    /// Whether to write to both stores. `None` keeps the current setting.
     pub mirror_enabled: Option<bool>,
-    /// The store that is read; `None` (also when the file has `""`) leaves it as it is.
+    /// The store to read. `None`, or `""` in the file, keeps the current primary.
     pub primary: Option<StoreKind>,
 }
 
 impl RuntimeConfig {
-    /// Parses one document, as [`RuntimeLoader`] does with a single file.
+    /// Parses the content of one runtime file.
     ///
     /// # Errors
     ///
-    /// [`RuntimeError`] with `file` as the place.
+    /// Returns a [`RuntimeError`] if the content is invalid. `file` is used only in the error.
     pub fn parse(bytes: &[u8], file: &Path) -> Result<Self, RuntimeError> {
         Ok(document::Document::parse(bytes, file)?.into_config())
     }
 
-    /// Writes it the way it is read: what is `None` is left out.
+    /// Returns the configuration in the runtime file's format, omitting fields that are `None`.
     #[must_use]
     pub fn to_yaml(&self) -> String {
         let section = &self.multi_kv_config;
@@ -81,76 +81,76 @@ impl RuntimeConfig {
     }
 }
 
-/// Why the runtime configuration could not be taken over. The last good one stays in force.
+/// An error from loading the runtime configuration. The last good configuration stays in effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RuntimeError {
-    /// The file is not there. With Kubernetes: the ConfigMap is not mounted, or has no such key.
+    /// The file does not exist. On Kubernetes, the ConfigMap may not be mounted or may lack this key.
     #[error("{}: there is no such file; the last good runtime config stays in force", file.display())]
     NotFound {
-        /// Its path.
+        /// The path of the file.
         file: PathBuf,
     },
-    /// The file is there but this user may not read it.
-    #[error("{}: permission denied; let the user that runs this process read it", file.display())]
+    /// The process lacks permission to read the file.
+    #[error("{}: permission denied; make the file readable by the user that runs this process", file.display())]
     Permission {
-        /// Its path.
+        /// The path of the file.
         file: PathBuf,
     },
-    /// Reading failed, or the path is no regular file.
+    /// Reading failed, or the path is not a regular file.
     #[error("{}: cannot be read: {reason}", file.display())]
     Unreadable {
-        /// Its path.
+        /// The path of the file.
         file: PathBuf,
-        /// What the operating system said.
+        /// The cause, usually the operating system's error message.
         reason: String,
     },
     /// The file is larger than 1 MiB.
     #[error("{}: larger than {} bytes", file.display(), super::MAX_FILE_BYTES)]
     TooLarge {
-        /// Its path.
+        /// The path of the file.
         file: PathBuf,
     },
-    /// The text does not parse (half written?), has no sections, or has ours twice.
+    /// The file cannot be parsed (it may be partly written), is not a map, or has `multi_kv_config` twice.
     #[error("{}: {reason}", file.display())]
     Syntax {
-        /// Its path.
+        /// The path of the file.
         file: PathBuf,
-        /// What the parser said.
+        /// The parser's message.
         reason: String,
     },
-    /// A key in our section that does not exist.
-    #[error("{}: unknown key `{key}`; multi_kv_config has mirror_enabled and primary", file.display())]
+    /// `multi_kv_config` contains an unknown key.
+    #[error("{}: unknown key `{key}`; multi_kv_config accepts only mirror_enabled and primary", file.display())]
     UnknownKey {
-        /// Its path.
+        /// The path of the file.
         file: PathBuf,
         /// The dotted key.
         key: String,
     },
-    /// A value of the wrong kind in our section.
+    /// A value in `multi_kv_config` has the wrong type.
     #[error("{}: `{key}` must be {expected}, but is {got}", file.display())]
     WrongType {
-        /// Its path.
+        /// The path of the file.
         file: PathBuf,
         /// The dotted key.
         key: String,
-        /// What is accepted.
+        /// A description of the accepted values.
         expected: &'static str,
-        /// What stands there.
+        /// A description of the actual value.
         got: String,
     },
     /// `primary` names a store that does not exist, or that this node does not have.
     #[error(
-        "{}: multi_kv_config.primary: there is no store `{name}` here{}; use one of {known}",
+        "{}: multi_kv_config.primary: this node has no store `{name}`{}; use one of {known}",
         file.display(),
-        super::unexpanded::placeholder(name).map_or("", |_| ", and nothing is expanded")
+        super::unexpanded::placeholder(name).map_or("", |_| " (variables are not expanded in the runtime file)")
     )]
     UnknownStore {
         /// The file, or the last of the files that were merged.
         file: PathBuf,
         /// The name in the file.
         name: String,
-        /// The names that would be accepted.
+        /// The accepted store names, comma-separated.
         known: String,
     },
 }

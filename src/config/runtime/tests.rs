@@ -1,4 +1,4 @@
-//! The file that is reloaded: what it may say, how files merge, and that nothing but a good file changes anything.
+//! Tests of runtime file loading and merging. Only a valid file may change the configuration.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A directory with runtime files, and a loader of them.
+/// A directory of runtime files and their loader.
 struct Files {
     dir: TempDir,
     loader: RuntimeLoader,
@@ -68,7 +68,7 @@ fn later_files_go_over_earlier_ones_key_by_key() {
             None,
             Some("memberlist"),
         ),
-        // A null section is an empty one and takes nothing back; nor does an empty file.
+        // Neither a null section nor an empty file clears earlier values.
         (vec!["multi_kv_config: {primary: consul}", "multi_kv_config:"], None, Some("consul")),
         (vec!["multi_kv_config: {primary: consul}", ""], None, Some("consul")),
         (vec!["multi_kv_config:", "multi_kv_config: {primary: consul}"], None, Some("consul")),
@@ -100,7 +100,7 @@ fn the_same_bytes_are_no_change() {
     assert_eq!(files.loader.hash(), "");
     assert_eq!(files.loader.poll(), Poll::Changed(config(Some(true), None)));
     assert_eq!(files.loader.poll(), Poll::Unchanged);
-    // Written again, as a tool does that knows nothing of changes.
+    // Rewrite the file with the same content.
     files.write(0, "multi_kv_config: {mirror_enabled: true}\n");
     assert_eq!(files.loader.poll(), Poll::Unchanged);
     let before = files.loader.hash();
@@ -129,9 +129,9 @@ fn a_bad_file_keeps_the_last_good_one_until_it_is_good_again() {
     assert!(matches!(error, RuntimeError::Syntax { .. }));
     assert_eq!((files.loader.healthy(), files.loader.last_error()), (false, Some(&error)));
     assert_eq!((files.loader.last_good(), files.loader.hash()), (Some(&config(None, Some("consul"))), hash.clone()));
-    // Failing again is told again.
+    // A repeated failure is reported again.
     assert_eq!(files.error(), error);
-    // Back to the last good bytes: nothing to announce, but healthy.
+    // Restoring the last good content is not a change, but makes the loader healthy.
     files.write(0, good);
     assert_eq!(files.loader.poll(), Poll::Unchanged);
     assert_eq!((files.loader.healthy(), files.loader.last_error(), files.loader.hash()), (true, None, hash));
@@ -161,7 +161,7 @@ fn a_file_that_may_not_be_read_says_so() {
     let mut files = Files::new(&["multi_kv_config: {}"]);
     let path = files.path(0);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o000)).unwrap();
-    // The superuser may read everything, and then this cannot be shown.
+    // Root can read any file, so this check does not apply to it.
     if fs::read(&path).is_err() {
         assert_eq!(files.error(), RuntimeError::Permission { file: path });
     }
@@ -174,7 +174,7 @@ fn a_store_that_this_node_does_not_have_is_refused() {
     assert_eq!(files.loader.poll(), Poll::Changed(config(None, Some("memberlist"))));
     files.write(0, "multi_kv_config: {primary: inmemory, mirror_enabled: true}");
     let error = files.error().to_string();
-    assert!(error.contains("no store `inmemory` here; use one of consul, memberlist"), "{error}");
+    assert!(error.contains("no store `inmemory`; use one of consul, memberlist"), "{error}");
     assert_eq!(files.loader.last_good(), Some(&config(None, Some("memberlist"))));
 }
 

@@ -1,12 +1,12 @@
-//! YAML's merge keys: `<<: *common` puts the keys of another section into this one, below its own.
+//! YAML merge keys. `<<: *common` copies another section's keys into this one, without overriding existing keys.
 //!
-//! The parser follows the alias and leaves `<<` as a key like any other.
+//! The parser resolves the alias but treats `<<` as an ordinary key.
 
 use super::{TopLevel, Value, ValueKind};
 
 const MERGE: &str = "<<";
 
-/// Puts in what merge keys bring, in all sections.
+/// Applies merge keys recursively.
 pub(super) fn merged(table: TopLevel) -> Result<TopLevel, String> {
     let mut table =
         table.into_iter().map(|(name, value)| Ok((name, below(value)?))).collect::<Result<TopLevel, String>>()?;
@@ -16,7 +16,7 @@ pub(super) fn merged(table: TopLevel) -> Result<TopLevel, String> {
         Some(ValueKind::Array(items)) => items.into_iter().map(section).collect::<Result<_, _>>()?,
         Some(_) => return Err(not_sections()),
     };
-    // Of several the first counts.
+    // If several merged sections have the same key, the first wins.
     for (name, value) in brought.into_iter().flatten() {
         table.entry(name).or_insert(value);
     }

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-//! The parser's limits, each with a text that would hurt without it.
+//! Tests of the parser's limits, each with an input that would be harmful without the limit.
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn merge_keys_bring_sections_in_below_what_stands_there() {
     for wrong in ["c: {<<: 1}", "c: {<<: [{a: 1}, 2]}"] {
         assert!(yaml(wrong).unwrap_err().contains("merge key"), "{wrong}");
     }
-    // Elsewhere it is a name like any other.
+    // In other formats, `<<` is an ordinary key.
     assert!(parse(br#"{"<<": 1}"#, FileFormat::Json).unwrap().contains_key("<<"));
 }
 

@@ -1,4 +1,4 @@
-//! The section `memberlist`.
+//! Validation of the `memberlist` section.
 
 use std::net::IpAddr;
 
@@ -10,11 +10,11 @@ use annulus_core::swim::MAX_ZONE;
 
 use crate::config::{Config, MemberlistConfig, Networks, TransportKind};
 
-/// Most gossip keys: as many as a node tries on what it receives.
+/// Maximum number of encryption keys that a node tries on incoming messages.
 const MAX_KEYS: usize = 8;
 /// Largest payload of a UDP packet over IPv4.
 const MAX_UDP_PAYLOAD: usize = 65_507;
-/// What dskit lets its members put into one packet over TCP.
+/// Largest packet that dskit sends over TCP.
 const MAX_TCP_PAYLOAD: usize = 10 << 20;
 
 pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
@@ -26,12 +26,12 @@ pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
     super::tls::problems(m, found);
 }
 
-/// Where others are, and who may be one of them.
+/// Checks the advertised address, the seeds and the allowed networks.
 fn addresses(m: &MemberlistConfig, found: &mut Problems) {
     found.check(
         m.advertise_addr.is_empty() || m.advertise_addr.parse::<IpAddr>().is_ok() || is_host(&m.advertise_addr),
         "memberlist.advertise_addr",
-        "is neither an IP address nor a host name; the port is memberlist.advertise_port",
+        "is neither an IP address nor a host name; to set the port, use memberlist.advertise_port",
     );
     found.check(!m.node_name.chars().any(char::is_control), "memberlist.node_name", "contains a control character");
     let members = m.join_members.iter().enumerate().map(|member| ("join_members", member));
@@ -41,9 +41,11 @@ fn addresses(m: &MemberlistConfig, found: &mut Problems) {
             found.add(
                 format!("memberlist.{key}[{index}]"),
                 if is_srv(member) && !cfg!(feature = "dns-srv") {
-                    format!("`{member}` needs SRV look-ups; this program was built without the feature dns-srv")
+                    format!("`{member}` needs SRV lookups, but this program was built without the feature dns-srv")
                 } else {
-                    format!("`{member}` is none of host:port, dns+host:port, dnssrv+name and dnssrvnoa+name")
+                    format!(
+                        "`{member}` is not a valid seed; use host:port, dns+host:port, dnssrv+name or dnssrvnoa+name"
+                    )
                 },
             );
         }
@@ -54,7 +56,7 @@ fn addresses(m: &MemberlistConfig, found: &mut Problems) {
             found.check(
                 m.advertise_addr.parse().map_or(true, |ip| networks.allows(ip)),
                 "memberlist.cidrs_allowed",
-                "does not contain memberlist.advertise_addr: the others would refuse this node",
+                "does not contain memberlist.advertise_addr, so peers would reject this node",
             );
         }
     }
@@ -65,7 +67,7 @@ fn labels(m: &MemberlistConfig, found: &mut Problems) {
     found.check(
         m.cluster_label.len() <= MAX_NAME_BYTES,
         label,
-        "is longer than 255 bytes, which is all that fits the wire",
+        "is longer than 255 bytes, the limit of the wire format",
     );
     found.check(!m.cluster_label.chars().any(char::is_control), label, "contains a control character");
     for (index, label) in m.accepted_labels.iter().enumerate() {
@@ -111,7 +113,7 @@ fn packets(m: &MemberlistConfig, found: &mut Problems) {
         found.check(
             (512..=MAX_TCP_PAYLOAD).contains(&bytes),
             "memberlist.udp_buffer_size",
-            "must be between 512B and 10MiB with transport tcp: others take no more",
+            "must be between 512B and 10MiB with transport tcp; peers reject larger packets",
         );
         found.check(m.max_concurrent_writes >= 2, "memberlist.max_concurrent_writes", "must be at least 2");
         for (key, value) in [("dial", m.packet_dial_timeout), ("write", m.packet_write_timeout)] {
@@ -120,17 +122,17 @@ fn packets(m: &MemberlistConfig, found: &mut Problems) {
     }
 }
 
-/// The zone that members are told, which is that of the node where no other is named.
+/// Checks the zone announced for zone-aware routing, which defaults to `node.zone`.
 pub(super) fn zone(config: &Config, found: &mut Problems) {
     let routing = &config.memberlist.zone_aware_routing;
     let Some(place) = routing.place(&config.node.zone).filter(|place| place.encode().is_none()) else { return };
     let key = "memberlist.zone_aware_routing.instance_availability_zone";
     let said = if routing.instance_availability_zone.is_empty() { "is not set, and node.zone" } else { "" };
     let reason = match place.zone {
-        "" => "is not set, nor is node.zone, and enabled is true; name the zone in which this node runs".to_owned(),
+        "" => "is not set, nor is node.zone, but zone-aware routing is enabled; set this node's zone".to_owned(),
         zone if zone.len() > MAX_ZONE => format!(
-            "{said} has {} bytes, and members take {MAX_ZONE} at most; give the zone a shorter name here, the same on all its \
-             nodes",
+            "{said} has {} bytes, but the limit is {MAX_ZONE}; set a shorter zone name here, and use it on all nodes \
+             in the zone",
             zone.len()
         ),
         _ => format!("{said} contains a control character"),
@@ -138,14 +140,14 @@ pub(super) fn zone(config: &Config, found: &mut Problems) {
     found.add(key, reason.trim_start());
 }
 
-/// The keys of gossip. What is said about a wrong one never contains it.
+/// Checks the encryption keys. Messages never contain a key.
 fn encryption(m: &MemberlistConfig, found: &mut Problems) {
     for (index, key) in m.encryption_keys.iter().enumerate() {
         let length = STANDARD.decode(key.expose().trim()).map(|bytes| bytes.len());
         let reason = match length {
             Ok(16 | 24 | 32) => continue,
-            Ok(length) => format!("has {length} bytes; a key has 16, 24 or 32"),
-            Err(_) => "is not base64; make one with `openssl rand -base64 32`".to_owned(),
+            Ok(length) => format!("has {length} bytes; a key must have 16, 24 or 32"),
+            Err(_) => "is not base64; generate a key with `openssl rand -base64 32`".to_owned(),
         };
         found.add(format!("memberlist.encryption_keys[{index}]"), reason);
     }
@@ -155,13 +157,14 @@ fn encryption(m: &MemberlistConfig, found: &mut Problems) {
     found.check(
         m.encryption_keys.is_empty() || m.gossip_verify_outgoing || !m.gossip_verify_incoming,
         "memberlist.gossip_verify_outgoing",
-        "is off while gossip_verify_incoming is on: nodes would refuse each other; switch outgoing on first",
+        "is off while gossip_verify_incoming is on, so nodes would reject each other; enable gossip_verify_outgoing \
+         first",
     );
 }
 
 fn is_join_member(text: &str) -> bool {
     if let Some(rest) = text.strip_prefix("dns+") {
-        // The port is not in an A record, so it must stand here.
+        // An A record has no port, so the seed must include one.
         return is_host_port(rest);
     }
     if let Some(name) = text.strip_prefix("dnssrv+").or_else(|| text.strip_prefix("dnssrvnoa+")) {

@@ -1,4 +1,4 @@
-//! The section `partition_rings`.
+//! Validation of the `partition_rings` section.
 
 use std::collections::HashSet;
 
@@ -18,7 +18,7 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
         found.check(
             !others.into_iter().any(|other| *other == ring.key),
             &at("key"),
-            "is that of another ring; give each its own key",
+            "is already used by another ring; give each its own key",
         );
         if ring.join
             && let Err(reason) = ring.numbers(&config.node.id)
@@ -31,7 +31,7 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
         found.check(
             ring.merge_strategy == MergeStrategy::Lattice || config.kv.store != StoreKind::Multi,
             &at("merge_strategy"),
-            "dskit depends on the order of updates, and a move between two stores must not; use lattice",
+            "dskit cannot be used with kv.store multi, because its result depends on the order of updates; use lattice",
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The section `rings`.
+//! Validation of the `rings` section.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::Problems;
 use super::stores::noticed_within;
 use crate::config::{Config, RingConfig, StoreKind, TokenStrategy, consul_key, spread};
 
-/// Most tokens of one instance.
+/// Maximum tokens per instance.
 const MAX_TOKENS: u32 = 4096;
 
 pub(super) fn problems(config: &Config, found: &mut Problems) {
@@ -21,7 +21,7 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
     }
 }
 
-/// What every ring has, of instances or of partitions.
+/// Checks the name and key of an instance ring or partition ring.
 pub(super) fn name_and_key<'a>(
     config: &Config,
     (name, key): (&'a str, &str),
@@ -39,7 +39,7 @@ pub(super) fn name_and_key<'a>(
         && !key.is_empty()
         && let Some(reason) = consul_key::refusal(&full)
     {
-        found.add(at("key"), format!("gives {full:?}, which Consul can never hold: {reason}"));
+        found.add(at("key"), format!("results in the key {full:?}, which Consul cannot store: {reason}"));
     }
     found.check(!full.contains(char::is_control), &at("key"), "contains a control character");
 }
@@ -49,7 +49,7 @@ fn ring(config: &Config, ring: &RingConfig, at: &dyn Fn(&str) -> String, found: 
     found.check(
         (1..=MAX_TOKENS).contains(&ring.num_tokens),
         &at("num_tokens"),
-        "must be between 1 and 4096; more make every copy of the ring larger without a more even share",
+        "must be between 1 and 4096; more tokens enlarge the ring without improving its balance",
     );
     found.check(
         ring.heartbeat_timeout > ring.heartbeat_period,
@@ -61,8 +61,8 @@ fn ring(config: &Config, ring: &RingConfig, at: &dyn Fn(&str) -> String, found: 
         noticed.is_zero() || ring.heartbeat_timeout >= ring.heartbeat_period.saturating_add(noticed),
         &at("heartbeat_timeout"),
         &format!(
-            "must be longer than heartbeat_period by {} at least, or a store that hangs is noticed only after its silence \
-             has made every instance look dead",
+            "must be longer than heartbeat_period by {} at least; otherwise every instance looks dead before a hung \
+             store is detected",
             humantime::format_duration(noticed)
         ),
     );
@@ -72,19 +72,19 @@ fn ring(config: &Config, ring: &RingConfig, at: &dyn Fn(&str) -> String, found: 
             || !config.kv.uses_gossip()
             || ring.heartbeat_timeout > ring.heartbeat_period.saturating_add(told),
         &at("heartbeat_timeout"),
-        "must be longer than heartbeat_period and memberlist.notify_interval together, or instances look dead between two \
-         heartbeats that this node is told of",
+        "must be longer than heartbeat_period plus memberlist.notify_interval; otherwise instances look dead between \
+         notifications",
     );
     found.check(
         ring.heartbeat_period >= Duration::from_secs(1),
         &at("heartbeat_period"),
-        "must be at least 1s: heartbeats count in whole seconds",
+        "must be at least 1s, because heartbeat timestamps are in whole seconds",
     );
     if ring.join && ring.zone_awareness_enabled {
         found.check(
             !config.node.zone.is_empty(),
             &at("zone_awareness_enabled"),
-            "needs node.zone, or this instance belongs to no zone",
+            "needs node.zone; set it to this instance's availability zone",
         );
     }
     if ring.join && ring.token_generation_strategy == TokenStrategy::SpreadMinimizing {
@@ -94,12 +94,14 @@ fn ring(config: &Config, ring: &RingConfig, at: &dyn Fn(&str) -> String, found: 
         found.check(
             ring.tokens_file_path.is_empty(),
             &at("tokens_file_path"),
-            "must be empty with spread-minimizing tokens: they are worked out, and a file may hold others",
+            "must be empty with spread-minimizing tokens, because they are computed and a file could hold different \
+             ones",
         );
     }
     found.check(
         ring.merge_strategy == MergeStrategy::Lattice || config.kv.store != StoreKind::Multi,
         &at("merge_strategy"),
-        "dskit depends on the order of updates, and a move between two stores must not; use lattice, which names the same owners",
+        "dskit cannot be used with kv.store multi, because its result depends on the order of updates; use lattice, \
+         which gives the same owners",
     );
 }

@@ -1,4 +1,4 @@
-//! The section `kv`, and what a ring must know of the store that it is kept in.
+//! Validation of the `kv` section, and the store timing that ring validation depends on.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
         found.check(
             kv.multi.primary != kv.multi.secondary,
             "kv.multi.secondary",
-            "is the same store as kv.multi.primary; name the other one",
+            "is the same store as kv.multi.primary; choose a different store",
         );
         for (key, store) in [("kv.multi.primary", kv.multi.primary), ("kv.multi.secondary", kv.multi.secondary)] {
             found.check(
                 store != StoreKind::Multi,
                 key,
-                "cannot be multi itself; name memberlist, consul, etcd or inmemory",
+                "cannot be multi itself; use memberlist, consul, etcd or inmemory",
             );
         }
     }
@@ -34,7 +34,11 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
             "must be zero (no limit) or more",
         );
     }
-    found.check(!kv.prefix.starts_with('/'), "kv.prefix", "must not begin with a slash, Consul refuses such keys");
+    found.check(
+        !kv.prefix.starts_with('/'),
+        "kv.prefix",
+        "must not begin with a slash, because Consul rejects such keys",
+    );
 }
 
 fn consul(consul: &ConsulConfig, found: &mut Problems) {
@@ -44,7 +48,7 @@ fn consul(consul: &ConsulConfig, found: &mut Problems) {
         found.check(
             cfg!(unix) && path.starts_with('/') && !tls,
             "kv.consul.host",
-            "is a socket, which takes a whole path (unix:///run/consul.sock), no TLS, and a system that has such sockets",
+            "is a Unix socket, which needs an absolute path (unix:///run/consul.sock), TLS disabled, and a Unix system",
         );
     } else if !is_host_port(consul.host.strip_prefix(scheme).unwrap_or(&consul.host)) {
         found.add("kv.consul.host", format!("`{}` is not host:port", consul.host));
@@ -53,29 +57,32 @@ fn consul(consul: &ConsulConfig, found: &mut Problems) {
         found.check(
             cfg!(feature = "consul-tls"),
             if consul.tls_enabled { "kv.consul.tls_enabled" } else { "kv.consul.host" },
-            "asks for TLS and needs a program that was built with the crate's feature `consul-tls`",
+            "enables TLS, but this program was built without the feature `consul-tls`",
         );
     } else if [&consul.tls_ca_path, &consul.tls_cert_path, &consul.tls_server_name].iter().any(|set| !set.is_empty()) {
-        found.add("kv.consul.tls_enabled", "is false although there are TLS settings; set it, or https:// in the host");
+        found.add(
+            "kv.consul.tls_enabled",
+            "is false although there are TLS settings; set it to true, or use https:// in the host",
+        );
     }
     found.check(
         consul.acl_token.is_empty() || consul.acl_token_file.is_empty(),
         "kv.consul.acl_token_file",
-        "and kv.consul.acl_token cannot both be set; leave one empty",
+        "cannot be combined with kv.consul.acl_token; set only one of them",
     );
     found.check(
         consul.tls_cert_path.is_empty() == consul.tls_key_path.is_empty(),
         "kv.consul.tls_key_path",
-        "and kv.consul.tls_cert_path belong together; set both or neither",
+        "must be set together with kv.consul.tls_cert_path; set both or neither",
     );
 }
 
 fn etcd(key: &str, etcd: &EtcdConfig, found: &mut Problems) {
     if !cfg!(feature = "etcd") {
-        found.add(key, "is etcd, which this program was built without; build it with the crate's feature `etcd`");
+        found.add(key, "is etcd, but this program was built without etcd support; rebuild it with the feature `etcd`");
         return;
     }
-    found.check(!etcd.endpoints.is_empty(), "kv.etcd.endpoints", "is empty; name the servers, each as host:port");
+    found.check(!etcd.endpoints.is_empty(), "kv.etcd.endpoints", "is empty; list the servers as host:port");
     for (index, endpoint) in etcd.endpoints.iter().enumerate() {
         let scheme = if etcd.tls_enabled { "https://" } else { "http://" };
         if !is_host_port(endpoint.strip_prefix(scheme).unwrap_or(endpoint)) {
@@ -90,7 +97,7 @@ fn etcd(key: &str, etcd: &EtcdConfig, found: &mut Problems) {
     found.check(
         etcd.password.is_empty() || etcd.password_file.is_empty(),
         "kv.etcd.password_file",
-        "and kv.etcd.password cannot both be set; leave one empty",
+        "cannot be combined with kv.etcd.password; set only one of them",
     );
     found.check(
         (1024..=16 * 1024 * 1024).contains(&etcd.max_request_bytes.0),
@@ -102,19 +109,19 @@ fn etcd(key: &str, etcd: &EtcdConfig, found: &mut Problems) {
         found.check(
             cfg!(feature = "etcd-tls"),
             "kv.etcd.tls_enabled",
-            "needs a program that was built with the crate's feature `etcd-tls`",
+            "is true, but this program was built without the feature `etcd-tls`",
         );
     } else if [&etcd.tls_ca_path, &etcd.tls_cert_path, &etcd.tls_server_name].iter().any(|set| !set.is_empty()) {
-        found.add("kv.etcd.tls_enabled", "is false although there are TLS settings; set it, or take them out");
+        found.add("kv.etcd.tls_enabled", "is false although there are TLS settings; set it to true, or remove them");
     }
     found.check(
         etcd.tls_cert_path.is_empty() == etcd.tls_key_path.is_empty(),
         "kv.etcd.tls_key_path",
-        "and kv.etcd.tls_cert_path belong together; set both or neither",
+        "must be set together with kv.etcd.tls_cert_path; set both or neither",
     );
 }
 
-/// The keys that name the stores in use.
+/// Returns each store in use with the configuration key that selects it.
 fn store_keys(config: &Config) -> Vec<(&'static str, StoreKind)> {
     match config.kv.store {
         StoreKind::Multi => {
@@ -124,7 +131,7 @@ fn store_keys(config: &Config) -> Vec<(&'static str, StoreKind)> {
     }
 }
 
-/// How long it takes at least to notice that a store hangs which is a server of its own; zero for the others.
+/// Returns the minimum time needed to detect a hung Consul or etcd server, or zero if neither is used.
 pub(super) fn noticed_within(config: &Config) -> Duration {
     let stores = config.kv.stores();
     let least = Duration::from_secs(3);

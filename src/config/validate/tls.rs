@@ -1,12 +1,12 @@
-//! TLS between nodes: what of dskit's settings can be had.
+//! Validation of the gossip TLS settings.
 //!
-//! Versions and cipher suites that are not here are refused by name. To leave one out in silence would be to run with
-//! another security than the one that was asked for, or to be silent to members that have nothing else.
+//! Unsupported versions and cipher suites are rejected by name. Ignoring them would silently change the requested
+//! security, or cut off members that support nothing else.
 
 use super::Problems;
 use crate::config::{MemberlistConfig, TlsMode, TransportKind};
 
-/// All cipher suites that rustls has, by the names that Go gives them.
+/// The cipher suites that rustls supports, by their Go names.
 const SUITES: [&str; 9] = [
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
@@ -29,32 +29,32 @@ pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
         found.check(
             !unused,
             "memberlist.tls_enabled",
-            "is false although there are TLS settings: gossip would travel in the clear; set it, or take them out",
+            "is false although there are TLS settings, so gossip would not use TLS; set it to true, or remove them",
         );
         return;
     }
     found.check(
         cfg!(feature = "tls"),
         "memberlist.tls_enabled",
-        "needs a program that was built with the crate's feature `tls`; or set encryption_keys, which every program has",
+        "is true, but this program was built without the feature `tls`; rebuild it, or use encryption_keys instead",
     );
     found.check(
         m.transport == TransportKind::Tcp,
         "memberlist.tls_enabled",
-        "needs memberlist.transport tcp, on every node; over UDP set encryption_keys instead",
+        "needs memberlist.transport tcp on every node; over UDP, use encryption_keys instead",
     );
     for (key, path) in [("tls_cert_path", &m.tls_cert_path), ("tls_key_path", &m.tls_key_path)] {
         found.check(
             !path.is_empty(),
             &format!("memberlist.{key}"),
-            "is not set: every node is also dialled by others, and shows them its certificate",
+            "is not set; with TLS, every node needs a certificate and key, because it accepts connections from peers",
         );
     }
     match m.tls_min_version.as_str() {
         "" | "VersionTLS12" | "VersionTLS13" => {}
         old @ ("VersionTLS10" | "VersionTLS11") => found.add(
             "memberlist.tls_min_version",
-            format!("`{old}` is not spoken here, and no longer safe; use VersionTLS12, which members in Go speak, too"),
+            format!("`{old}` is insecure and not supported; use VersionTLS12, which Go members also support"),
         ),
         other => found.add("memberlist.tls_min_version", format!("`{other}` is neither VersionTLS12 nor VersionTLS13")),
     }
@@ -62,7 +62,7 @@ pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
         found.add(
             "memberlist.tls_cipher_suites",
             format!(
-                "`{suite}` is not one of those that are here: {}; take it out, or leave the list empty",
+                "`{suite}` is not supported; remove it, or leave the list empty. Supported suites: {}",
                 SUITES.join(", ")
             ),
         );

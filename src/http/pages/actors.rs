@@ -1,4 +1,4 @@
-//! The supervision tree: who runs, who died, of what.
+//! The actors page: the supervision tree with each actor's state and last failure.
 
 use maud::{Markup, html};
 
@@ -20,16 +20,16 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
         p {
-            "A node is made of actors. One that dies is started again and goes on with what it had; the others do not stop. "
+            "A node consists of supervised actors. A failed actor restarts with its state while others keep running. "
             "This node has been running for " (span(u64::try_from(call.node().uptime().as_millis()).unwrap_or(u64::MAX))) "."
         }
         div.wide {
             table {
                 thead {
                     tr {
-                        th scope="col" { "Actor" } th scope="col" { "State" } th scope="col" { "Started again" }
-                        th scope="col" { "Died last" }
-                        @if drills { th scope="col" { "Drill" } }
+                        th scope="col" { "Actor" } th scope="col" { "State" } th scope="col" { "Restarted" }
+                        th scope="col" { "Last failure" }
+                        @if drills { th scope="col" { "Inject fault" } }
                     }
                 }
                 tbody { @for actor in &all { (row(&call, actor, drills)) } }
@@ -39,12 +39,12 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     Ok(page(&call, "actors", "Actors", &body))
 }
 
-/// Makes an actor fail, as the form of this page asks.
+/// Handles the fault injection form.
 pub(in crate::http) async fn drill(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let (actor, fault) = (form.field("actor").unwrap_or_default(), form.field("fault").unwrap_or_default());
     actors::fail(call.node(), actor, fault)?;
-    see(&format!("?done={}", encode(&format!("{actor} was told to fail."))))
+    see(&format!("?done={}", encode(&format!("A fault was injected into {actor}."))))
 }
 
 fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {
@@ -55,9 +55,9 @@ fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {
                 @match actor.state {
                     ActorState::Running => "running",
                     ActorState::Stopped => "stopped",
-                    ActorState::Restarting => strong.bad { "▲ waits before it starts again" },
-                    ActorState::Escalated => strong.bad { "▲ died too often; its parent decides" },
-                    ActorState::Failed => strong.bad { "▲ given up" },
+                    ActorState::Restarting => strong.bad { "▲ waiting to restart" },
+                    ActorState::Escalated => strong.bad { "▲ failed too often; escalated to its parent" },
+                    ActorState::Failed => strong.bad { "▲ failed permanently" },
                 }
             }
             td {
@@ -72,7 +72,7 @@ fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {
                     @match death {
                         Death::Panic(message) => code { (visible(message)) },
                         Death::Stop => "it stopped itself",
-                        Death::Sibling => "together with another one",
+                        Death::Sibling => "restarted with a failed sibling",
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! The style sheet, the script and the icon: parts of the program, so nothing has to be installed or built.
+//! The style sheet, script and icon. They are embedded in the binary, so they need no installation or build step.
 
 use ::http::header::{CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH};
 use ::http::{Response as HttpResponse, StatusCode};
@@ -12,10 +12,10 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         "annulus.css" => ("text/css; charset=utf-8", include_str!("style.css")),
         "annulus.js" => ("text/javascript; charset=utf-8", include_str!("script.js")),
         "annulus.svg" => ("image/svg+xml", include_str!("annulus.svg")),
-        _ => return Err(ApiError::not_found("there are annulus.css, annulus.js and annulus.svg")),
+        _ => return Err(ApiError::not_found("unknown asset; the assets are annulus.css, annulus.js and annulus.svg")),
     };
     let mut response = whole(kind, text);
-    // By content: a program of the same version may have been built anew. Browsers ask each time.
+    // The ETag hashes the content, because builds of the same version can differ. Browsers revalidate on every use.
     let tag =
         HeaderValue::try_from(format!("\"{:08x}\"", annulus_core::ring::key_hash(text))).expect("digits in quotes");
     if call.headers.get(IF_NONE_MATCH) == Some(&tag) {

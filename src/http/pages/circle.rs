@@ -1,4 +1,4 @@
-//! A ring, drawn as one: a band for each zone, an arc for each range of keys, in the colour of its owner.
+//! Draws a ring as SVG, with a band for each zone and an arc for each key range, coloured by owner.
 
 use std::collections::BTreeMap;
 use std::f64::consts::TAU;
@@ -9,27 +9,27 @@ use maud::{Markup, html};
 
 use super::words::{count, name, percent, visible};
 
-/// Into so many parts the circle is drawn. A part has the colour of whoever owns its first key: with thousands of
-/// tokens a line is thinner than any screen shows.
+/// Number of segments in the circle. Each takes the colour of the owner of its first key, because thousands of
+/// individual ranges would be too thin to display.
 const PARTS: usize = 720;
 
-/// Most bands. What a ring has of further zones is in the table.
+/// Maximum number of bands. Further zones appear only in the table.
 const BANDS: usize = 6;
 
-/// Half of the width of the drawing, which is a square around 0, 0.
+/// Half the width of the drawing, which is a square centred on the origin.
 const HALF: f64 = 200.0;
 
 /// Radius of the middle of the outermost band.
 const OUTERMOST: f64 = 178.0;
 
-/// A key that is shown in the drawing.
+/// A key highlighted in the drawing.
 pub(super) struct Mark<'a> {
     pub(super) hash: u32,
-    /// Ids of its owners.
+    /// IDs of the key's owners.
     pub(super) owners: &'a [String],
 }
 
-/// The drawing. What it shows is also in the table, and in words for who does not see it.
+/// Draws the ring. The table and the ARIA label give the same information as text.
 pub(super) fn draw(ring: &Snapshot, mark: Option<&Mark<'_>>) -> Markup {
     let zones = zones(ring);
     let width = (110.0 / zones.len().max(1) as f64).min(34.0);
@@ -80,18 +80,18 @@ pub(super) fn draw(ring: &Snapshot, mark: Option<&Mark<'_>>) -> Markup {
     }
 }
 
-/// The instances that have tokens, by zone.
+/// Returns the instances that have tokens, grouped by zone.
 fn zones(ring: &Snapshot) -> Vec<(&str, Vec<&RingInstance>)> {
     let mut zones: BTreeMap<&str, Vec<&RingInstance>> = BTreeMap::new();
     for instance in ring.instances().iter().filter(|instance| !instance.tokens.is_empty()) {
-        // Without zone awareness the tokens of all are one circle.
+        // Without zone awareness, all tokens share one band.
         let zone = if ring.options().zone_awareness { &*instance.zone } else { "" };
         zones.entry(zone).or_default().push(instance);
     }
     zones.into_iter().collect()
 }
 
-/// What one instance has of a band.
+/// One instance's arcs in a band.
 struct Arcs<'a> {
     instance: &'a RingInstance,
     healthy: bool,
@@ -125,9 +125,9 @@ fn arcs<'a>(ring: &Snapshot, band: usize, instances: &[&'a RingInstance], radius
     arcs.collect()
 }
 
-/// Who owns the first key of each part: the instance with the next token behind it, by its place in `instances`.
+/// Returns the owner of each segment's first key, as an index into `instances`. The owner has the next token clockwise.
 ///
-/// One pass over all tokens, which need not be sorted for it: of each part only the first token counts.
+/// Only the lowest token in each segment matters, so one pass over the unsorted tokens is enough.
 fn owners(instances: &[&RingInstance]) -> [Option<usize>; PARTS] {
     let mut first = [None::<(u32, usize)>; PARTS];
     for (owner, instance) in instances.iter().enumerate() {
@@ -139,7 +139,7 @@ fn owners(instances: &[&RingInstance]) -> [Option<usize>; PARTS] {
         }
     }
     let mut owners = [None; PARTS];
-    // Beginning with the first token of all, as the circle has no end.
+    // The ring wraps around, so the last segments belong to the lowest token.
     let mut next = first.iter().flatten().next().map(|(_, owner)| *owner);
     for part in (0..PARTS).rev() {
         next = first[part].map(|(_, owner)| owner).or(next);
@@ -152,7 +152,7 @@ fn part_of(token: u32) -> usize {
     ((u64::from(token) * PARTS as u64) >> 32) as usize
 }
 
-/// The point at so many parts of a circle, clockwise from the top.
+/// Returns the point `part` segments clockwise from the top.
 fn point(radius: f64, part: f64) -> (f64, f64) {
     let angle = part / PARTS as f64 * TAU;
     (radius * angle.sin(), -radius * angle.cos())
@@ -160,7 +160,7 @@ fn point(radius: f64, part: f64) -> (f64, f64) {
 
 /// Adds an arc to a path.
 fn arc(path: &mut String, radius: f64, from: usize, to: usize) {
-    // An arc that ends where it begins is none.
+    // SVG omits an arc whose ends coincide, so draw a full circle as two halves.
     if to - from == PARTS {
         arc(path, radius, from, from + PARTS / 2);
         return arc(path, radius, from + PARTS / 2, to);
@@ -171,13 +171,13 @@ fn arc(path: &mut String, radius: f64, from: usize, to: usize) {
     let _ = write!(path, "M{x:.1} {y:.1}A{radius:.1} {radius:.1} 0 {large} 1 {to_x:.1} {to_y:.1}");
 }
 
-/// Shades of one colour for each band. None is red or green, which would say how an instance is.
+/// Returns a shade of the band's hue. Red and green are avoided because they would suggest health.
 fn colour(band: usize, number: usize) -> String {
     const HUES: [usize; BANDS] = [212, 264, 36, 188, 310, 236];
     format!("hsl({} 52% {}%)", HUES[band] + number * 5 % 3 * 6, 34 + number * 3 % 7 * 6)
 }
 
-/// A key: a hand, and a dot on the band of each owner.
+/// Draws a key as a radial line, with a dot on each band that contains an owner.
 fn marked(
     mark: &Mark<'_>,
     zones: &[(&str, Vec<&RingInstance>)],

@@ -1,4 +1,4 @@
-//! Forgetting instances that will not come back: first what would move, then the number, typed.
+//! The form for forgetting instances. It shows how many keys would move, and requires a typed confirmation.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::http::response::Response;
 use crate::http::types::RingStatus;
 use crate::node::RingHandle;
 
-/// How many are named in the question.
+/// Maximum number of instances listed in the confirmation.
 const NAMED: usize = 20;
 
-/// The question, if the query names somebody to forget.
+/// Renders the confirmation form, if the query selects instances to forget.
 pub(super) async fn question(call: &Call, ring: &RingHandle, status: &RingStatus) -> Result<Markup, ApiError> {
     let unhealthy = call.flag("forget_unhealthy")?;
     let ids = match call.parameter("forget") {
@@ -37,10 +37,10 @@ pub(super) async fn question(call: &Call, ring: &RingHandle, status: &RingStatus
                 @if ids.len() > NAMED { " and " (ids.len() - NAMED) " more" }
             }
             p {
-                "Of all keys, " strong { (percent(moved.share_of_primaries)) } " get another first owner, and "
-                strong { (percent(moved.share_to_copy)) } " of the replicas are then elsewhere, in " (moved.ranges) " ranges."
+                strong { (percent(moved.share_of_primaries)) } " of all keys will get a new primary owner, and "
+                strong { (percent(moved.share_to_copy)) } " of the replicas will move, in " (moved.ranges) " ranges."
             }
-            @if living { p { strong.bad { "▲ " } "Who is alive registers again with its next heartbeat." } }
+            @if living { p { strong.bad { "▲ " } "A live instance registers again with its next heartbeat." } }
             form method="post" action="?" {
                 (mark(call))
                 @if unhealthy { input type="hidden" name="forget_unhealthy" value=(number); }
@@ -49,7 +49,7 @@ pub(super) async fn question(call: &Call, ring: &RingHandle, status: &RingStatus
                 label { "Type " strong { (number) } " to forget " (if ids.len() == 1 { "it" } else { "them" }) ": "
                     input name="typed" required pattern=(number) autocomplete="off" inputmode="numeric" size="4" autofocus;
                 } " "
-                button.danger { "Forget" } " " a href="?" { "Keep" }
+                button.danger { "Forget" } " " a href="?" { "Cancel" }
             }
         }
     })
@@ -59,7 +59,7 @@ fn unhealthy(status: &RingStatus) -> Vec<String> {
     status.instances.iter().filter(|one| !one.healthy).map(|one| one.id.clone()).collect()
 }
 
-/// What the ring would be without them. Of a large ring that takes a while, so it is worked out elsewhere.
+/// Computes the effect of removing the instances. Runs on a blocking thread, because it is slow for a large ring.
 async fn plan(call: &Call, ring: &RingHandle, ids: &[String]) -> Result<Plan, ApiError> {
     let (snapshot, ids) = (ring.snapshot(), ids.to_vec());
     let planned = call.node().env().spawn_blocking(move || {
@@ -70,36 +70,38 @@ async fn plan(call: &Call, ring: &RingHandle, ids: &[String]) -> Result<Plan, Ap
     planned.map_err(|error| ApiError::conflict(error.to_string()))
 }
 
-/// Forgets whom a form names. That of our page has a number that must have been typed; a script need not send one.
+/// Forgets the instances selected by the form. The page's form includes a typed confirmation, which scripts may omit.
 pub(super) async fn submit(form: &Form, ring: &RingHandle) -> Result<Response, ApiError> {
     if let Some(number) = form.field("number")
         && form.field("typed").map(str::trim) != Some(number)
     {
-        return Err(ApiError::bad_request(format!("nothing was forgotten: {number} was to be typed")));
+        return Err(ApiError::bad_request(format!("nothing was forgotten: type {number} to confirm")));
     }
     let ids = match (form.field("forget"), form.field("forget_unhealthy")) {
         (Some(id), None) => vec![id.to_owned()],
         (None, Some(number)) => {
             let ids = unhealthy(&ring.status());
             if ids.len().to_string() != number {
-                let message =
-                    format!("nothing was forgotten: {} are unhealthy by now, and not {number}; look again", ids.len());
+                let message = format!(
+                    "nothing was forgotten: {} instances are unhealthy now, not {number}; reload the page",
+                    ids.len()
+                );
                 return Err(ApiError::conflict(message));
             }
             ids
         }
-        _ => return Err(ApiError::bad_request("the form names nobody: send forget=ID")),
+        _ => return Err(ApiError::bad_request("the form does not select an instance; send forget=ID")),
     };
     let mut forgotten = Vec::new();
     for id in &ids {
-        // One after the other: each is a write that others have to hear of.
+        // Forget them one at a time, because each is a write that must propagate.
         let done = tokio::time::timeout(Duration::from_secs(30), ring.forget(id)).await;
         if done.map_err(|_| ApiError::unavailable(format!("{id} could not be forgotten in time")))?? {
             forgotten.push(visible(id));
         }
     }
     let said = match forgotten.as_slice() {
-        [] => "Nobody was forgotten: they were gone already.".to_owned(),
+        [] => "Nothing was forgotten: the selected instances were already gone.".to_owned(),
         [one] => format!("{one} was forgotten."),
         more => format!("{} instances were forgotten.", more.len()),
     };

@@ -1,4 +1,4 @@
-//! The guided migration on its page: where every node is, and what makes sense next, with a word to be typed.
+//! The guided migration panel: each node's stage, and forms for the possible next stages.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ use crate::http::response::Response;
 use crate::http::types::{GuideLog, GuideOrder, GuideStatus};
 use crate::node::Node;
 
-/// Where the fleet is, and whether that was decided. Where nothing counts that was, every node goes by its runtime
-/// file, and this one says where that has led it.
+/// Returns the current stage, and whether a coordinator decided it. If no decision is in effect, nodes follow their
+/// runtime files, and the result is this node's own stage.
 fn stands(node: &Node) -> (Stage, bool) {
     match node.guided_move() {
         Some(guided) => (guided.stage, true),
@@ -25,33 +25,33 @@ fn stands(node: &Node) -> (Stage, bool) {
     }
 }
 
-/// What can be wanted where a fleet rests: the stage, and what that means.
+/// Returns the stages that can be requested from this one, each with its label.
 const fn orders(stage: Stage) -> &'static [(Stage, &'static str)] {
-    const OFF: (Stage, &str) = (Stage::Wired, "Call the move off");
+    const OFF: (Stage, &str) = (Stage::Wired, "Cancel the migration");
     match stage {
         Stage::Wired => &[(Stage::Dual, "Write to both stores")],
-        Stage::Dual => &[(Stage::Shadow, "Go on until the new store has everything"), OFF],
+        Stage::Dual => &[(Stage::Shadow, "Continue until the new store has all data"), OFF],
         Stage::Shadow => &[(Stage::Flipped, "Read the new store"), OFF],
         Stage::Flipped => {
-            &[(Stage::Sealed, "Give the old store up, without a way back"), (Stage::Shadow, "Read the old store again")]
+            &[(Stage::Sealed, "Stop using the old store (irreversible)"), (Stage::Shadow, "Read the old store again")]
         }
-        Stage::Sealed => &[(Stage::Clean, "Say that the move is over")],
+        Stage::Sealed => &[(Stage::Clean, "Mark the migration as finished")],
         Stage::Clean => &[],
     }
 }
 
 pub(super) fn panel(call: &Call, status: &GuideStatus) -> Markup {
     let (stage, is_decided) = stands(call.node());
-    // There is nothing to call off that was not decided.
+    // Offer cancellation only if a decision is in effect.
     let orders = orders(stage).iter().filter(|(goal, _)| is_decided || *goal != Stage::Wired);
     html! {
         section aria-labelledby="guided" {
-            h2 id="guided" { "All nodes together" }
+            h2 id="guided" { "Guided migration" }
             @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
             p { (now(status.epoch.as_ref(), stage, is_decided)) }
             @if !status.waits.is_empty() { ul { @for one in status.waits.iter().take(20) { li { (visible(one)) } } } }
             (nodes(status))
-            @if !may_change(call) { p { "To lead the fleet on, " a href="login" { "log in" } "." } }
+            @if !may_change(call) { p { "To change the stage, " a href="login" { "log in" } "." } }
             @else { @for (goal, about) in orders { (order(call, *goal, about)) } }
             @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }
@@ -62,23 +62,26 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
     html! {
         @match epoch.filter(|_| is_decided) {
             None => {
-                @if epoch.is_none() { "Nothing was decided yet" } @else { "What was decided last does not count any more" }
-                ": every node goes by its runtime file. This one is at " strong { (stage) } ": " (stage.about()) "."
+                @if epoch.is_none() { "No decision has been made yet" } @else { "The last decision no longer applies" }
+                ", so every node follows its runtime file. This node is at " strong { (stage) } ": " (stage.about()) "."
             },
             Some(epoch) => {
                 @match &epoch.step {
                     Step::Rest => {
-                        "The fleet is at " strong { (epoch.stage) } ". That is: " (epoch.stage.about()) "."
+                        "The fleet is at " strong { (epoch.stage) } ": " (epoch.stage.about()) "."
                     },
-                    Step::Prepare { next } => { "Every node is asked whether it could go to " strong { (next) } "." },
-                    Step::Commit { next, only: None } => { "Every node goes to " strong { (next) } "." },
+                    Step::Prepare { next } => { "Checking that every node can move to " strong { (next) } "." },
+                    Step::Commit { next, only: None } => { "All nodes are moving to " strong { (next) } "." },
                     Step::Commit { next, only: Some(only) } => {
-                        "First at " strong { (next) } ": " (canaries(only)) ", since " (decided(epoch))
-                        ". The others follow when those have been well for " (span(epoch.soak_ms)) "."
+                        "Canaries at " strong { (next) } ": " (canaries(only)) ", since " (decided(epoch))
+                        ". The other nodes follow once the canaries have been healthy for " (span(epoch.soak_ms)) "."
                     },
-                    Step::Return => { "Somebody did not come, so all go back to " strong { (epoch.stage) } "." },
+                    Step::Return => {
+                        "A node did not complete the step, so all nodes are returning to " strong { (epoch.stage) } "."
+                    },
                 }
-                " " (name(&epoch.issuer)) " leads" @if !epoch.reason.is_empty() { ": " (visible(&epoch.reason)) }
+                " " (name(&epoch.issuer)) " leads"
+                @if !epoch.reason.is_empty() { ": " (visible(&epoch.reason)) }
             }
         }
     }
@@ -88,13 +91,13 @@ fn nodes(status: &GuideStatus) -> Markup {
     html! {
         div.wide {
             table {
-                thead { tr { th scope="col" { "Node" } th scope="col" { "At" } th scope="col" { "Keeps it from going on" } } }
+                thead { tr { th scope="col" { "Node" } th scope="col" { "Stage" } th scope="col" { "Blocked by" } } }
                 tbody {
                     @for (node, ack) in &status.fleet.nodes {
                         tr {
                             th scope="row" { (name(node)) }
                             @match ack {
-                                None => td colspan="2" { "not heard of" },
+                                None => td colspan="2" { "no status received" },
                                 Some(ack) => {
                                     td { (ack.stage) }
                                     td {
@@ -102,7 +105,7 @@ fn nodes(status: &GuideStatus) -> Markup {
                                         @for (gate, reason) in &ack.closed {
                                             strong.bad { "▲ " (visible(gate)) } ": " (visible(&reason.to_string())) " "
                                         }
-                                        @if ack.no_way_back { " " strong.bad { "▲ would object to going back" } }
+                                        @if ack.no_way_back { " " strong.bad { "▲ would block a rollback" } }
                                     }
                                 }
                             }
@@ -118,7 +121,9 @@ fn nodes(status: &GuideStatus) -> Markup {
             }
         }
         @for other in &status.fleet.others {
-            p { strong.bad { "▲ " (name(other)) } " follows no decisions: change its runtime file by hand." }
+            p {
+                strong.bad { "▲ " (name(other)) } " does not follow guided migrations. Change its runtime file by hand."
+            }
         }
     }
 }
@@ -131,15 +136,15 @@ fn decided(epoch: &Epoch) -> Markup {
     date(u64::try_from(epoch.unix_ms).unwrap_or_default())
 }
 
-/// The decisions that are kept, the latest first.
+/// Renders the retained decisions, newest first.
 fn audit_log(log: &GuideLog) -> Markup {
     let what = |epoch: &Epoch| match &epoch.step {
         Step::Rest if epoch.stage == epoch.goal => format!("at {}", epoch.stage),
         Step::Rest => format!("at {}, on the way to {}", epoch.stage, epoch.goal),
-        Step::Prepare { next } => format!("all are asked about {next}"),
-        Step::Commit { next, only: Some(only) } => format!("first to {next}: {}", canaries(only)),
-        Step::Commit { next, only: None } => format!("all go to {next}"),
-        Step::Return => format!("all go back to {}", epoch.stage),
+        Step::Prepare { next } => format!("checking all nodes for {next}"),
+        Step::Commit { next, only: Some(only) } => format!("canaries move to {next}: {}", canaries(only)),
+        Step::Commit { next, only: None } => format!("all nodes move to {next}"),
+        Step::Return => format!("all nodes return to {}", epoch.stage),
     };
     html! {
         @for one in &log.breaks {
@@ -149,7 +154,9 @@ fn audit_log(log: &GuideLog) -> Markup {
             summary { "Audit log" }
             div.wide {
                 table {
-                    thead { tr { @for head in ["No.", "When", "Who", "What", "Why"] { th scope="col" { (head) } } } }
+                    thead {
+                        tr { @for head in ["No.", "Time", "Issuer", "Decision", "Reason"] { th scope="col" { (head) } } }
+                    }
                     tbody {
                         @for epoch in log.epochs.iter().rev() {
                             tr {
@@ -160,7 +167,7 @@ fn audit_log(log: &GuideLog) -> Markup {
                                 td {
                                     (visible(&epoch.reason))
                                     @for (gate, why) in &epoch.overrides {
-                                        " " strong { "without " (visible(gate)) } ": " (visible(why))
+                                        " " strong { "overrides " (visible(gate)) } ": " (visible(why))
                                     }
                                 }
                             }
@@ -180,22 +187,22 @@ fn order(call: &Call, goal: Stage, about: &str) -> Markup {
             label { (about) ": type " strong { (goal) } " "
                 input name="typed" required pattern=(goal) autocomplete="off" size="8";
             } " "
-            label { "why " input name="reason" autocomplete="off" maxlength="200"; } " "
+            label { "reason " input name="reason" autocomplete="off" maxlength="200"; } " "
             @if goal == Stage::Flipped {
-                label { "first " input name="canary" autocomplete="off" placeholder="ids of nodes, or none"; } " "
-                label { "watched for " input name="soak" autocomplete="off" size="5" placeholder="30s"; } " "
+                label { "canaries " input name="canary" autocomplete="off" placeholder="node IDs (optional)"; } " "
+                label { "soak time " input name="soak" autocomplete="off" size="5" placeholder="30s"; } " "
             }
             button { "Begin" }
         }
     }
 }
 
-/// Leads the fleet to where the form says.
+/// Handles the form that moves the fleet to another stage.
 pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let goal = form.field("goal").unwrap_or_default();
     if form.field("typed").map(str::trim) != Some(goal) {
-        return Err(ApiError::bad_request(format!("nothing was decided: {goal} was to be typed")));
+        return Err(ApiError::bad_request(format!("nothing was changed: type {goal} to confirm")));
     }
     let goal: Stage = goal.parse().map_err(|error| ApiError::bad_request(format!("{error}")))?;
     let reason = form.field("reason").unwrap_or_default().to_owned();
@@ -203,12 +210,13 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let canary = form.field("canary").unwrap_or_default().split([',', ' ']).filter(|id| !id.is_empty());
     let canary: BTreeSet<String> = canary.map(str::to_owned).collect();
     let soak = form.field("soak").map(str::trim).filter(|soak| !soak.is_empty()).map(parse_duration).transpose();
-    let soak = soak.map_err(|error| ApiError::bad_request(format!("nothing was decided: {error}")))?;
+    let soak =
+        soak.map_err(|error| ApiError::bad_request(format!("nothing was changed: invalid soak time: {error}")))?;
     if soak.is_some() && canary.is_empty() {
-        return Err(ApiError::bad_request("nothing was decided: say who goes first, and is watched for that time"));
+        return Err(ApiError::bad_request("nothing was changed: a soak time needs at least one canary node"));
     }
     let soak_ms = soak.map(|soak| soak.as_millis() as u64);
     let order = GuideOrder { back: goal < stage, reason, canary, soak_ms, ..GuideOrder::to(goal) };
     migration::guided(call.node(), order).await?;
-    see(&format!("?done={}", encode(&format!("The fleet is led to {goal}."))))
+    see(&format!("?done={}", encode(&format!("The fleet is moving to {goal}."))))
 }

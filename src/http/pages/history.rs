@@ -1,4 +1,4 @@
-//! How a move went: how far the other store was behind over time, and what happened when.
+//! The migration history: charts of the mirror's backlog and lag, and a list of steps.
 
 use std::fmt::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
@@ -8,30 +8,30 @@ use maud::{Markup, html};
 use super::words::{count, span, visible};
 use crate::node::{MigrationHistory, MirrorSample};
 
-/// Size of a drawing; it is stretched to the width of the page.
+/// Size of a chart, which is stretched to the page width.
 const WIDTH: usize = 600;
 const HEIGHT: usize = 60;
 
-/// Steps that are shown; the API has the rest.
+/// Maximum number of steps shown. The API returns the rest.
 const SHOWN: usize = 30;
 
 pub(super) fn draw(past: &MigrationHistory) -> Markup {
     let waited = past.samples.iter().map(|sample| sample.outbox_len).max().unwrap_or_default();
     let lag = past.samples.iter().map(|sample| sample.mirror_lag_ms).max().unwrap_or_default();
     html! {
-        h2 { "So far" }
+        h2 { "History" }
         @if past.samples.len() > 1 {
-            (curve(past, &format!("Waiting for the other store: {} at most", count(waited, "key")), |one| one.outbox_len as u64))
-            (curve(past, &format!("Lag: {} at most", span(lag)), |one| one.mirror_lag_ms))
+            (curve(past, &format!("Mirror backlog: peak of {}", count(waited, "key")), |one| one.outbox_len as u64))
+            (curve(past, &format!("Mirror lag: peak of {}", span(lag)), |one| one.mirror_lag_ms))
         }
-        @if past.steps.is_empty() { p { "Nothing happened since this node started." } }
+        @if past.steps.is_empty() { p { "No migration events since this node started." } }
         ol.events {
             @for step in past.steps.iter().rev().take(SHOWN) { li { (time(step.at_unix_ms)) " " (visible(&step.what)) } }
         }
     }
 }
 
-/// One figure over time. What matters of it is in the caption.
+/// Draws one value over time. The caption gives the essentials as text.
 fn curve(past: &MigrationHistory, caption: &str, figure: impl Fn(&MirrorSample) -> u64) -> Markup {
     let most = past.samples.iter().map(&figure).max().unwrap_or_default().max(1);
     let last = past.samples.len().saturating_sub(1).max(1);
@@ -55,13 +55,13 @@ fn time(unix_ms: u64) -> Markup {
     html! { time datetime=(at) { (at.get(11..19).unwrap_or_default()) } }
 }
 
-/// A moment with its day.
+/// Renders a date and time.
 pub(super) fn date(unix_ms: u64) -> Markup {
     let at = rfc3339(unix_ms);
     html! { time datetime=(at) { (at.replace('T', " ").replace('Z', " UTC")) } }
 }
 
-/// Dates come from the clocks of other nodes, too: what has no date of four digits for its year is the last that has.
+/// Formats a timestamp. It may come from another node's clock, so it is clamped to the end of year 9999.
 fn rfc3339(unix_ms: u64) -> String {
     let at = Duration::from_millis(unix_ms).min(Duration::from_secs(253_402_300_799));
     humantime::format_rfc3339_seconds(UNIX_EPOCH + at).to_string()

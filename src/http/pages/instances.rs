@@ -1,4 +1,4 @@
-//! The table of a ring's instances. What it is sorted and filtered by is in the URL, to be kept or sent to somebody.
+//! The table of a ring's instances. Sorting and filters are in the URL, so that a view can be bookmarked or shared.
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::types::{InstanceStatus, RingStatus};
 
-/// A column that the table can be sorted by: its name in the URL, its title, and its order.
+/// A sortable column: its name in the URL, its title and its comparison function.
 type Column = (&'static str, &'static str, fn(&InstanceStatus, &InstanceStatus) -> Ordering);
 
 const COLUMNS: [Column; 6] = [
@@ -27,7 +27,7 @@ pub(super) fn table(call: &Call, status: &RingStatus) -> Result<Markup, ApiError
     let unhealthy = match call.parameter("only") {
         None | Some("") => false,
         Some("unhealthy") => true,
-        Some(other) => return Err(ApiError::bad_request(format!("only={other:?}: there is only=unhealthy"))),
+        Some(other) => return Err(ApiError::bad_request(format!("only={other:?} is invalid; use only=unhealthy"))),
     };
     let sort = call.parameter("sort").unwrap_or("id");
     let order = COLUMNS.iter().find(|(column, ..)| *column == sort);
@@ -36,7 +36,7 @@ pub(super) fn table(call: &Call, status: &RingStatus) -> Result<Markup, ApiError
         !(unhealthy && one.healthy) && [&one.id, &one.zone, &one.address].iter().any(|text| text.contains(wanted))
     };
     let mut shown: Vec<_> = status.instances.iter().filter(fits).collect();
-    // Stable: those that are equal stay in the order of their ids.
+    // The sort is stable, so ties stay in ID order.
     shown.sort_by(|a, b| order(a, b));
     let (mine, may) = (call.node().id(), may_change(call));
     let dead = status.instances.iter().filter(|one| !one.healthy).count();
@@ -80,7 +80,7 @@ fn row(one: &InstanceStatus, mine: bool, may: bool) -> Markup {
             th scope="row" { (name(&one.id)) @if mine { " (this node)" } small { " " (name(&one.address)) } }
             td { (name(&one.zone)) }
             td {
-                @if one.dated_ahead { strong.bad { "▲ dated ahead" } }
+                @if one.dated_ahead { strong.bad { "▲ heartbeat in the future" } }
                 @else if one.healthy { (one.state) }
                 @else { strong.bad { "▲ unhealthy" } " (" (one.state) ")" }
                 @if one.read_only { ", read only" }

@@ -1,4 +1,4 @@
-//! What all pages have: the way to the others, who looks, and what a browser may do with them.
+//! The parts common to all pages: navigation, login status and security headers.
 
 use ::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION, REFERRER_POLICY, VARY};
 use ::http::{StatusCode, request::Parts};
@@ -11,11 +11,11 @@ use crate::http::health::state;
 use crate::http::response::{Response, text, whole};
 use crate::http::session::Visitor;
 
-/// Nothing from elsewhere, and no script or style but ours: a name that got through as markup could still do nothing.
+/// Allows only same-origin resources and no inline scripts or styles, so that injected markup would be harmless.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// All pages in the order of the menu: path below the root, and name.
+/// The menu entries in order, as relative path and label.
 const MENU: [(&str, &str); 8] = [
     ("", "Overview"),
     ("ring", "Rings"),
@@ -27,7 +27,7 @@ const MENU: [(&str, &str); 8] = [
     ("runtime_config", "Runtime file"),
 ];
 
-/// A page. `here` is the path of its entry in the menu.
+/// Renders a page. `here` is the path of its menu entry.
 pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Response {
     let (node, root) = (call.node(), call.root.as_str());
     let state = state(node);
@@ -48,7 +48,7 @@ pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Respo
             }
             main id="main" tabindex="-1" data-live { h1 { (title) } (body) }
             footer {
-                "Annulus " (env!("CARGO_PKG_VERSION")) ", as " (words::name(node.id())) " saw it at "
+                "Annulus " (env!("CARGO_PKG_VERSION")) ", as seen by " (words::name(node.id())) " at "
                 time datetime=(now) { (now.replace('T', " ").replace('Z', " UTC")) } " "
                 span id="live" role="status" {}
                 (who(call))
@@ -57,13 +57,13 @@ pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Respo
     )
 }
 
-/// Who looks, and how that changes.
+/// Renders the visitor's permissions, with a login link or logout button.
 fn who(call: &Call) -> Markup {
     let root = &call.root;
     html! {
         @match &call.visitor {
-            Visitor::Stranger => { " · " a href={ (root) "login" } { "log in to change something" } }
-            Visitor::Guest(reason) => { " · you can only look: " (reason) }
+            Visitor::Stranger => { " · " a href={ (root) "login" } { "log in to make changes" } }
+            Visitor::Guest(reason) => { " · read-only: " (reason) }
             Visitor::Admin { mark: None } => {}
             Visitor::Admin { mark: Some(_) } => {
                 form.inline method="post" action={ (root) "logout" } { (mark(call)) button { "log out" } }
@@ -72,14 +72,14 @@ fn who(call: &Call) -> Markup {
     }
 }
 
-/// What every form carries that changes something: proof that it comes from one of our pages.
+/// Renders the hidden CSRF token that every state-changing form needs.
 pub(super) fn mark(call: &Call) -> Markup {
     html! {
         @if let Visitor::Admin { mark: Some(mark) } = &call.visitor { input type="hidden" name="mark" value=(mark); }
     }
 }
 
-/// Whether whoever looks may change something.
+/// Returns `true` if the visitor may change state.
 pub(super) fn may_change(call: &Call) -> bool {
     matches!(call.visitor, Visitor::Admin { .. })
 }
@@ -97,7 +97,7 @@ fn document(root: &str, title: &str, body: &Markup) -> Response {
                 link rel="stylesheet" href={ (root) "assets/annulus.css" };
                 script defer src={ (root) "assets/annulus.js" } {}
             }
-            body { a.skip href="#main" { "To the content" } (body) }
+            body { a.skip href="#main" { "Skip to content" } (body) }
         }
     };
     let mut response = whole("text/html; charset=utf-8", page.into_string());
@@ -108,7 +108,7 @@ fn document(root: &str, title: &str, body: &Markup) -> Response {
     response
 }
 
-/// An error, for whoever asked for a page; `None` for others.
+/// Renders an error page, or returns `None` if the client did not request HTML.
 pub(in crate::http) fn failure(head: &Parts, path: &str, error: &ApiError) -> Option<Response> {
     if !wants_page(&head.headers) {
         return None;
@@ -134,7 +134,7 @@ pub(in crate::http) fn failure(head: &Parts, path: &str, error: &ApiError) -> Op
     Some(response)
 }
 
-/// A form was taken: the browser asks for a page again, so that "back" and "reload" repeat nothing.
+/// Redirects after a form submission, so that "back" and "reload" do not repeat it.
 pub(super) fn see(location: &str) -> Result<Response, ApiError> {
     let location = HeaderValue::try_from(location).map_err(|error| ApiError::internal(error.to_string()))?;
     let mut response = text("");
@@ -143,8 +143,7 @@ pub(super) fn see(location: &str) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// Links of the overview are relative to the directory that the pages are mounted as, so it must be asked for with its
-/// slash.
+/// Redirects to the mount point with a trailing slash, which the overview page's relative links need.
 pub(in crate::http) fn to_directory(path: &str) -> Response {
     let name = path.rsplit('/').next().unwrap_or_default();
     let mut response = see(&format!("./{name}/")).unwrap_or_else(Response::from);

@@ -1,4 +1,4 @@
-//! Logging in with the admin token, and out.
+//! Login with the admin token, and logout.
 
 use ::http::header::{HeaderValue, SET_COOKIE};
 use maud::html;
@@ -12,11 +12,11 @@ use crate::http::session;
 pub(in crate::http) async fn ask(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         p {
-            "Whoever has the admin token of this node (the file of " code { "http.admin_token_file" }
-            ") may change something."
+            "To make changes, enter this node's admin token. It is in the file named by "
+            code { "http.admin_token_file" } "."
         }
         form method="post" action="login" {
-            // Password managers want a name.
+            // Password managers need a user name.
             input type="text" name="user" value="admin" autocomplete="username" hidden;
             label { "Token " input type="password" name="token" required autocomplete="current-password" autofocus; } " "
             button { "Log in" }

@@ -1,4 +1,4 @@
-//! The members of the gossip cluster, and who is refused.
+//! The members page: gossip members, labels, rejected traffic and seeds.
 
 use maud::{Markup, html};
 
@@ -31,12 +31,12 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     Ok(layout::page(&call, "memberlist", "Members", &body))
 }
 
-/// What Lifeguard's score means: who is slow.
+/// Explains Lifeguard's local health score.
 fn health(score: u32) -> &'static str {
     match score {
-        0 => "0: this node keeps up",
-        1..=3 => "this node was late lately; it gives others more time before it takes them for dead",
-        _ => "this node is slow (processor, network): it is the one to look at, not those that it suspects",
+        0 => "0: this node is healthy",
+        1..=3 => "this node has been slow recently, so it waits longer before declaring peers dead",
+        _ => "this node is slow (CPU or network); investigate it before the members that it suspects",
     }
 }
 
@@ -61,13 +61,13 @@ fn summary(status: &MembershipStatus) -> Markup {
             }
             dt { "Health score" }
             dd { @if status.health_score > 0 { (status.health_score) ": " } (health(status.health_score)) }
-            dt { "Waiting to be gossiped" }
+            dt { "Broadcast queue" }
             dd { (count(status.queued_broadcasts, "message")) }
         }
     }
 }
 
-/// What the members call their cluster, and what to do where they do not agree.
+/// Renders the cluster labels in use, with advice if they differ.
 fn labels(call: &Call) -> Markup {
     let Some(labels) = call.node().labels() else { return html! {} };
     let shown = |label: &str| if label.is_empty() { "none".to_owned() } else { visible(label) };
@@ -81,25 +81,25 @@ fn labels(call: &Call) -> Markup {
                 }
                 @if !labels.verification { ". " strong.bad { "▲ Any label is accepted." } }
                 @if labels.sent.len() > 1 {
-                    ". " strong.bad { "▲ The members send different ones: " }
+                    ". " strong.bad { "▲ Members send different labels: " }
                     @for (place, (label, members)) in labels.sent.iter().enumerate() {
                         @if place > 0 { ", " } (shown(label)) " (" (members) ")"
                     }
-                    ". " code { "annulus label plan --to LABEL" } " says what comes next."
+                    ". Run " code { "annulus label plan --to LABEL" } " for the next step."
                 }
             }
         }
     }
 }
 
-/// Packets that were not taken, and foreign labels, which may be a mistyped one.
+/// Renders counts of rejected packets and of foreign labels, which may reveal a mistyped label.
 fn refused(call: &Call) -> Markup {
     let (members, labels) = (call.node().members(), call.node().labels());
     let foreign = labels.iter().flat_map(|labels| &labels.refused);
     html! {
         @if !members.refused.is_empty() || labels.as_ref().is_some_and(|labels| !labels.refused.is_empty()) {
             details id="refused" {
-                summary { "Refused since the start: " (members.refused.values().sum::<u64>()) " packets and messages" }
+                summary { "Rejected since startup: " (members.refused.values().sum::<u64>()) " packets and messages" }
                 ul {
                     @for (reason, number) in &members.refused { li { (reason.replace('_', " ")) ": " (number) } }
                     @for (label, number) in foreign {
@@ -120,8 +120,8 @@ fn table(status: &MembershipStatus, own: &str) -> Markup {
                     tr {
                         th scope="col" { "Member" } th scope="col" { "State" } th scope="col" { "Since" }
                         @if has_zones { th scope="col" { "Zone" } }
-                        th scope="col" { "Label" } th scope="col" { "Answers by" } th scope="col" { "Incarnation" }
-                        th scope="col" { "Protocol" } th scope="col" { "Says of itself" }
+                        th scope="col" { "Label" } th scope="col" { "Probe transport" } th scope="col" { "Incarnation" }
+                        th scope="col" { "Protocol" } th scope="col" { "Metadata" }
                     }
                 }
                 tbody { @for member in &status.members { (row(member, member.name == own, has_zones)) } }
@@ -148,7 +148,7 @@ fn row(member: &MemberStatus, mine: bool, has_zones: bool) -> Markup {
                     MemberState::Alive => "alive",
                     MemberState::Suspect => strong.bad { "▲ suspected" },
                     MemberState::Dead => strong.bad { "▲ dead" },
-                    MemberState::Left => "has left",
+                    MemberState::Left => "left",
                 }
             }
             td { (span(member.since_ms)) }
@@ -166,7 +166,7 @@ fn row(member: &MemberStatus, mine: bool, has_zones: bool) -> Markup {
                     None => "–",
                     Some(ProbeWay::Packets) => "packets",
                     Some(ProbeWay::Stream) => strong.bad { "▲ streams only" },
-                    Some(ProbeWay::Helpers) => strong.bad { "▲ others only" },
+                    Some(ProbeWay::Helpers) => strong.bad { "▲ indirect probes only" },
                 }
             }
             td { (member.incarnation) }

@@ -1,4 +1,4 @@
-//! The latest gossiped messages, on the page of the members.
+//! The gossip message history on the members page.
 
 use annulus_core::kv::gossip::MessageWay;
 use maud::{Markup, html};
@@ -8,10 +8,10 @@ use crate::http::call::Call;
 use crate::http::messages;
 use crate::http::types::GossipedMessage;
 
-/// Most messages of each direction on the page. `/api/v1/messages` has more.
+/// Maximum messages per direction on the page. `/api/v1/messages` returns more.
 const SHOWN: usize = 50;
 
-/// Nothing where no messages are kept.
+/// Renders the history, or nothing if it is disabled.
 pub(super) fn section(call: &Call) -> Markup {
     let Some(history) = call.node().message_history() else { return html! {} };
     let messages = messages::messages(history, SHOWN);
@@ -19,8 +19,8 @@ pub(super) fn section(call: &Call) -> Markup {
     html! {
         h2 { "Messages" }
         p {
-            "The latest " (SHOWN) " each. " a href={ (call.root) "api/v1/messages" } { "More of them" }
-            ", and each with what was in it, as JSON."
+            "The latest " (SHOWN) " messages in each direction. The "
+            a href={ (call.root) "api/v1/messages" } { "JSON API" } " has more. Follow a message's ID for its content."
         }
         @for (title, list) in [("Received", &messages.received), ("Sent", &messages.sent)] {
             details id={ "messages-" (title.to_lowercase()) } {
@@ -37,7 +37,7 @@ fn table(call: &Call, messages: &[GossipedMessage], now: i64) -> Markup {
             table {
                 thead {
                     tr {
-                        th scope="col" { "Number" } th scope="col" { "When" } th scope="col" { "Way" }
+                        th scope="col" { "ID" } th scope="col" { "Time" } th scope="col" { "Type" }
                         th scope="col" { "Key" } th scope="col" { "Entries" } th scope="col" { "Size" }
                         th scope="col" { "Version" }
                     }
@@ -55,7 +55,7 @@ fn table(call: &Call, messages: &[GossipedMessage], now: i64) -> Markup {
                                 @for (place, entry) in message.names.iter().enumerate() {
                                     @if place > 0 { ", " } (name(entry))
                                 }
-                                @if message.entries > message.names.len() { ", " (message.entries) " in all" }
+                                @if message.entries > message.names.len() { ", " (message.entries) " in total" }
                             }
                             td { @if message.bytes > 0 { (bytes(message.bytes)) } }
                             td { @match message.version { Some(version) => { (version) }, None => "no change" } }

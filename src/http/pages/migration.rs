@@ -1,4 +1,4 @@
-//! The move from one store to the other: where it stands, what it waits for, what comes next, and the way back.
+//! The migration page: current stage, blockers, next step and rollback status.
 
 use annulus_core::guide::Stage;
 use annulus_core::migration::Phase;
@@ -15,15 +15,15 @@ use crate::http::response::Response;
 use crate::http::types::{Fleet, FleetNode, GuidedMove, MigrationStatus, Rollback, StoreKind};
 use crate::node::Node;
 
-/// What is so at each stage of a move, below its name.
+/// Returns the caption shown under a stage's name.
 const fn title(stage: Stage) -> &'static str {
     match stage {
-        Stage::Wired => "Both stores wired",
-        Stage::Dual => "Writes go to both",
-        Stage::Shadow => "The other store has everything",
-        Stage::Flipped => "The other store is read",
-        Stage::Sealed => "The old store is given up",
-        Stage::Clean => "The move is over",
+        Stage::Wired => "Both stores configured",
+        Stage::Dual => "Writes go to both stores",
+        Stage::Shadow => "New store has all data",
+        Stage::Flipped => "Reads use the new store",
+        Stage::Sealed => "Old store retired",
+        Stage::Clean => "Migration finished",
     }
 }
 
@@ -35,13 +35,13 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
         None => html! {
             p {
                 "This node has one store, " strong { (call.node().store().kind()) }
-                ". A move to another begins with " code { "kv.store: multi" } "."
+                ". To migrate to another store, start by setting " code { "kv.store: multi" } "."
             }
         },
         Some(status) => html! {
             (rail(&status, call.node().stage().unwrap_or(Stage::Wired)))
             @let guided = call.node().guide_status().await;
-            // Once the old store is given up, what follows from its growing old is no news.
+            // Once the old store is retired it is expected to go stale, so hide the gates and comparisons.
             @if let Some(over) = call.node().guided_move().filter(|guided| guided.over) {
                 (given_up(&over))
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
@@ -61,14 +61,14 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
     Ok(page(&call, "migration", "Migration", &body))
 }
 
-/// The store and the step, in a few words.
+/// Renders a one-line summary of the store and the migration stage.
 pub(super) fn in_short(node: &Node) -> Markup {
     html! {
         @match node.migration() {
             None => { (node.store().kind()) },
             Some(status) => {
                 @let stage = node.stage().unwrap_or(Stage::Wired);
-                (status.primary) ", moving between " (status.primary) " and " (status.secondary) ": " (stage) ", "
+                (status.primary) ", migrating between " (status.primary) " and " (status.secondary) ": " (stage) ", "
                 (title(stage).to_lowercase())
                 @let closed = status.gates.iter().filter(|gate| !gate.open).count();
                 @if closed > 0 && status.phase == Phase::Dual { "; " (count(closed, "gate")) " closed" }
@@ -77,7 +77,7 @@ pub(super) fn in_short(node: &Node) -> Markup {
     }
 }
 
-/// The last step that the runtime file asked for and that is done.
+/// Returns the last completed step: 0 before mirroring, 1 while mirroring, 2 after the flip.
 fn step(status: &MigrationStatus) -> usize {
     match (status.phase, status.mirror_enabled) {
         (Phase::Flipped, _) => 2,
@@ -86,17 +86,17 @@ fn step(status: &MigrationStatus) -> usize {
     }
 }
 
-/// The old store is not used any more, on purpose.
+/// Renders the notice that the old store has been retired.
 fn given_up(over: &GuidedMove) -> Markup {
     let since = u64::try_from(over.since_unix_ms).unwrap_or_default();
     html! {
         section aria-labelledby="over" {
             h2 id="over" { "The migration is " (over.stage) }
             p {
-                "Since " (history::date(since)) ", " (over.to) " alone is read and written. " (over.from)
-                " is not, so there is no way back."
+                "Since " (history::date(since)) ", only " (over.to) " is read and written. " (over.from)
+                " is no longer updated, so rollback is not possible."
             }
-            p { "Left to do:" }
+            p { "Remaining steps:" }
             ul { @for step in &over.next_steps { li { code { (step) } } } }
         }
     }
@@ -112,15 +112,18 @@ fn rail(status: &MigrationStatus, now: Stage) -> Markup {
             }
         }
         @if status.waiting_for_runtime {
-            p { strong.bad { "▲ Writes are held" } " until the runtime file was read, or the empty store filled." }
+            p { strong.bad { "▲ Writes are held" } " until the runtime file is loaded or the empty store is filled." }
         }
         @if let Some(flip) = &status.pending_flip {
-            p { strong.bad { "▲ A flip to " (flip.to) " waits" } " for " (span(flip.since_ms)) ": " (visible(&flip.reason)) }
+            p {
+                strong.bad { "▲ The flip to " (flip.to) " has been blocked" } " for " (span(flip.since_ms)) ": "
+                (visible(&flip.reason))
+            }
         }
     }
 }
 
-/// Why the flip has to wait, node by node. Programs that cannot be asked, such as Grafana's, are in nobody's way here.
+/// Returns the flip's blockers for each node. Members without an Annulus API, such as Mimir, are not counted.
 fn in_the_way(fleet: &Fleet) -> Vec<String> {
     let reason = |node: &FleetNode| match (&node.summary, &node.error) {
         (_, Some(error)) => Some(format!("{} {error}", node.name)),
@@ -137,22 +140,21 @@ fn in_the_way(fleet: &Fleet) -> Vec<String> {
     fleet.nodes.iter().filter_map(reason).chain(fleet.wrong.iter().cloned()).collect()
 }
 
-/// What to write into the runtime file next, to the letter; a flip only when no node that can be asked is in the way.
+/// Renders the configuration to apply next. A flip is suggested only if no queried node blocks it.
 fn next(status: &MigrationStatus, fleet: &Fleet) -> Markup {
     let file = |mirror: bool, primary: Option<StoreKind>| {
         RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml()
     };
     let in_the_way = if step(status) == 1 { in_the_way(fleet) } else { Vec::new() };
     let (about, text) = match step(status) {
-        0 => ("Let every node write to both stores.", Some(file(true, None))),
-        1 if !in_the_way.is_empty() => ("The flip has to wait until every gate is open on every node:", None),
-        1 => (
-            "Every node that this one reaches is ready: read the other store.",
-            Some(file(true, Some(status.secondary))),
-        ),
+        0 => ("Enable mirroring, so that every node writes to both stores.", Some(file(true, None))),
+        1 if !in_the_way.is_empty() => ("The flip is blocked until every gate is open on every node:", None),
+        1 => {
+            ("All reachable nodes are ready. Switch reads to the new store.", Some(file(true, Some(status.secondary))))
+        }
         _ => (
-            "Once the way back is not needed any more, set the one store in the static configuration, node by node. \
-             The runtime file stays as it is until the last one has restarted.",
+            "When you no longer need to roll back, configure the new store as the only store, one node at a time. \
+             Leave the runtime file unchanged until the last node has restarted.",
             Some(format!("kv:\n  store: {}\n", status.primary)),
         ),
     };
@@ -169,11 +171,11 @@ fn next(status: &MigrationStatus, fleet: &Fleet) -> Markup {
     }
 }
 
-/// What must hold before a flip: node by node, and here with the reasons.
+/// Renders the gates of every node, and this node's gates with their reasons.
 fn gates(status: &MigrationStatus, fleet: &Fleet) -> Markup {
     html! {
         h2 { "Gates" }
-        p { "What must hold on every node before " (status.secondary) " is read." }
+        p { "These checks must pass on every node before reads switch to " (status.secondary) "." }
         @if fleet.nodes.len() > 1 { (matrix(status, fleet)) }
         @for wrong in &fleet.wrong { p { strong.bad { "▲ " } (visible(wrong)) } }
         ul.gates {
@@ -200,7 +202,7 @@ fn matrix(status: &MigrationStatus, fleet: &Fleet) -> Markup {
                         tr {
                             th scope="row" { (name(&node.name)) }
                             @match node.summary.as_ref().and_then(|said| said.preflight.as_ref()) {
-                                None => td colspan=(status.gates.len()) { "not known" },
+                                None => td colspan=(status.gates.len()) { "unknown" },
                                 Some(said) => @for wanted in &status.gates {
                                     td {
                                         @match said.gates.iter().find(|gate| gate.name == wanted.name) {
@@ -222,31 +224,31 @@ fn matrix(status: &MigrationStatus, fleet: &Fleet) -> Markup {
 
 fn figures(status: &MigrationStatus) -> Markup {
     html! {
-        h2 { "Figures" }
+        h2 { "Mirror status" }
         dl {
-            dt { "Waiting for the other store" }
+            dt { "Mirror backlog" }
             dd {
                 (count(status.outbox_len, "key"))
-                @if status.outbox_len > 0 { ", the oldest for " (span(status.oldest_outbox_age_ms)) }
+                @if status.outbox_len > 0 { ", the oldest queued for " (span(status.oldest_outbox_age_ms)) }
             }
-            dt { "Lag" }
+            dt { "Mirror lag" }
             dd { (span(status.mirror_lag_ms)) }
-            dt { "Both stores compared" }
+            dt { "Store comparison" }
             dd {
                 @match (&status.parity, &status.parity_error) {
-                    (_, Some(error)) => strong.bad { "▲ they could not be: " (visible(error)) },
-                    (None, None) => "not yet",
+                    (_, Some(error)) => strong.bad { "▲ failed: " (visible(error)) },
+                    (None, None) => "not run yet",
                     (Some(parity), None) => {
-                        @if parity.equal { "equal" } @else { "different" } ", " (span(parity.age_ms)) " ago; a flip would give "
-                        (percent(parity.ownership_delta)) " of the circle another first owner, and "
-                        (percent(parity.replica_set_delta)) " other replicas"
+                        @if parity.equal { "equal" } @else { "different" } ", " (span(parity.age_ms))
+                        " ago; a flip would change the primary owner of " (percent(parity.ownership_delta))
+                        " of the keys and the replicas of " (percent(parity.replica_set_delta))
                     }
                 }
             }
             @if let Some(error) = &status.last_error_secondary { dt { "Last error" } dd { (visible(error)) } }
             @for value in &status.large_values {
                 dt { "Large value" }
-                dd { (name(&value.key)) " has " (value.size) " bytes, of at most " (value.limit) }
+                dd { (name(&value.key)) " has " (value.size) " bytes; the limit is " (value.limit) }
             }
         }
     }
@@ -254,22 +256,24 @@ fn figures(status: &MigrationStatus) -> Markup {
 
 fn way_back(status: &MigrationStatus) -> Markup {
     html! {
-        h2 { "The way back" }
+        h2 { "Rollback" }
         p {
             @match status.rollback {
                 _ if step(status) < 2 => {
-                    span.fine { "● Open: " } "nothing was left behind yet, " (status.primary)
-                    " is still what is read. To stop here, turn the mirror off."
+                    span.fine { "● Not needed yet: " } "this node still reads " (status.primary)
+                    ". To cancel the migration, disable mirroring."
                 },
                 Rollback::Safe => {
                     span.fine { "● Safe: " } (status.secondary)
-                    " has everything. Name it as the primary in the runtime file."
+                    " has all data. To roll back, set it as the primary in the runtime file."
                 },
                 Rollback::Stale { age_ms } => {
-                    strong.bad { "▲ With care: " } (status.secondary) " lacks what was written in the last " (span(age_ms))
-                    ". Turn the mirror on, and wait until this is green."
+                    strong.bad { "▲ Not safe yet: " } (status.secondary) " lacks the writes of the last " (span(age_ms))
+                    ". Enable mirroring, and wait until this shows Safe."
                 },
-                Rollback::Impossible => strong.bad { "■ Closed: the old store is being given up (" code { "migration.teardown" } ")." },
+                Rollback::Impossible => strong.bad {
+                    "■ Impossible: the old store is being decommissioned (" code { "migration.teardown" } ")."
+                },
             }
         }
     }

@@ -1,21 +1,20 @@
-//! What people look at: the same as the JSON, drawn.
+//! The HTML status pages, which show the same data as the JSON API.
 //!
-//! A page is HTML from the server, with one style sheet and one small script; it works without the script, which only
-//! keeps it up to date. Whoever does not ask for HTML gets the JSON of the same path.
+//! Pages are rendered on the server and use one style sheet and one small script. The script only refreshes the page,
+//! so everything works without it. Clients that do not request HTML get JSON from the same path.
 //!
-//! Names come from the network, and may be anything: everything is escaped by `maud`, and shown by [`words::name`].
+//! Names come from the network and are untrusted. `maud` escapes them, and [`words::name`] reveals hidden characters.
 //!
-//! | file | what |
+//! | file | content |
 //! |---|---|
-//! | `layout.rs`, `assets.rs`, `style.css`, `script.js` | what all pages have |
-//! | `words.rs` | times, shares and names as people read them |
-//! | `overview.rs` | everything on one screen, what is wrong first |
-//! | `rings.rs`, `ring.rs`, `circle.rs`, `instances.rs`, `forget.rs` | rings: all, one, drawing, table, the dead |
-//! | `history.rs` | how a move went, over time |
-//! | `guide.rs` | a move that one node leads, on the page of the migration |
-//! | `members.rs`, `migration.rs`, `store.rs`, `actors.rs`, `settings.rs` | one page each |
-//! | `messages.rs` | the latest gossiped messages, on the page of the members |
-//! | `login.rs` | who has the admin token, in a browser |
+//! | `layout.rs`, `assets.rs`, `style.css`, `script.js` | parts common to all pages |
+//! | `words.rs` | formatting of times, percentages and names |
+//! | `overview.rs` | the overview page |
+//! | `rings.rs`, `ring.rs`, `circle.rs`, `instances.rs`, `forget.rs` | ring list, ring page, drawing, table, form |
+//! | `history.rs`, `guide.rs` | the history and the guided migration panel of the migration page |
+//! | `members.rs`, `migration.rs`, `partitions.rs`, `store.rs`, `actors.rs`, `settings.rs` | the other pages |
+//! | `messages.rs` | the message history of the members page |
+//! | `login.rs` | login and logout |
 
 pub(super) mod actors;
 pub(super) mod assets;

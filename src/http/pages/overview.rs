@@ -1,4 +1,4 @@
-//! Everything on one screen, what is wrong first.
+//! The overview page, with problems at the top.
 
 use maud::{Markup, html};
 
@@ -32,8 +32,8 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
             dt { a href={ (root) "actors" } { "Actors" } }
             @let actors = node.actors();
             @let restarts = actors.iter().map(crate::node::ActorStatus::total_restarts).sum::<u64>();
-            dd { (actors.len()) ", started again " (count(usize::try_from(restarts).unwrap_or(usize::MAX), "time")) }
-            dt { "For programs" }
+            dd { (actors.len()) ", restarted " (count(usize::try_from(restarts).unwrap_or(usize::MAX), "time")) }
+            dt { "Endpoints" }
             dd {
                 a href={ (root) "metrics" } { "metrics" } ", " a href={ (root) "ready" } { "readiness" }
                 ", JSON under " code { "/api/v1" }
@@ -43,7 +43,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     Ok(page(&call, "", "Overview", &body))
 }
 
-/// All nodes, with the way to each.
+/// Renders the table of nodes, with a link to each.
 fn nodes(fleet: &Fleet) -> Markup {
     html! {
         @for wrong in &fleet.wrong { p { strong.bad { "▲ " } (visible(wrong)) } }
@@ -61,7 +61,9 @@ fn nodes(fleet: &Fleet) -> Markup {
                                 }
                             }
                             @match &node.summary {
-                                None => td colspan="3" { @if node.api.is_some() { "silent" } @else { "another program" } },
+                                None => td colspan="3" {
+                                    @if node.api.is_some() { "no response" } @else { "no API announced" }
+                                },
                                 Some(said) => {
                                     td { @if said.state == "ready" { "ready" } @else { strong.bad { "▲ " (said.state) } } }
                                     td { @if said.problems.is_empty() { "none" } @else { strong.bad { "▲ " (said.problems.len()) } } }
@@ -76,16 +78,16 @@ fn nodes(fleet: &Fleet) -> Markup {
     }
 }
 
-/// What is wrong now, the worst first, and what to do.
+/// Renders the current problems, most severe first.
 fn problems(node: &Node) -> Markup {
     let mut problems = node.problems();
     problems.sort_by_key(|problem| problem.severity != Severity::NotReady);
     let reasons = node.ready().err().unwrap_or_default();
     html! {
-        @if problems.is_empty() && reasons.is_empty() { p.fine { "✓ Nothing is wrong, as far as this node knows." } }
+        @if problems.is_empty() && reasons.is_empty() { p.fine { "✓ This node reports no problems." } }
         @else {
             section.problems aria-labelledby="problems" {
-                h2 id="problems" { "▲ What is wrong" }
+                h2 id="problems" { "▲ Problems" }
                 ul {
                     @for reason in &reasons { li { strong { "Not ready: " } (visible(&reason.to_string())) } }
                     @for problem in &problems {

@@ -1,4 +1,4 @@
-//! One ring of partitions: their states and owners, and how to change them.
+//! The partition ring page: partition states and owners, with forms to change the states.
 
 use annulus_core::ring::partition::PartitionState;
 use maud::{Markup, html};
@@ -21,25 +21,25 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
         p {
-            "Keys belong to partitions, and instances own those together. Keys are written to partitions that are ACTIVE, and "
-            "read from those that are INACTIVE as well."
+            "Each key belongs to a partition, and each partition is owned by instances. Writes go to ACTIVE "
+            "partitions. Reads also use INACTIVE partitions."
         }
         @for (owner, partition) in &status.owners_of_missing {
-            p { strong.bad { "▲ " } (name(owner)) " owns partition " (partition) ", which is not there." }
+            p { strong.bad { "▲ " } (name(owner)) " owns partition " (partition) ", which does not exist." }
         }
-        @if status.partitions.is_empty() { p { "There is no partition yet." } } @else { (table(&call, &status)) }
+        @if status.partitions.is_empty() { p { "There are no partitions yet." } } @else { (table(&call, &status)) }
     };
     Ok(page(&call, "ring", &format!("Partition ring {}", visible(&status.name)), &body))
 }
 
-/// Changes a partition, by the fields of the form that dskit's page has.
+/// Handles the form that changes a partition. The fields are those of dskit's page.
 pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let ring = ring(call.node(), call.name("name"))?;
     let number = form.field("partition_id").unwrap_or_default();
     let partition: i32 = number
         .parse()
-        .map_err(|_| ApiError::bad_request(format!("partition_id={number:?} is no partition's number")))?;
+        .map_err(|_| ApiError::bad_request(format!("partition_id={number:?} is not a partition number")))?;
     let done = match form.field("action") {
         Some("change_state") => change_state(&ring, partition, form.field("partition_state")).await?,
         Some("change_state_and_lock") => {
@@ -62,7 +62,7 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     see(&format!("?done={}", encode(&done)))
 }
 
-/// `state`: its name, or that with which dskit has it, such as `PartitionActive`.
+/// Changes a partition's state. `state` may also use dskit's naming, such as `PartitionActive`.
 async fn change_state(ring: &PartitionRingHandle, partition: i32, state: Option<&str>) -> Result<String, ApiError> {
     let state = state.unwrap_or_default();
     let state: PartitionState = state
@@ -82,18 +82,20 @@ fn table(call: &Call, status: &PartitionRingStatus) -> Markup {
             table {
                 thead {
                     tr {
-                        @for title in ["Partition", "State", "For", "Owners", "Tokens", "Keys"] { th scope="col" { (title) } }
+                        @for title in ["Partition", "State", "Time in state", "Owners", "Tokens", "Keys"] {
+                            th scope="col" { (title) }
+                        }
                         @if changes { th scope="col" { "Change" } }
                     }
                 }
                 tbody {
                     @for one in &status.partitions {
                         tr {
-                            th scope="row" { (one.partition) @if status.own.contains(&one.partition) { ", ours" } }
+                            th scope="row" { (one.partition) @if status.own.contains(&one.partition) { " (this node)" } }
                             td { (one.state) @if one.state_change_locked { ", locked" } }
                             td { (span(u64::try_from(now.saturating_sub(one.state_timestamp)).unwrap_or(0).saturating_mul(1000))) }
                             td {
-                                @if one.owners.is_empty() { strong.bad { "▲ nobody" } }
+                                @if one.owners.is_empty() { strong.bad { "▲ no owners" } }
                                 @for (place, owner) in one.owners.iter().enumerate() { @if place > 0 { ", " } (name(owner)) }
                             }
                             td { (count(one.tokens, "token")) }
@@ -127,7 +129,7 @@ fn forms(call: &Call, one: &PartitionStatus) -> Markup {
     }
 }
 
-/// One row for each ring.
+/// Renders a table with one row per partition ring.
 pub(super) fn rings(handles: &[PartitionRingHandle], root: &str) -> Markup {
     html! {
         table {
@@ -143,7 +145,7 @@ pub(super) fn rings(handles: &[PartitionRingHandle], root: &str) -> Markup {
                         td { (count(status.partitions.len(), "partition")) }
                         td { @if alone > 0 { strong.bad { "▲ " (alone) } } @else { "none" } }
                         td {
-                            @if status.own.is_empty() { "only reads it" } @else {
+                            @if status.own.is_empty() { "not an owner" } @else {
                                 "owns " @for (place, own) in status.own.iter().enumerate() { @if place > 0 { ", " } (own) }
                             }
                         }

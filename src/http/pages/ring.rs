@@ -1,4 +1,4 @@
-//! One ring: drawn, counted, a key looked up, its instances in a table.
+//! The ring page: drawing, summary, key lookup and instance table.
 
 use annulus_core::clock::Now;
 use annulus_core::ring::{Operation, key_hash};
@@ -45,14 +45,14 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     Ok(layout::page(&call, "ring", &format!("Ring {}", visible(&status.name)), &body))
 }
 
-/// `POST forget=ID`, as scripts and our own form send it.
+/// Handles `POST forget=ID` from the page's form or a script.
 pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let ring = ring(call.node(), call.name("name"))?;
     forget::submit(&form, &ring).await
 }
 
-/// Whether JSON is asked for by name, as scripts for the pages of Grafana's databases do.
+/// Returns `true` if `Accept` explicitly lists JSON, as scripts written for dskit's ring page do.
 fn names_json(call: &Call) -> bool {
     let accepted = call.headers.get_all(::http::header::ACCEPT);
     accepted.iter().any(|value| value.to_str().is_ok_and(|value| value.contains("application/json")))
@@ -96,7 +96,7 @@ impl Shards {
     }
 }
 
-/// RFC 3339; what is not known is the year 1, as Go has it.
+/// Formats a timestamp as RFC 3339. An unknown time becomes Go's zero time, in year 1.
 fn time(unix: i64) -> String {
     const LAST: u64 = 253_402_300_799;
     match u64::try_from(unix) {
@@ -108,7 +108,7 @@ fn time(unix: i64) -> String {
     }
 }
 
-/// Whether other nodes see the same ring, in words.
+/// Describes whether other nodes have the same ring fingerprint.
 async fn agreement(call: &Call, status: &RingStatus) -> String {
     let fleet = call.fleet.glance(call.node()).await;
     let views = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).flat_map(|node| &node.rings);
@@ -116,12 +116,12 @@ async fn agreement(call: &Call, status: &RingStatus) -> String {
         views.filter(|ring| ring.name == status.name).partition(|ring| ring.digest == status.digest);
     match (same.len(), other.len()) {
         (0 | 1, 0) => String::new(),
-        (same, 0) => format!(": the same at {}", count(same, "node")),
-        (_, other) => format!(": ▲ another at {}", count(other, "node")),
+        (same, 0) => format!(": the same on {}", count(same, "node")),
+        (_, other) => format!(": ▲ different on {}", count(other, "node")),
     }
 }
 
-/// How many there are of each kind, and how evenly they share the keys.
+/// Renders instance counts by state and zone, and the balance of ownership.
 fn summary(status: &RingStatus, agreement: &str) -> Markup {
     let all = &status.instances;
     let unhealthy = all.iter().filter(|one| !one.healthy).count();
@@ -149,13 +149,13 @@ fn summary(status: &RingStatus, agreement: &str) -> Markup {
                     }
                 }
             }
-            dt { "Replicas of a key" }
-            dd { (status.replication_factor) @if status.zone_awareness { ", each in another zone" } }
+            dt { "Replication factor" }
+            dd { (status.replication_factor) @if status.zone_awareness { ", each replica in a different zone" } }
             dt { "Balance" }
             dd { (balance(all)) }
             dt { "Fingerprint" }
             dd {
-                code title="The same at every node that sees the same owners" {
+                code title="Identical on all nodes that see the same owners" {
                     (status.digest.get(..12).unwrap_or_default())
                 }
                 (agreement)
@@ -168,21 +168,21 @@ fn summary(status: &RingStatus, agreement: &str) -> Markup {
                         None => ", ready",
                         Some(reason) => { ": " strong.bad { "▲ " (visible(reason)) } },
                     }
-                    @if let Some(error) = &own.last_error { "; the store said last: " (visible(error)) }
+                    @if let Some(error) = &own.last_error { "; last store error: " (visible(error)) }
                 }
             }
         }
     }
 }
 
-/// The least, the most, and what each would have if all had the same.
+/// Renders the smallest, largest and ideal share of keys.
 fn balance(instances: &[InstanceStatus]) -> Markup {
     let shares = || instances.iter().filter(|one| one.tokens > 0).map(|one| one.ownership);
     let (least, most) =
         shares().fold((f64::INFINITY, 0.0_f64), |(least, most), share| (least.min(share), most.max(share)));
     let owners = shares().count();
     if owners == 0 {
-        return html! { "nobody owns a key" };
+        return html! { "no instance owns any keys" };
     }
     let ideal = shares().sum::<f64>() / owners as f64;
     let at = |share: f64| format!("{:.1}", 100.0 * share / most.max(f64::MIN_POSITIVE));
@@ -192,11 +192,12 @@ fn balance(instances: &[InstanceStatus]) -> Markup {
             rect.least width=(at(least)) height="6" {}
             line x1=(at(ideal)) x2=(at(ideal)) y1="0" y2="6" {}
         }
-        "from " (percent(least)) " to " (percent(most)) " of the keys of a zone; even would be " (percent(ideal))
+        "instances own " (percent(least)) " to " (percent(most)) " of their zone's keys; an even share is "
+        (percent(ideal))
     }
 }
 
-/// The key that the query names, and its owners or why it has none.
+/// Looks up the key in the query, if any. Returns its owners, with an error message if the lookup failed.
 fn lookup(call: &Call, ring: &RingHandle) -> Result<Option<(Lookup, Option<String>)>, ApiError> {
     let Some(key) = call.parameter("key").filter(|key| !key.is_empty()) else { return Ok(None) };
     let operation = call.parameter("op").map_or(Ok(Operation::Write), operation)?;
@@ -214,7 +215,7 @@ fn look_up(call: &Call, found: Option<&(Lookup, Option<String>)>) -> Markup {
     let wanted = call.parameter("op").unwrap_or("write");
     html! {
         section aria-labelledby="lookup" {
-            h2 id="lookup" { "Who owns a key?" }
+            h2 id="lookup" { "Key lookup" }
             form method="get" {
                 label { "Key " input name="key" value=[call.parameter("key")] required; } " "
                 label {
@@ -239,7 +240,7 @@ fn look_up(call: &Call, found: Option<&(Lookup, Option<String>)>) -> Markup {
                             }
                             ". "
                             @match lookup.max_errors {
-                                0 => "All of them must answer.",
+                                0 => "All of them must respond.",
                                 some => { (some) " of them may fail." }
                             }
                         }

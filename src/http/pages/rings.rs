@@ -1,4 +1,4 @@
-//! All rings of this node.
+//! The page that lists this node's rings.
 
 use maud::{Markup, html};
 
@@ -16,14 +16,14 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     }
     let (handles, partitions) = (call.node().rings(), call.node().partition_rings());
     let body = html! {
-        @if handles.is_empty() { p { "This node has no ring: " code { "rings" } " in its configuration names them." } }
+        @if handles.is_empty() { p { "This node has no rings. Add them under " code { "rings" } " in its configuration." } }
         @else { (table(&handles, &call.root)) }
         @if !partitions.is_empty() { (super::partitions::rings(&partitions, &call.root)) }
     };
     Ok(layout::page(&call, "ring", "Rings", &body))
 }
 
-/// One row for each ring.
+/// Renders a table with one row per ring.
 pub(super) fn table(handles: &[RingHandle], root: &str) -> Markup {
     html! {
         table {
@@ -43,7 +43,7 @@ pub(super) fn table(handles: &[RingHandle], root: &str) -> Markup {
                         td { @if unhealthy > 0 { strong.bad { "▲ " (unhealthy) } } @else { "none" } }
                         td {
                             @match (ring.own(), ring.not_ready()) {
-                                (None, _) => "only reads it",
+                                (None, _) => "not joined",
                                 (Some(_), Some(reason)) => strong.bad { "▲ " (visible(&reason.to_string())) },
                                 (Some(own), None) => { (own.state) ", ready" }
                             }

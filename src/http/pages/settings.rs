@@ -1,4 +1,4 @@
-//! How this node is configured, and what its runtime file says.
+//! The pages for the static and the runtime configuration.
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -14,19 +14,19 @@ pub(in crate::http) async fn config(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {
         return settings::config(call).await;
     }
-    // Secrets hide themselves when they are serialised.
+    // Serialisation masks secrets.
     let config = serde_json::to_value(call.node().config()).map_err(|error| ApiError::internal(error.to_string()))?;
     let body = html! {
         p {
-            "What is in force, defaults included; secrets are hidden. " code { "annulus config print" }
-            " says where each value comes from."
+            "The effective configuration, including defaults. Secrets are hidden. " code { "annulus config print" }
+            " shows the source of each value."
         }
         (sections(&config))
     };
     Ok(page(&call, "config", "Configuration", &body))
 }
 
-/// Each section to be opened, and of what stands in none a list.
+/// Renders each top-level section as a collapsible block.
 fn sections(config: &Value) -> Markup {
     let sections: Vec<_> = config.as_object().into_iter().flatten().collect();
     html! {
@@ -58,17 +58,18 @@ pub(in crate::http) async fn runtime_config(call: Call) -> Result<Response, ApiE
     let view = call.node().runtime_config();
     let body = html! {
         @match view {
-            None => p { "No runtime file is configured: " code { "runtime_config.file" } " names them." },
+            None => p { "No runtime file is configured. Set " code { "runtime_config.file" } " to use one." },
             Some(view) => {
                 @if let Some(error) = &view.last_error {
-                    p { strong.bad { "▲ The file cannot be used, so what it asks for is not done: " } (visible(error)) }
+                    p { strong.bad { "▲ The file cannot be loaded, so its changes are not applied: " } (visible(error)) }
                 }
                 @if let Some(warning) = &view.warning { p { strong.bad { "▲ " } (visible(warning)) } }
-                @if view.hash.is_empty() { p { "Nothing was read yet." } }
+                @if view.hash.is_empty() { p { "No runtime file has been loaded yet." } }
                 @else {
                     p {
                         "Changed " (count(usize::try_from(view.reloads).unwrap_or(usize::MAX), "time"))
-                        " since the start; the same at every node with this fingerprint: " code { (view.hash) }
+                        " since startup. Nodes that loaded the same files have the same fingerprint: "
+                        code { (view.hash) }
                     }
                     pre tabindex="0" { (view.config.to_yaml()) }
                 }

@@ -1,4 +1,4 @@
-//! The store: which keys there are, what is under one, and a form to change it.
+//! The store pages: the key list, and a key's value with an edit form.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use crate::http::error::ApiError;
 use crate::http::kv;
 use crate::http::response::Response;
 
-/// Most keys on a page; the prefix leads to the others.
+/// Maximum keys on a page. A longer prefix reveals the others.
 const SHOWN: usize = 500;
 
-/// Most characters of a value on a page. All of it is in the download.
+/// Maximum characters of a value on a page. The download has the full value.
 const VALUE: usize = 100_000;
 
 pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
@@ -31,7 +31,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
         form method="get" {
-            label { "Keys that begin with " input type="search" name="prefix" value=(prefix); } " " button { "Show" }
+            label { "Key prefix " input type="search" name="prefix" value=(prefix); } " " button { "Show" }
         }
         p { (count(keys.len(), "key")) @if let Some(up) = up(prefix) { " · " a href={ "?prefix=" (encode(up)) } { "up" } } }
         ul.keys {
@@ -40,12 +40,14 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
             }
             @for key in here.iter().take(SHOWN) { li { a href={ (root) "store/" (encode_path(key)) } { (name(key)) } } }
         }
-        @if folders.len().max(here.len()) > SHOWN { p { "Only the first " (SHOWN) " are shown: say what they begin with." } }
+        @if folders.len().max(here.len()) > SHOWN {
+            p { "Only the first " (SHOWN) " are shown. Enter a longer prefix to see others." }
+        }
     };
     Ok(page(&call, "store", "Store", &body))
 }
 
-/// The folders right below a prefix, with how many keys each has, and the keys that are in none.
+/// Returns the folders directly under a prefix with their key counts, and the keys that are not in a folder.
 fn below<'a>(keys: &'a [String], prefix: &str) -> (BTreeMap<&'a str, usize>, Vec<&'a str>) {
     let (mut folders, mut here) = (BTreeMap::new(), Vec::new());
     for key in keys {
@@ -57,7 +59,7 @@ fn below<'a>(keys: &'a [String], prefix: &str) -> (BTreeMap<&'a str, usize>, Vec
     (folders, here)
 }
 
-/// The prefix one folder up.
+/// Returns the prefix of the parent folder.
 fn up(prefix: &str) -> Option<&str> {
     let inside = prefix.strip_suffix('/').unwrap_or(prefix);
     (!prefix.is_empty()).then(|| inside.rfind('/').map_or("", |slash| &inside[..=slash]))
@@ -75,14 +77,14 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let cut = text.char_indices().nth(VALUE).map(|(end, _)| end);
     let body = html! {
         @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
-        p { a href={ (root) "store?prefix=" (encode(up(key).unwrap_or_default())) } { "all keys beside it" } }
+        p { a href={ (root) "store?prefix=" (encode(up(key).unwrap_or_default())) } { "all keys in this folder" } }
         dl {
             dt { "Version" } dd { (entry.version) }
             dt { "Codec" } dd { (name(&entry.codec)) }
             dt { "Size" } dd {
                 (bytes(text.len())) " as JSON"
                 @if let Some(stored) = stored {
-                    "; stored it has " (bytes(stored.size)) " of at most " (bytes(stored.limit))
+                    "; " (bytes(stored.size)) " in the store, where the limit is " (bytes(stored.limit))
                 }
             }
             @if entry.codec == LWW_MAP_CODEC { dt { "Entries" } dd { (entries(&entry.value)) } }
@@ -96,17 +98,17 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     Ok(page(&call, "store", &visible(key), &body))
 }
 
-/// How many entries a map has. One that was removed stays for a while, so that no other node brings it back.
+/// Describes the number of entries in a map. Removed entries remain as tombstones, so that peers cannot restore them.
 fn entries(map: &serde_json::Value) -> String {
     let all = map.as_object().map_or(0, serde_json::Map::len);
     let removed = map.as_object().map_or(0, |map| map.values().filter(|slot| slot.get("value").is_none()).count());
     match removed {
         0 => all.to_string(),
-        _ => format!("{}, and {removed} that were removed and are kept for a while", all - removed),
+        _ => format!("{}, plus {removed} removed (kept temporarily as tombstones)", all - removed),
     }
 }
 
-/// As it is, line breaks included.
+/// Escapes hidden characters but keeps line breaks.
 fn visible_lines(text: &str) -> String {
     text.lines().map(|line| visible(line) + "\n").collect()
 }
@@ -122,16 +124,16 @@ fn edit(call: &Call, version: u64) -> Markup {
                 label { "JSON " input name="value" placeholder="null removes it" size="40"; } " "
                 button { "Write" }
             }
-            p.quiet { "It is written only if the key is still what this page shows." }
+            p.quiet { "The write succeeds only if the key has not changed since this page was loaded." }
         }
     }
 }
 
-/// One entry of a map, if the key still has the version that the page showed.
+/// Writes one map entry, if the key still has the version that the page showed.
 pub(in crate::http) async fn write(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let entry = form.field("entry").filter(|entry| !entry.is_empty());
-    let entry = entry.ok_or_else(|| ApiError::bad_request("the form names no entry"))?;
+    let entry = entry.ok_or_else(|| ApiError::bad_request("the form has no entry name"))?;
     let text = form.field("value").map(str::trim).filter(|text| !text.is_empty()).unwrap_or("null");
     let value: serde_json::Value =
         serde_json::from_str(text).map_err(|error| ApiError::bad_request(format!("the value is not JSON: {error}")))?;

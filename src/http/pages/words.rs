@@ -1,10 +1,10 @@
-//! Times, shares and names, as people read them.
+//! Formatting of times, percentages, sizes and names for display.
 
 use std::fmt::Write as _;
 
 use maud::{Markup, html};
 
-/// A duration with its two largest units.
+/// Formats a duration using its two largest units.
 pub(super) fn span(millis: u64) -> String {
     let (seconds, tenths) = (millis / 1000, millis % 1000 / 100);
     match seconds {
@@ -16,7 +16,7 @@ pub(super) fn span(millis: u64) -> String {
     }
 }
 
-/// How long ago a moment was, by its age in whole seconds.
+/// Formats an age in seconds. A negative age is in the future.
 pub(super) fn ago(seconds: i64) -> String {
     match u64::try_from(seconds) {
         Ok(seconds @ 0..10) => format!("{seconds} s ago"),
@@ -25,7 +25,7 @@ pub(super) fn ago(seconds: i64) -> String {
     }
 }
 
-/// A share of a whole, 0 to 1.
+/// Formats a fraction from 0 to 1 as a percentage.
 pub(super) fn percent(share: f64) -> String {
     match share * 100.0 {
         whole if whole >= 10.0 || whole == 0.0 => format!("{whole:.0} %"),
@@ -34,12 +34,12 @@ pub(super) fn percent(share: f64) -> String {
     }
 }
 
-/// "1 instance", "2 instances".
+/// Formats a count with its noun: "1 instance", "2 instances".
 pub(super) fn count(number: usize, of: &str) -> String {
     format!("{number} {of}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Bytes, in the unit that leaves a few digits.
+/// Formats a size in B, KiB or MiB.
 pub(super) fn bytes(size: usize) -> String {
     match size {
         0..1024 => format!("{size} B"),
@@ -48,12 +48,12 @@ pub(super) fn bytes(size: usize) -> String {
     }
 }
 
-/// A name that somebody chose: on its own as far as the direction of writing goes, with what is not seen made visible.
+/// Renders an untrusted name, isolating its text direction and escaping hidden characters.
 pub(super) fn name(text: &str) -> Markup {
     html! { bdi { (visible(text)) } }
 }
 
-/// Characters that are not seen, or change how their neighbours look, as their escapes.
+/// Escapes characters that are invisible or change how adjacent text is displayed.
 pub(super) fn visible(text: &str) -> String {
     text.chars().fold(String::with_capacity(text.len()), |mut shown, character| {
         if is_hidden(character) {
@@ -66,7 +66,7 @@ pub(super) fn visible(text: &str) -> String {
     })
 }
 
-/// Control characters, marks of direction, joiners and blanks of no width.
+/// Returns `true` for control characters, direction marks, joiners and zero-width spaces.
 fn is_hidden(character: char) -> bool {
     character.is_control()
         || matches!(

@@ -1,98 +1,99 @@
-//! What is stored, and what is gossiped about it.
+//! Response bodies for the store and the gossip message history.
 
 use annulus_core::kv::gossip::MessageWay;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// `GET /api/v1/kv`.
+/// The response to `GET /api/v1/kv`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreKeys {
-    /// The keys, in order.
+    /// The keys, sorted.
     pub keys: Vec<String>,
 }
 
-/// `GET /api/v1/kv/{key}`.
+/// The response to `GET /api/v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoreEntry {
     /// The key.
     pub key: String,
-    /// Its version, which belongs to the node (or the Consul) that gave it.
+    /// The key's version. It is only meaningful to the node or Consul cluster that assigned it.
     pub version: u64,
-    /// The codec of its value.
+    /// The ID of the value's codec.
     pub codec: String,
     /// The value.
     pub value: Value,
 }
 
-/// What a watch of a key sends: what is there, and then each change.
+/// An event of a key watch. A watch sends the current value first, then each change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoreChange {
     /// The key.
     pub key: String,
-    /// Its version; absent when the key does not exist.
+    /// The key's version, or `None` if the key does not exist.
     pub version: Option<u64>,
-    /// The value; null when the key does not exist, or its value has no JSON form.
+    /// The value. Null if the key does not exist or its value has no JSON form.
     pub value: Value,
 }
 
-/// `PUT /api/v1/kv/{key}`.
+/// The response to `PUT /api/v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// `false` when there was nothing to change.
+    /// Whether the write changed the value.
     pub written: bool,
-    /// The version that the key has now.
+    /// The key's current version.
     pub version: Option<u64>,
-    /// Other nodes that said that they have it, where that was asked for.
+    /// The other nodes that confirmed the write, if the request used `confirm`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confirmed_by: Vec<String>,
 }
 
-/// `DELETE /api/v1/kv/{key}`.
+/// The response to `DELETE /api/v1/kv/{key}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deleted {
     /// Always `true`, whether or not the key existed.
     pub deleted: bool,
 }
 
-/// `GET /api/v1/messages`: the latest gossiped messages about keys, these first; a thousand of each direction at most.
+/// The response to `GET /api/v1/messages`: recent gossip messages about keys, newest first, at most 1,000 per
+/// direction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Messages {
-    /// What this node sent.
+    /// Messages that this node sent.
     pub sent: Vec<GossipedMessage>,
-    /// What it received.
+    /// Messages that this node received.
     pub received: Vec<GossipedMessage>,
 }
 
-/// `GET /api/v1/messages/{id}`: one key of a message.
+/// The part of a gossip message that concerns one key. Also the response to `GET /api/v1/messages/{id}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GossipedMessage {
-    /// Its number; both directions count on together.
+    /// A sequence number, shared between sent and received messages.
     pub id: u64,
-    /// When, in milliseconds since the Unix epoch.
+    /// The time of sending or receipt, in milliseconds since the Unix epoch.
     pub unix_ms: i64,
-    /// On which way.
+    /// The mechanism that carried the message.
     pub way: MessageWay,
     /// The key.
     pub key: String,
-    /// The codec of its value.
+    /// The ID of the value's codec.
     pub codec: String,
-    /// Whether it says that the key was deleted.
+    /// Whether the message marks the key as deleted.
     pub deleted: bool,
-    /// Bytes of the value; 0 of heartbeats.
+    /// The size of the value in bytes, or 0 for heartbeats.
     pub bytes: usize,
-    /// The key's version on this node: when the message was sent, or after it was received. `None` of a received
-    /// message that changed nothing.
+    /// The key's local version when the message was sent, or after it was merged. `None` if a received message changed
+    /// nothing.
     pub version: Option<u64>,
-    /// How many entries are inside.
+    /// The number of entries in the value.
     pub entries: usize,
-    /// The names of some of them: 16 at most.
+    /// The names of up to 16 entries.
     pub names: Vec<String>,
-    /// What was inside, where one message is asked for, and its codec has a JSON form.
+    /// The value as JSON. Present only when a single message is requested and its codec has a JSON form.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Value>,
 }
 
-/// `DELETE /api/v1/messages`.
+/// The response to `DELETE /api/v1/messages`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagesForgotten {
     /// Always `true`.

@@ -1,4 +1,4 @@
-//! What the section of one file may say.
+//! Tests of parsing the `multi_kv_config` section of one file.
 
 use super::*;
 
@@ -116,7 +116,7 @@ fn what_other_programs_have_in_the_file_is_passed_over_whatever_it_is() {
         for text in [format!("{ours}{other}"), format!("{other}{ours}")] {
             assert_eq!(parse(&text), Ok(config(Some(true), Some("memberlist"))), "{text:.200}");
         }
-        // By itself it says nothing, and is not wrong.
+        // On its own, this is valid and sets nothing.
         assert_eq!(parse(other), Ok(RuntimeConfig::default()), "{other:.200}");
     }
     // A second document, on either side.
@@ -125,7 +125,7 @@ fn what_other_programs_have_in_the_file_is_passed_over_whatever_it_is() {
             assert_eq!(parse(&text), Ok(config(Some(true), Some("memberlist"))), "{text}");
         }
     }
-    // JSON, with what YAML would not read.
+    // JSON that is not valid YAML.
     let json = "{\n\t\"a\": 1e999, \"a\": [[[]]], \"multi_kv_config\": {\"primary\": \"consul\"}\n}";
     assert_eq!(parse(json), Ok(config(None, Some("consul"))));
     let deep =
@@ -166,7 +166,7 @@ fn our_section_may_refer_to_anchors_and_is_strict_about_the_rest() {
         assert!(matches!(parse(text), Err(RuntimeError::UnknownKey { key, .. }) if key == "<<"), "{text}");
     }
     let error = parse("multi_kv_config: {primary: '${PRIMARY}'}\n").unwrap_err().to_string();
-    assert!(error.contains("nothing is expanded"), "{error}");
+    assert!(error.contains("variables are not expanded"), "{error}");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn what_is_no_file_of_sections_is_refused() {
     ] {
         assert!(matches!(parse(text), Err(RuntimeError::Syntax { .. })), "{text:?}: {:?}", parse(text));
     }
-    // As deep as a file can be: an error or a success, and no stack that overflows.
+    // Maximum nesting may succeed or fail, but must not overflow the stack.
     for text in [
         "- ".repeat(500_000),
         "? ".repeat(500_000),
