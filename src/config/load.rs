@@ -94,7 +94,7 @@ impl Loader {
     }
 
     /// Expands `${NAME}` and `${NAME:-default}` in files from this process's environment, like `-config.expand-env` in
-    /// Mimir, Loki and Tempo. Without this, placeholders are rejected, except in secrets.
+    /// Mimir, Loki and Tempo. Without this, placeholders in names, addresses and paths are rejected.
     ///
     /// An unset variable without a default is an error. `HOSTNAME` is available even if the shell did not export it.
     pub fn expand_env(mut self) -> Self {

@@ -23,8 +23,8 @@ most 1 MiB. Environment variables override the file, and `--set section.key=valu
 - **Sizes** are written as `1400B`, `64KiB` or `20MiB`.
 - **Lists** can also be written as a comma-separated string. A list replaces the list from an earlier source.
 - **Variables in files:** `--expand-env` expands `${NAME}` and `${NAME:-default}` before the file is parsed. An unset
-  variable without a default is an error. Without the flag, placeholders such as `${NAME}` are rejected, except in
-  secrets. `ANNULUS__…` variables do not need the flag.
+  variable without a default is an error. Without the flag, placeholders such as `${NAME}` are rejected in names,
+  addresses and paths. `ANNULUS__…` variables do not need the flag.
 - **YAML merge keys** (`<<: *name`) are supported. Keys that begin with `x-` are ignored, so they can hold anchors.
 - **Validation** runs at startup. It rejects unknown keys, values of the wrong type, invalid combinations, addresses
   that cannot be dialled, and files, ports or ring keys that are used twice. Valid but suspicious settings cause a
