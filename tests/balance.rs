@@ -1,8 +1,8 @@
-//! How evenly tokens spread the keys: `docs/reference/balance.md` and its drawings are what comes out here.
+//! Generates and checks `docs/reference/balance.md` and its charts, which show how evenly tokens spread keys.
 //!
-//! Only the smaller rings are looked at each time: those of up to half a million tokens are a minute's work.
+//! A normal run checks only the smaller rings, because the largest take a minute.
 //!
-//! `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test library balance::` writes both anew.
+//! `ANNULUS_WRITE_DOCS=1 cargo test --test library balance::` regenerates the page and the charts.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -16,9 +16,9 @@ use rand::{RngExt, SeedableRng};
 const INSTANCES: [usize; 6] = [3, 10, 30, 100, 300, 1000];
 const TOKENS: [usize; 3] = [32, 128, 512];
 
-/// What the instance with the most keys has, 1 being an even share: the middle one of several draws.
+/// Returns the largest instance's share of keys, where 1 is an even share, as the median of several random rings.
 fn most(instances: usize, tokens: usize, replication_factor: usize) -> f64 {
-    // A large ring has many instances to be unlucky with, and varies less.
+    // The maximum varies less in a large ring, so fewer samples are enough.
     let draws = (600 / instances).clamp(3, 41) | 1;
     let mut found: Vec<f64> = (0..draws)
         .map(|draw| {
@@ -39,7 +39,7 @@ fn most(instances: usize, tokens: usize, replication_factor: usize) -> f64 {
     found[found.len() / 2]
 }
 
-/// How instances choose their tokens, and how many they have.
+/// Each strategy's name and token count, with its colour in the chart.
 const STRATEGIES: [(&str, &str); 5] = [
     ("random, 128", "#c0392b"),
     ("random, 512", "#e67e22"),
@@ -70,7 +70,7 @@ fn joined(strategy: usize, instances: usize) -> Vec<Vec<u32>> {
     rings
 }
 
-/// The standard deviation of what instances own, 1 being an even share.
+/// Returns the standard deviation of the instances' shares, where 1 is an even share.
 fn deviation(rings: &[Vec<u32>]) -> f64 {
     let one = |(number, tokens): (usize, &Vec<u32>)| {
         (format!("i{number}").into(), Instance { tokens: tokens.clone().into(), ..Instance::default() })
@@ -117,7 +117,7 @@ fn table(rows: &[[f64; 3]]) -> String {
     format!("| instances | 32 tokens | 128 tokens | 512 tokens |\n|---|---|---|---|\n{}", lines(rows))
 }
 
-/// The same as lines, with a name and a colour for each column, between these two percentages.
+/// Draws the rows as an SVG line chart with one line per column. The y axis spans the two percentages.
 fn drawing<const N: usize>(rows: &[[f64; N]], names: [(&str, &str); N], [least, most]: [i32; 2]) -> String {
     let x = |instances: usize| 60.0 + 480.0 * (instances as f64 / 3.0).ln() / (1000.0_f64 / 3.0).ln();
     let y = |value: f64| 270.0 - 240.0 * (value * 100.0 - f64::from(least)) / f64::from(most - least);
@@ -149,11 +149,11 @@ fn the_reference_shows_how_evenly_keys_are_spread() {
     let writing = std::env::var_os("ANNULUS_WRITE_DOCS").is_some();
     let instances = if writing { &INSTANCES[..] } else { &INSTANCES[..4] };
     let (one, three) = (measure(instances, 1), measure(instances, 3));
-    // What every reader may rely on: more tokens are more even, and so are more replicas.
+    // More tokens and more replicas both improve the balance.
     assert!(one.iter().chain(&three).all(|row| row.is_sorted_by(|fewer, more| fewer >= more)));
     assert!(one.iter().zip(&three).all(|(one, three)| three[1] <= one[1]));
     let strategies = by_strategy(instances);
-    // And by the ring as it is, or worked out beforehand, they are more even than by chance.
+    // Balanced and spread-minimizing tokens are both more even than random ones.
     assert!(strategies.iter().all(|[random, _, _, balanced, spread]| balanced < random && spread < random));
     let folder = annulus_testkit::root().join("docs/reference");
     if !writing {
@@ -167,19 +167,19 @@ fn the_reference_shows_how_evenly_keys_are_spread() {
     }
 
     let text = format!(
-        "<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test library balance:: -->\n\
+        "<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test --test library balance:: -->\n\
          # How evenly tokens spread the keys\n\n\
-         `annulus ring plan` shows it of a ring that there is, and after a change.\n\n\
+         `annulus ring plan` shows the balance of a running ring, before and after a planned change.\n\n\
          ## By `token_generation_strategy`\n\n\
-         The standard deviation of what instances own, of an even share, when they join one after the other and have one replica of each key. \
-         `spread-minimizing` is as even as this for instances whose numbers have no gap, and with 512 tokens; `balanced` also evens out what those \
-         leave behind who go.\n\n\
+         The table gives the standard deviation of the instances' shares of keys, relative to an even share.\n\
+         Instances join one at a time, and each key has one replica. `spread-minimizing` needs 512 tokens and\n\
+         consecutively numbered instances. `balanced` also evens out the gaps left by departed instances.\n\n\
          ![By strategy](balance-strategies.svg)\n\n{}\n\
          ## Random tokens: the instance with the most keys\n\n\
-         100 % is an even share. The middle one of several draws.\n\n\
+         100 % is an even share. Each figure is the median of several random rings.\n\n\
          ### One replica of each key\n\n\
-         It is the same for as many replicas as zones, counted by the instances of one zone.\n\n{}\n\
-         ### Three replicas, zones not looked at\n\n{}",
+         This also applies to one replica per zone. In that case, count the instances in one zone.\n\n{}\n\
+         ### Three replicas, without zone awareness\n\n{}",
         strategy_table(&strategies),
         table(&one),
         table(&three)

@@ -1,4 +1,4 @@
-//! `docs/interop.md` says what the interop tests do, no more and no less.
+//! Checks that `docs/interop.md` matches the interop tests.
 
 use annulus_testkit::interop::matrix::{self, Peer, Scenario};
 

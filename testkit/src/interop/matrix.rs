@@ -1,8 +1,8 @@
-//! The table of `docs/interop.md`: what was tried with whom, and how long it took.
+//! Generates the compatibility matrix in `docs/interop.md`.
 //!
-//! The plan is here: every scenario, and the peers that it is tried with. A test that measures what is not in the plan
-//! fails. `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test 'interop_*'` fills the table anew; without that,
-//! the results are only printed, and `tests/interop_matrix.rs` compares the page with the plan.
+//! This file lists every scenario and the peers that it is tested with. A test that records an unlisted combination
+//! fails. `ANNULUS_WRITE_DOCS=1 cargo test --test library interop_` regenerates the table. Otherwise the results are
+//! only printed, and `tests/interop_matrix.rs` compares the page with this list.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,18 +26,18 @@ pub enum Peer {
     Alertmanager028,
     /// The Alertmanager of Debian's development branch.
     AlertmanagerSid,
-    /// Grafana's dskit: the same fork over another transport, with the stores and rings of its databases.
+    /// Grafana's dskit: the same fork over another transport, with stores and rings.
     Dskit,
 }
 
 use Peer::{Alertmanager025, Alertmanager028, AlertmanagerSid, Dskit, Grafana, Hashicorp, Serf09, Serf010};
 
 impl Peer {
-    /// All, in the order of the columns.
+    /// All peers, in column order.
     pub const ALL: [Self; 8] =
         [Hashicorp, Grafana, Serf09, Serf010, Alertmanager025, Alertmanager028, AlertmanagerSid, Dskit];
 
-    /// The first words of its column's header; the version follows.
+    /// Returns the column header, without the version.
     pub fn title(self) -> &'static str {
         match self {
             Hashicorp => "hashicorp/memberlist",
@@ -51,12 +51,12 @@ impl Peer {
 
 const GO: &[Peer] = &[Hashicorp, Grafana];
 const GO_AND_SERF: &[Peer] = &[Hashicorp, Grafana, Serf09, Serf010];
-/// Those whose names can be chosen.
+/// Peers whose member name is configurable.
 const NAMED: &[Peer] = &[Hashicorp, Grafana, Serf09, Serf010, Dskit];
 const LABELLED: &[Peer] = &[Hashicorp, Grafana, Alertmanager028, AlertmanagerSid, Dskit];
-/// Over memberlist's own transport.
+/// Peers that use memberlist's own transport.
 const UDP: &[Peer] = &[Hashicorp, Grafana, Serf09, Serf010, Alertmanager025, Alertmanager028, AlertmanagerSid];
-/// Those that have rings.
+/// Peers that have rings.
 const RINGS: &[Peer] = &[Dskit];
 const ALL: &[Peer] = &Peer::ALL;
 
@@ -67,15 +67,15 @@ macro_rules! scenarios {
         pub enum Scenario { $($(#[doc = $doc])+ $name,)* }
 
         impl Scenario {
-            /// All, in the order of the rows.
+            /// All scenarios, in row order.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// The row's first cell.
+            /// Returns the row's title.
             pub fn title(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
 
-            /// Whom it is tried with.
+            /// Returns the peers that the scenario is tested with.
             pub fn peers(self) -> &'static [Peer] {
                 match self { $(Self::$name => $peers,)* }
             }
@@ -84,94 +84,94 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    /// The peer is told our address.
-    JoinsUs: "it joins us", ALL;
-    /// We are told the peer's address.
-    WeJoin: "we join it", ALL;
-    /// Meta of a member, at the join and changed later.
-    Metadata: "metadata both ways, and its changes", GO_AND_SERF;
+    /// The peer joins through an Annulus node.
+    JoinsUs: "The peer joins Annulus", ALL;
+    /// An Annulus node joins through the peer.
+    WeJoin: "Annulus joins the peer", ALL;
+    /// Member metadata, at the join and after a change.
+    Metadata: "Metadata and its updates, both ways", GO_AND_SERF;
     /// User messages in packets.
-    PacketMessages: "user messages both ways, UDP", UDP;
+    PacketMessages: "User messages over UDP, both ways", UDP;
     /// User messages over streams.
-    StreamMessages: "user messages both ways, TCP", UDP;
+    StreamMessages: "User messages over TCP, both ways", UDP;
     /// User state in push/pulls.
-    PushPull: "push/pull state both ways", ALL;
-    /// The peer says goodbye.
-    TheirLeave: "it leaves, and we see it as left", ALL;
-    /// We say goodbye.
-    OurLeave: "we leave, and it sees us as left", ALL;
-    /// The peer is killed, and only nodes of Annulus can notice.
-    TheirDeath: "it is killed, and we notice", ALL;
-    /// We are killed, and only peers can notice.
-    OurDeath: "we are killed, and it notices", ALL;
-    /// The same between peers alone, to compare with.
-    DeathAmongThem: "(to compare) one of them notices another's death", ALL;
-    /// The peer stands still until it is suspected, then goes on.
-    TheirRefutation: "it refutes our suspicion", UDP;
-    /// We are cut off until we are suspected.
-    OurRefutation: "we refute its suspicion", UDP;
-    /// The peer comes back with its name and another port.
-    TheirRestart: "it left, and returns with its name and another port", NAMED;
-    /// We come back with our name and another port.
-    OurRestart: "we left, and return with our name and another port", NAMED;
-    /// The peer was killed and comes back with its name and another port.
-    TheirReturn: "it was killed, and returns with its name and another port", GO;
-    /// The same of us.
-    OurReturn: "we were killed, and return with our name and another port", GO;
-    /// Labels.
-    Label: "same label: joined; another or none: refused, both ways", LABELLED;
-    /// Keys.
-    Keys: "keys of 16, 24 and 32 bytes; another or none: refused, both ways", GO_AND_SERF;
-    /// Installing, using, removing.
-    KeyRotation: "rotation of keys in a running cluster", GO_AND_SERF;
+    PushPull: "Push/pull state, both ways", ALL;
+    /// The peer leaves gracefully.
+    TheirLeave: "The peer leaves; Annulus sees it as left", ALL;
+    /// An Annulus node leaves gracefully.
+    OurLeave: "Annulus leaves; the peer sees it as left", ALL;
+    /// The peer is killed, with only Annulus nodes to detect it.
+    TheirDeath: "The peer is killed; Annulus detects it", ALL;
+    /// An Annulus node is killed, with only peers to detect it.
+    OurDeath: "Annulus is killed; the peer detects it", ALL;
+    /// Failure detection among peers alone, for comparison.
+    DeathAmongThem: "For comparison: one peer detects another's death", ALL;
+    /// The peer is paused until it is suspected, then resumes.
+    TheirRefutation: "The peer refutes a suspicion", UDP;
+    /// An Annulus node is cut off until it is suspected.
+    OurRefutation: "Annulus refutes a suspicion", UDP;
+    /// The peer leaves and returns with the same name.
+    TheirRestart: "The peer leaves and returns on another port", NAMED;
+    /// An Annulus node leaves and returns with the same name.
+    OurRestart: "Annulus leaves and returns on another port", NAMED;
+    /// The peer is killed and returns with the same name.
+    TheirReturn: "The peer is killed and returns on another port", GO;
+    /// An Annulus node is killed and returns with the same name.
+    OurReturn: "Annulus is killed and returns on another port", GO;
+    /// Cluster labels.
+    Label: "Only the same label is accepted, both ways", LABELLED;
+    /// Encryption keys.
+    Keys: "Only the same key (16, 24 or 32 bytes) is accepted, both ways", GO_AND_SERF;
+    /// Installing, using and removing a key.
+    KeyRotation: "Key rotation in a running cluster", GO_AND_SERF;
     /// Compression on either side.
-    Compression: "compression on and off on both sides", NAMED;
-    /// Whole nodes, through the library's public API.
-    WholeNode: "`annulus::Node` in its cluster: join, leave, death", &[
+    Compression: "Compression on and off on both sides", NAMED;
+    /// Complete nodes, through the library's public API.
+    WholeNode: "`annulus::Node` joins, leaves and is killed", &[
         Hashicorp, Grafana, Alertmanager025, Alertmanager028, AlertmanagerSid
     ];
-    /// The same nodes get other keys, through the same API.
-    NodeKeyRotation: "`annulus::Node` changes its keys with the cluster", GO;
+    /// Key rotation through the public API.
+    NodeKeyRotation: "`annulus::Node` rotates keys with the cluster", GO;
     /// Several versions at once.
-    MixedVersions: "all versions of it and us in one cluster", UDP;
-    /// A minute of coming and going.
-    Churn: "a minute of churn among up to 10, then all views agree", UDP;
-    /// Instances of both in one ring.
-    Ring: "one ring: all instances on both sides, and the same owners", RINGS;
-    /// A value far above what a packet or a frame holds, which only a push/pull brings.
-    LargeState: "a ring of 2 MB by push/pull, both ways", RINGS;
+    MixedVersions: "All versions of the peer in one cluster with Annulus", UDP;
+    /// A minute of joins, leaves and kills.
+    Churn: "Views agree after a minute of churn among up to 10 members", UDP;
+    /// Instances of both implementations in one ring.
+    Ring: "One ring, with the same instances and owners", RINGS;
+    /// A value too large for a packet or frame.
+    LargeState: "A 2 MB ring by push/pull, both ways", RINGS;
     /// Tombstones of instances.
-    Removal: "an instance removed by either stays removed", RINGS;
+    Removal: "An instance removed by either side stays removed", RINGS;
     /// Tombstones of keys.
-    KeyDeletion: "a key deleted by either stays deleted", RINGS;
-    /// Members with certificates of one authority.
-    Tls: "TLS: one ring, and sessions are resumed", RINGS;
-    /// Certificates that the other side's authorities have not signed.
-    TlsAuthority: "TLS: a certificate of another authority is refused, both ways", RINGS;
-    /// Certificates for other names than the other side expects.
-    TlsName: "TLS: a certificate for another name is refused, both ways", RINGS;
-    /// Certificates that have ended.
-    TlsExpired: "TLS: a certificate that has ended is refused, both ways", RINGS;
-    /// TLS on one side and none on the other.
-    TlsMissing: "TLS on one side only is refused, both ways", RINGS;
-    /// A file that is being written.
-    TlsHalfFile: "TLS: of half a certificate file the last good one stays, and it joins us", RINGS;
-    /// Killed, and started with the same id.
-    TheirInstance: "it is killed, and its instance returns with its tokens", RINGS;
-    /// The same of us.
-    OurInstance: "we are killed, and our instance returns with its tokens", RINGS;
-    /// Three zones, with a bridge of ours and bridges of theirs.
-    Zones: "zone-aware routing, 3 zones: each reads the other's zone and role, and news get everywhere", RINGS;
-    /// A zone that nobody reaches for a while.
-    ZoneCutOff: "a zone is cut off until it is missed, and back: both sides have what the other wrote", RINGS;
-    /// The only bridge of a zone, ours and then theirs.
-    BridgeKilled: "the only bridge of a zone is killed, ours or theirs: news get in and out", RINGS;
+    KeyDeletion: "A key deleted by either side stays deleted", RINGS;
+    /// Members with certificates from the same CA.
+    Tls: "TLS: one ring, with session resumption", RINGS;
+    /// Certificates from an untrusted CA.
+    TlsAuthority: "TLS: an untrusted CA is rejected, both ways", RINGS;
+    /// Certificates for an unexpected name.
+    TlsName: "TLS: a wrong name is rejected, both ways", RINGS;
+    /// Expired certificates.
+    TlsExpired: "TLS: an expired certificate is rejected, both ways", RINGS;
+    /// TLS on one side only.
+    TlsMissing: "TLS on one side only is rejected, both ways", RINGS;
+    /// A certificate file that is still being written.
+    TlsHalfFile: "TLS: a truncated file leaves the last valid certificate in use", RINGS;
+    /// The peer is killed and restarted with the same id.
+    TheirInstance: "The peer is killed and restarts with its tokens", RINGS;
+    /// An Annulus node is killed and restarted with the same id.
+    OurInstance: "Annulus is killed and restarts with its tokens", RINGS;
+    /// Three zones, with bridges of both implementations.
+    Zones: "Zone-aware routing: updates reach all three zones", RINGS;
+    /// A zone that is unreachable for a while.
+    ZoneCutOff: "A zone is cut off and returns; no write is lost", RINGS;
+    /// A zone's only bridge is killed, once for each implementation.
+    BridgeKilled: "A zone's only bridge is killed; updates still cross zones", RINGS;
 }
 
-/// Notes that a scenario was gone through with a peer, and how long what it waits for took.
+/// Records that a scenario passed with a peer, and how long it took.
 ///
 /// # Panics
-/// When that is not in the plan.
+/// If the scenario does not list this peer.
 pub fn passed(peer: Peer, version: &str, scenario: Scenario, took: Duration) {
     assert!(scenario.peers().contains(&peer), "{scenario:?} with {peer:?} is not in the plan");
     println!("INTEROP {} {version}: {}: {:.2} s", peer.title(), scenario.title(), took.as_secs_f64());
@@ -182,7 +182,7 @@ pub fn passed(peer: Peer, version: &str, scenario: Scenario, took: Duration) {
     }
 }
 
-/// The page of which the table is a part.
+/// Returns the path of the page that contains the table.
 pub fn page() -> PathBuf {
     crate::root().join("docs/interop.md")
 }
@@ -195,16 +195,15 @@ fn result(peer: Peer, scenario: Scenario) -> PathBuf {
     results().join(format!("{peer:?}-{scenario:?}"))
 }
 
-/// Version and seconds, if the scenario was gone through.
+/// Returns the peer's version and the duration in seconds, if the scenario has a result.
 fn read(peer: Peer, scenario: Scenario) -> Option<(String, String)> {
     let text = std::fs::read_to_string(result(peer, scenario)).ok()?;
     text.split_once(' ').map(|(version, seconds)| (version.to_owned(), seconds.to_owned()))
 }
 
-/// What stands before the table and after it.
-pub const BEGIN: &str =
-    "<!-- The table is generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-testkit --test 'interop_*' -->\n";
-/// See [`BEGIN`].
+/// The marker before the table.
+pub const BEGIN: &str = "<!-- The table is generated: ANNULUS_WRITE_DOCS=1 cargo test --test library interop_ -->\n";
+/// The marker after the table.
 pub const END: &str = "<!-- End of the table. -->\n";
 
 fn write_page() {
