@@ -1,50 +1,49 @@
-# Alerts for fleets of Annulus nodes. Each has a runbook of the same name: `runbook_url`, or docs/runbooks.md.
+# Alerts for Annulus nodes. Each alert has a runbook: see its `runbook_url`, or docs/runbooks.md.
 #
-# deploy/prometheus has them for nodes that are scraped as job `annulus`. `annulus deploy rules` prints them, together
-# with recording.yaml, for other jobs (`--job`), metrics with a prefix (`--metrics-prefix`) and fleets that other labels
-# tell apart (`--by`).
+# The file in deploy/prometheus selects the scrape job `annulus`. `annulus deploy rules` prints these alerts and the
+# recording rules for another job (`--job`), a metric prefix (`--metrics-prefix`) or other grouping labels (`--by`).
 #
-# What holds for all of them:
-# - A fleet is what has the same cluster, namespace and job. Where members of several jobs gossip with each other, leave
-#   `job` out of `--by`, or every job looks as if it lacked the others' members.
-# - They read what nodes say and nothing that is recorded: a second file that was forgotten must not silence them.
-# - `for` is longer than a node takes to leave, start and become ready: a rollout is silent, one that hangs is not.
-# - critical: users notice, or will when the next node fails. Wake somebody. warning: look at it by day.
+# - Nodes with the same cluster, namespace and job labels count as one fleet. If several jobs share a gossip cluster,
+#   leave `job` out of `--by`. Otherwise each job appears to have too many members.
+# - Alerts use no recording rules, so they work even if recording.yaml is not loaded.
+# - The `for` durations exceed a normal restart, so only a stuck rollout raises alerts.
+# - critical: users are affected, or will be after one more failure. Page the on-call engineer.
+# - warning: investigate during working hours.
 groups:
   - name: annulus-nodes
     rules:
-      # Without a single node to read from, every other alert here is silent.
+      # Without targets, none of the other alerts can fire.
       - alert: AnnulusNotScraped
         expr: absent(up{job=~"annulus"})
         for: 10m
         labels: { severity: critical }
         annotations:
-          summary: Prometheus scrapes no Annulus node.
-          description: There is no target of this job, so no other alert about Annulus can fire.
+          summary: Prometheus is not scraping any Annulus node.
+          description: The job has no targets, so no other Annulus alert can fire.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusnotscraped
 
-      # The average also finds a node that starts again and again. `and up`: not for a target that is gone, as after a
+      # The average also catches a node that keeps restarting. `and up` excludes targets that were removed, as in a
       # scale-down.
       - alert: AnnulusNodeDown
         expr: avg_over_time(up{job=~"annulus"}[10m]) < 0.7 and up{job=~"annulus"}
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.instance }} does not answer.'
-          description: '{{ $labels.instance }} answered {{ $value | humanizePercentage }} of the scrapes of the last ten minutes.'
+          summary: '{{ $labels.instance }} is down or unreachable.'
+          description: 'Only {{ $value | humanizePercentage }} of the scrapes of {{ $labels.instance }} succeeded in the last ten minutes.'
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusnodedown
 
-      # Whoever replaces nodes one by one waits for each to be ready, so this is where a rollout stands still.
+      # A rolling update waits for each node to become ready, so this node blocks it.
       - alert: AnnulusRolloutStuck
         expr: annulus_ready{job=~"annulus"} == 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.instance }} runs and does not become ready.'
-          description: '{{ $labels.instance }} has answered 503 at /ready for 15 minutes. A rollout waits for it.'
+          summary: '{{ $labels.instance }} is running but not ready.'
+          description: '/ready on {{ $labels.instance }} has returned 503 for 15 minutes, which blocks a rolling update.'
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusrolloutstuck
 
-      # A death that was survived. Every actor has a counter from the start, so that the first one counts.
+      # Every actor's counter is exported from startup, so the first restart is detected too.
       - alert: AnnulusActorRestarts
         expr: >-
           sum by (cluster, namespace, job, instance, actor) (
@@ -52,8 +51,8 @@ groups:
           ) > 0
         labels: { severity: warning }
         annotations:
-          summary: 'Actor {{ $labels.actor }} of {{ $labels.instance }} died and was started again.'
-          description: Nothing that was acknowledged is lost. More than ten deaths a minute restart others, and in the end the node.
+          summary: 'Actor {{ $labels.actor }} on {{ $labels.instance }} crashed and was restarted.'
+          description: No acknowledged write was lost. More than ten crashes a minute restart dependent actors and eventually stop the node.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusactorrestarts
 
       - alert: AnnulusClockSkew
@@ -61,12 +60,12 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'Clocks differ, as {{ $labels.instance }} sees it ({{ $labels.code }}).'
-          description: Heartbeats are judged by their dates. An instance whose clock is off looks dead, or lives on when it is.
+          summary: '{{ $labels.instance }} reports clock skew ({{ $labels.code }}).'
+          description: A wrong clock makes a live instance look dead, or a dead instance look alive.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusclockskew
 
-      # What has an alert of its own is left out by its code. A test compares that list with the other rules. In the first
-      # rollout of a move, which may take hours, the nodes that gossip already miss those that do not: that is no news.
+      # Excludes the codes that have their own alert; a test checks this list. During the first rollout of a migration,
+      # which can take hours, seeds that do not gossip yet are expected to be unreachable.
       - alert: AnnulusProblem
         expr: >-
           annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|owns_nothing|primary_refuses_writes|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|too_few_instances|udp_blocked"} > 0
@@ -79,25 +78,25 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.instance }} has the problem {{ $labels.code }}.'
-          description: 'What it is about, and what to do: `annulus problems`, asked of {{ $labels.instance }}.'
+          summary: '{{ $labels.instance }} reports the problem {{ $labels.code }}.'
+          description: 'Run `annulus problems` against {{ $labels.instance }} for details and a remedy.'
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusproblem
 
   - name: annulus-ring
     rules:
-      # A dead instance keeps its place among the owners until it is forgotten: its keys have a replica fewer. The most
-      # that any node sees: one that sees none, as it is in a ring of its own, must not speak for the others.
+      # A dead instance remains an owner until it is forgotten. `max` prevents a node that is alone in its own ring from
+      # hiding the problem.
       - alert: AnnulusInstanceUnhealthy
         expr: max by (cluster, namespace, job, name) (ring_members{job=~"annulus", state="Unhealthy"}) > 0
         for: 10m
         labels: { severity: critical }
         annotations:
-          summary: 'Ring {{ $labels.name }} has instances without a fresh heartbeat, {{ $value }} as the gloomiest node sees it.'
-          description: Their keys have one replica fewer. A second dead owner makes look-ups of its keys fail.
+          summary: 'Ring {{ $labels.name }} has up to {{ $value }} unhealthy instances.'
+          description: Their keys have one replica fewer. Lookups of those keys fail if a second owner dies.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusinstanceunhealthy
 
-      # Each node's view, so that one is found that is alone in a ring, for a mistyped key. Who is not in the ring yet
-      # neither counts nor judges.
+      # Checks each node's view, to find a node that is alone in a ring because of a mistyped key. Ignores nodes that
+      # have not joined the ring yet.
       - alert: AnnulusRingMembersMismatch
         expr: >-
           count by (cluster, namespace, job, name) (
@@ -109,11 +108,11 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value }} nodes see another ring {{ $labels.name }} than the one that its instances are in.'
-          description: The living instances in their ring are not as many as the nodes that send heartbeats into it.
+          summary: '{{ $value }} nodes see the wrong number of instances in ring {{ $labels.name }}.'
+          description: The number of live instances that they see differs from the number of nodes that send heartbeats to the ring.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusringmembersmismatch
 
-      # A node that is not ready is asked nothing.
+      # Ignores nodes that are not ready, because they receive no requests.
       - alert: AnnulusLookupsFail
         expr: >-
           annulus_problems{job=~"annulus", code="too_few_instances"} > 0
@@ -121,12 +120,12 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: 'Look-ups fail on {{ $labels.instance }}: too few healthy instances for a quorum.'
-          description: 'Which ring, and how many it takes: `annulus problems`, asked of {{ $labels.instance }}.'
+          summary: 'Lookups fail on {{ $labels.instance }}: too few healthy instances for a quorum.'
+          description: 'Run `annulus problems` against {{ $labels.instance }} to see the ring and the number of instances that it needs.'
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annuluslookupsfail
 
-      # The second half finds what nobody has given a name yet: heartbeats that do not get through. Not of a node that waits
-      # for its runtime file, and so has asked no store: AnnulusBadRuntimeConfig tells of that.
+      # The second clause catches heartbeats that fail without a reported problem. It ignores nodes that are waiting for
+      # their runtime file, which AnnulusBadRuntimeConfig covers.
       - alert: AnnulusStoreFailure
         expr: >-
           max by (cluster, namespace, job, instance) (
@@ -141,18 +140,18 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.instance }} cannot use the store of its ring.'
-          description: Look-ups go on from the last ring. Who joins, leaves or dies meanwhile is not noticed.
+          summary: '{{ $labels.instance }} cannot use the store that holds its ring.'
+          description: Lookups use the last known ring. The node does not notice instances that join, leave or fail.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusstorefailure
 
-      # Consul and etcd answer a watch every ten seconds at the latest, with news or without.
+      # Consul and etcd respond to a watch at least every ten seconds, even without changes.
       - alert: AnnulusWatchStale
         expr: annulus_watch_age_seconds{job=~"annulus"} > 30
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.store }} has not answered a watch of {{ $labels.instance }} for {{ $value | humanizeDuration }}.'
-          description: The ring that this node reads may be old.
+          summary: '{{ $labels.store }} has not responded to a watch from {{ $labels.instance }} for {{ $value | humanizeDuration }}.'
+          description: The ring on this node may be out of date.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annuluswatchstale
 
       - alert: AnnulusInstanceOwnsNothing
@@ -160,8 +159,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'A living instance owns no key, as {{ $labels.instance }} sees it.'
-          description: Others have all of its tokens. It takes no share of the load.
+          summary: '{{ $labels.instance }} reports a live instance that owns no keys.'
+          description: All its tokens belong to other instances, so it takes no load.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusinstanceownsnothing
 
       - alert: AnnulusDuplicateId
@@ -169,14 +168,13 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.instance }} shares its id with another node ({{ $labels.code }}).'
-          description: Both write one entry of the ring, so look-ups lead now to the one and now to the other.
+          summary: '{{ $labels.instance }} has the same id as another node ({{ $labels.code }}).'
+          description: Both nodes write the same ring entry, so lookups alternate between them.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusduplicateid
 
   - name: annulus-gossip
     rules:
-      # Compared with targets that are there, not with those that answer: who is alive and cannot be scraped is no
-      # stranger.
+      # Counts all targets, including those that are down, so that a failed scrape does not look like a foreign member.
       - alert: AnnulusGossipMembersTooHigh
         expr: >-
           max by (cluster, namespace, job) (memberlist_client_cluster_members_count{job=~"annulus"})
@@ -184,12 +182,12 @@ groups:
         for: 20m
         labels: { severity: warning }
         annotations:
-          summary: 'The gossip cluster has {{ $value }} members, more than there are nodes.'
-          description: Another cluster has joined this one, or nodes are missing among the targets of Prometheus.
+          summary: 'The gossip cluster has {{ $value }} members, more than Prometheus has targets.'
+          description: Another cluster has merged with this one, or some nodes are not scraped.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusgossipmemberstoohigh
 
-      # Even the node that sees most does not see all: the cluster is split, or somebody never joined it. Only who gossips
-      # has this metric: in the first rollout of a move nodes on Consul or etcd alone are missed by nobody.
+      # Fires if even the best-connected node misses members. Only nodes that gossip export this metric, so nodes that
+      # still use only Consul or etcd do not count as missing.
       - alert: AnnulusGossipMembersTooLow
         expr: >-
           max by (cluster, namespace, job) (memberlist_client_cluster_members_count{job=~"annulus"})
@@ -197,8 +195,8 @@ groups:
         for: 15m
         labels: { severity: critical }
         annotations:
-          summary: 'The largest gossip cluster has {{ $value }} members, fewer than nodes that gossip.'
-          description: The cluster is split, or nodes never joined. With the ring in gossip each part has a ring of its own.
+          summary: 'No node sees more than {{ $value }} members, although more nodes are gossiping.'
+          description: The cluster is split, or some nodes never joined. If the ring is stored in gossip, each part has its own ring.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusgossipmemberstoolow
 
       - alert: AnnulusGossipMembersOutOfSync
@@ -209,18 +207,18 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: Nodes do not see the same members.
-          description: 'One of them sees {{ $value }} members fewer than another one.'
+          summary: Nodes see different numbers of gossip members.
+          description: 'One node sees {{ $value }} fewer members than another.'
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusgossipmembersoutofsync
 
-      # Told by the problem and not by the counter of refused packets: that has no line before the first one.
+      # Uses the problem, because the counter of rejected packets has no series until the first rejection.
       - alert: AnnulusForeignLabel
         expr: annulus_problems{job=~"annulus", code=~"foreign_label|foreign_keys"} > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'Another gossip cluster talks to {{ $labels.instance }} ({{ $labels.code }}).'
-          description: It is refused. Either it has our addresses among its seeds, or it is a node of ours with a wrong label or key.
+          summary: '{{ $labels.instance }} is rejecting gossip with a different label or key ({{ $labels.code }}).'
+          description: Either one of your nodes has the wrong label or key, or another cluster uses your addresses as seeds.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusforeignlabel
 
       - alert: AnnulusUdpBlocked
@@ -228,31 +226,31 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'Packets of the gossip are lost between {{ $labels.instance }} and others ({{ $labels.code }}).'
-          description: Changes arrive by push/pull alone, so this part of the ring is late and heartbeats look old.
+          summary: 'Gossip packets between {{ $labels.instance }} and its peers are being lost ({{ $labels.code }}).'
+          description: Ring changes arrive late and heartbeats look old, so healthy instances may appear dead.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusudpblocked
 
       - alert: AnnulusIncarnationJumps
         expr: increase(annulus_incarnation_jumps_total{job=~"annulus"}[15m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.instance }} was told incarnations that no member counts up to.'
-          description: Somebody may be forging announcements of members.
+          summary: '{{ $labels.instance }} received implausibly high incarnation numbers.'
+          description: A peer may be forging member announcements.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusincarnationjumps
 
   - name: annulus-runtime-config
     rules:
-      # The last good file stays in force, so nothing breaks now. The next change that is meant to help will not arrive.
+      # The last good file stays in effect, so nothing breaks yet, but later changes will not apply.
       - alert: AnnulusBadRuntimeConfig
         expr: runtime_config_last_reload_successful{job=~"annulus"} == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.instance }} cannot use its runtime file.'
-          description: The last good one stays in force, and no change reaches this node. One that just started waits for it, and writes nothing.
+          summary: '{{ $labels.instance }} cannot load its runtime file.'
+          description: The last good file stays in effect, and changes do not apply. A new node without a saved copy writes nothing until the file is fixed.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusbadruntimeconfig
 
-      # Kubernetes takes up to two minutes to bring a changed ConfigMap to all pods.
+      # Kubernetes can take two minutes to deliver a changed ConfigMap to all pods.
       - alert: AnnulusInconsistentRuntimeConfig
         expr: >-
           count by (cluster, namespace, job) (
@@ -261,13 +259,13 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'Nodes go by {{ $value }} different runtime files.'
-          description: In a move between stores, some read and write another store than the rest.
+          summary: 'Nodes are using {{ $value }} different runtime files.'
+          description: During a migration, they may be reading and writing different stores.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusinconsistentruntimeconfig
 
   - name: annulus-migration
     rules:
-      # While the mirror is off, gates are closed by plan. What has an alert of its own is left out: below, and
+      # Closed gates are normal while the mirror is off. The excluded gates have their own alerts: those below, and
       # AnnulusStoreFailure.
       - alert: AnnulusGateClosed
         expr: >-
@@ -278,11 +276,11 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'Gate {{ $labels.gate }} is closed on {{ $value }} nodes.'
-          description: The stores are mirrored, and a flip to the other one would not be safe.
+          summary: 'Migration gate {{ $labels.gate }} is closed on {{ $value }} nodes.'
+          description: The mirror is on, but a flip would not be safe.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusgateclosed
 
-      # The gate knows the limit, a quarter of the ring's heartbeat timeout. The value says how far behind it is.
+      # The `lag` gate applies the threshold, a quarter of the heartbeat timeout. The value is the lag itself.
       - alert: AnnulusMirrorLag
         expr: >-
           max by (cluster, namespace, job) (
@@ -293,12 +291,12 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'The other store is {{ $value | humanizeDuration }} behind.'
-          description: What is written waits in the nodes that wrote it. A flip now would show an old ring.
+          summary: 'The secondary store is {{ $value | humanizeDuration }} behind the primary.'
+          description: Writes are queued in memory on the nodes. After a flip, nodes would read an outdated ring.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusmirrorlag
 
-      # One entry a key, however often it is written: a store that takes nothing fills it up to the number of keys and
-      # no further. So it is growth that says that more is written than gets through.
+      # The outbox holds one entry per key, so an outage fills it only up to the number of keys. Continued growth means
+      # that new keys arrive faster than the store accepts them.
       - alert: AnnulusOutboxGrowing
         expr: >-
           max by (cluster, namespace, job) (
@@ -308,11 +306,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Ever more keys wait for the other store.
-          description: 'On one node {{ $value | humanize }} more than ten minutes ago. They live in its memory alone: do not kill it.'
+          summary: The queue of writes for the secondary store keeps growing.
+          description: 'On one node it grew by {{ $value | humanize }} keys in ten minutes. The queue exists only in memory, so do not kill the node.'
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusoutboxgrowing
 
-      # The gate dates differences and leaves out what may still be on its way; annulus_parity_equal does not.
+      # Uses the gate, which ignores writes that may still be in transit. annulus_parity_equal does not.
       - alert: AnnulusParityLost
         expr: >-
           count by (cluster, namespace, job) (
@@ -322,12 +320,13 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The two stores do not hold the same.
-          description: '{{ $value }} nodes see a difference that stays. A flip would lose something or change owners.'
+          summary: The primary and secondary stores differ.
+          description: '{{ $value }} nodes report a lasting difference. A flip would lose data or change the owners of keys.'
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusparitylost
 
-      # `solo` beside `wired` is the rollout before a move, and beside `flipped` the one after it: those may take hours.
-      # Beside `dual` it is a node that was forgotten, and will be on the old store alone after the flip.
+      # `solo` is normal beside `wired` (the first rollout) and beside `flipped` (the last one), and those can take
+      # hours. Beside `dual`, it marks a node that the rollout missed and that a flip would leave alone on the old
+      # store.
       - alert: AnnulusPhasesDisagree
         expr: >-
           count by (cluster, namespace, job) (
@@ -342,8 +341,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Nodes are at different stages of the move.
-          description: Some read or write another store than the rest. Both hold together only while everything is mirrored.
+          summary: Nodes are at different stages of the migration.
+          description: They do not all read or write the same stores. That is safe only while all nodes mirror their writes.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusphasesdisagree
 
       - alert: AnnulusFlipStuck
@@ -351,8 +350,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value }} nodes were told to flip and have not.'
-          description: They go on reading the old store, and go over by themselves when what they wait for is there.
+          summary: 'A flip is blocked on {{ $value }} nodes.'
+          description: They keep reading the current primary, and switch automatically when the blocker clears.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusflipstuck
 
       - alert: AnnulusRollbackUnsafe
@@ -360,21 +359,21 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value }} nodes have no safe way back.'
-          description: The store that was primary before lacks what was written since. Going back would lose it.
+          summary: 'A rollback would be unsafe on {{ $value }} nodes.'
+          description: The previous primary lacks recent writes, which a rollback would lose.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusrollbackunsafe
 
-      # From 80 % on: a ring grows with every instance, and above the limit its key is not mirrored at all.
+      # Warns at 80 %, because a ring grows with each instance and cannot be mirrored once it exceeds the limit.
       - alert: AnnulusValueTooLarge
         expr: max by (cluster, namespace, job) (annulus_mirror_value_size_ratio{job=~"annulus"}) > 0.8
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'A value is {{ $value | humanizePercentage }} of what the other store takes.'
-          description: Above 100 % it cannot be mirrored, and the move waits for it.
+          summary: 'A value has reached {{ $value | humanizePercentage }} of the size limit of the secondary store.'
+          description: Above 100 %, it cannot be mirrored and blocks the migration.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusvaluetoolarge
 
-      # Not while the ring itself changes: for a moment the stores then differ by right. Nor before the mirror is on.
+      # Ignores mismatches while the ring is changing or the mirror is off, when the stores are expected to differ.
       - alert: AnnulusShadowMismatches
         expr: >-
           sum by (cluster, namespace, job, name) (
@@ -385,6 +384,6 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'The other store answers look-ups in ring {{ $labels.name }} with other owners.'
-          description: '{{ $value | humanize }} of the compared ones in ten minutes. After a flip these keys would move.'
+          summary: 'The two stores return different owners for keys in ring {{ $labels.name }}.'
+          description: '{{ $value | humanize }} shadow lookups differed in the last ten minutes. A flip would move those keys.'
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusshadowmismatches

@@ -1,7 +1,7 @@
-# What a fleet looks like as a whole, once a minute: for what the dashboards show over days and weeks, where summing up
-# a thousand nodes each time would take long, and for longer storage than single nodes deserve. Alerts do not need them.
+# Fleet-wide aggregates, recorded once a minute. The dashboards use them for ranges of days or weeks, where aggregating
+# every node would be slow. They are also cheaper to retain than per-node series. The alerts do not need them.
 #
-# `job` is always among their labels, whatever `--by` says: the dashboards choose by it.
+# The `job` label is always kept, regardless of `--by`, because the dashboards filter on it.
 groups:
   - name: annulus-fleet
     interval: 1m
@@ -9,11 +9,11 @@ groups:
       - record: fleet:up:sum
         expr: sum by (cluster, namespace, job) (up{job=~"annulus"})
 
-      # The median: a node that is cut off or has just started does not speak for the fleet.
+      # Uses the median, so that an isolated or newly started node does not skew the result.
       - record: fleet:ring_members:median
         expr: quantile by (cluster, namespace, job, name, state) (0.5, ring_members{job=~"annulus"})
 
-      # How old the oldest heartbeat of a living instance is. It stays below the heartbeat period and a few seconds of
+      # Age of the oldest heartbeat of a live instance. Normally below the heartbeat period plus a few seconds for
       # gossip.
       - record: fleet:ring_heartbeat_age_seconds:max
         expr: >-
@@ -27,7 +27,7 @@ groups:
       - record: fleet:memberlist_members:max
         expr: max by (cluster, namespace, job) (memberlist_client_cluster_members_count{job=~"annulus"})
 
-      # What gossip costs. One of the two transports has a value.
+      # Gossip traffic. Each node exports only the metric of the transport that it uses.
       - record: fleet:memberlist_sent_bytes:rate5m
         expr: >-
           sum by (cluster, namespace, job) (

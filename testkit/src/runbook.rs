@@ -1,20 +1,20 @@
-//! The runbooks as somebody reads them who was woken by an alert: what to type, and what to see then.
+//! Parses `docs/runbooks.md` into commands and their expected output.
 
 use std::collections::BTreeMap;
 
-/// What a runbook says.
+/// The commands of one runbook.
 #[derive(Clone, Debug, Default)]
 pub struct Runbook {
-    /// Commands to look with, each with what the runbook shows of its output.
+    /// Diagnostic commands, each with its example output.
     pub shown: Vec<(String, String)>,
-    /// What to type so that it is over.
+    /// The shell commands that resolve the alert.
     pub cure: String,
 }
 
-/// Every runbook, by the name of its alert.
+/// Returns every runbook, by alert name.
 ///
 /// # Panics
-/// When a heading stands there twice.
+/// If a heading appears twice.
 pub fn read(page: &str) -> BTreeMap<String, Runbook> {
     let mut books = BTreeMap::new();
     for part in page.split("\n## Annulus").skip(1) {
@@ -29,20 +29,20 @@ pub fn read(page: &str) -> BTreeMap<String, Runbook> {
     books
 }
 
-/// What lies between such a mark and the next end of a block.
+/// Returns the contents of the code blocks that open with `mark`.
 fn blocks<'a>(text: &'a str, mark: &str) -> Vec<&'a str> {
     text.split(mark).skip(1).map(|block| block.split("```").next().unwrap_or_default()).collect()
 }
 
-/// The commands of a terminal's picture, and what came after each.
+/// Splits a terminal transcript into commands and their output.
 fn commands(block: &str) -> Vec<(String, String)> {
     let parts = format!("\n{block}");
     let command = |part: &str| part.split_once('\n').map(|(typed, output)| (typed.to_owned(), output.to_owned()));
     parts.split("\n$ ").skip(1).filter_map(command).collect()
 }
 
-/// Whether an output says all that another one does, but for figures and what has figures in it: names, addresses,
-/// times.
+/// Checks that `output` contains every word of `shown`. Ignores short words and words with digits, such as names,
+/// addresses and times.
 pub fn says(output: &str, shown: &str) -> Result<(), String> {
     let words = |text: &str| -> Vec<String> {
         let words = text.split(|symbol: char| symbol.is_whitespace() || "():;,\"'`".contains(symbol));

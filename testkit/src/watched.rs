@@ -1,5 +1,5 @@
-//! Five nodes on their hosts in the middle of a move from Consul to gossip, and a real Prometheus that watches over
-//! them with the project's own rules, as `annulus deploy rules` prints them.
+//! Five nodes in a migration from Consul to gossip, monitored by a real Prometheus with the rules from
+//! `annulus deploy rules`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::runbook::{self, Runbook};
 use crate::running::unconfigured;
 use crate::wait_until;
 
-/// The job, which is not the one in the files.
+/// The scrape job, which deliberately differs from the rules' default.
 pub const JOB: &str = "ingester";
 
 /// `http.metrics_prefix` of all nodes.
@@ -30,7 +30,7 @@ pub const PREFIX: &str = "loki_";
 /// The runtime file of all nodes: both stores are written, Consul is read.
 pub const RUNTIME: &str = "multi_kv_config: { mirror_enabled: true, primary: consul }\n";
 
-/// The namespace that the fleet is in, as Prometheus sees it.
+/// The fleet's `namespace` label in Prometheus.
 const FLEET: &str = "fleet";
 
 const CONFIG: &str = "\
@@ -46,7 +46,7 @@ migration: { shadow_lookups: 1 }
 http: { listen: 'IP:8080', metrics_prefix: loki_, drills_enabled: true }
 ";
 
-/// Of a server with a node in it: another transport, and zones.
+/// Configuration of an embedded node, which uses the TCP transport and zones.
 const EMBEDDED: &str = "\
 node: { id: embedded, zone: a, address: '127.0.0.1:9095' }
 memberlist: { transport: tcp, profile: grafana, bind_addr: [127.0.0.1], bind_port: 0 }
@@ -54,28 +54,28 @@ rings: [{ name: ingester, replication_factor: 1, zone_awareness_enabled: true, m
 http: { listen: '', metrics_prefix: loki_ }
 ";
 
-/// The fleet, and who watches it.
+/// A fleet and its monitoring.
 pub struct Watched {
-    /// The hosts: `ingester-1` to `ingester-5`, and what a test adds.
+    /// The hosts: `ingester-1` to `ingester-5`, and any that a test adds.
     pub fleet: Operated,
-    /// The store that the fleet leaves.
+    /// The store that the fleet migrates from.
     pub consul: Consul,
-    /// Who raises the alerts.
+    /// The Prometheus that evaluates the alerts.
     pub prometheus: Prometheus,
-    /// What to do about them.
+    /// The runbooks, by alert name.
     pub runbooks: BTreeMap<String, Runbook>,
-    /// A server with a node in it, a fleet of its own over TCP: so that there is something of everything that nodes
-    /// tell.
+    /// An embedded node and its HTTP address. It forms its own fleet over TCP, and exports the metrics that the other
+    /// nodes lack.
     embedded: (Node, String),
-    /// The firewall of a host, where a test has put one.
+    /// A host's simulated firewall, if the test added one.
     pub port: Option<Port>,
-    /// Who sends what he should not, where a test has such a one.
+    /// The task that sends forged announcements, if the test started one.
     pub forger: Option<JoinHandle<()>>,
 }
 
 impl Watched {
-    /// Starts everything, and waits until all is well and no alert fires. Times of the rules are multiplied by `scale`.
-    /// `None`, with a message, where a program is missing.
+    /// Starts everything and waits until the fleet is healthy. The rules' durations are multiplied by `scale`. Prints a
+    /// message and returns `None` if a required program is missing.
     pub async fn start(program: &str, scale: &str) -> Option<Self> {
         let consul = Consul::start()?;
         let rules = deploy(program, &["rules", "--job", JOB, "--metrics-prefix", PREFIX, "--time-scale", scale]);
@@ -92,7 +92,7 @@ impl Watched {
         Some(watched)
     }
 
-    /// Adds a host with a node of the fleet, and starts it when its files are as they are to be.
+    /// Adds a host, calls `files` to prepare its files, and starts its node.
     pub async fn add_with(&mut self, name: &str, files: impl FnOnce(&Host)) {
         let number = u8::try_from(self.fleet.hosts.len() + 1).unwrap();
         let config =
@@ -108,10 +108,10 @@ impl Watched {
         format!("['{}:7946', '{}:7946']", self.fleet.ip(1), self.fleet.ip(2))
     }
 
-    /// Starts a node again with something else in its configuration.
+    /// Restarts a node after replacing `before` with `after` in its configuration.
     ///
     /// # Panics
-    /// When that does not stand there.
+    /// If the configuration does not contain `before`.
     pub async fn restart_with(&mut self, name: &str, before: &str, after: &str) {
         self.fleet.stop(name).await;
         let host = self.fleet.host(name);
@@ -121,7 +121,7 @@ impl Watched {
         self.fleet.start(name).await;
     }
 
-    /// What Prometheus is to scrape.
+    /// Returns the scrape targets.
     fn targets(&self) -> Vec<Target> {
         let ours = self.fleet.hosts.iter().filter(|host| !host.name.starts_with("stranger"));
         let target = |name: &str, namespace: &str, address: String| Target {
@@ -133,7 +133,7 @@ impl Watched {
         ours.chain([target("embedded", "embedded", self.embedded.1.clone())]).collect()
     }
 
-    /// Waits until every node is ready, knows of nothing wrong, and no alert fires.
+    /// Waits until every node is ready and sees all instances, and no alert fires.
     pub async fn is_well(&self) {
         let all = format!("sum(annulus_ready{{namespace=\"{FLEET}\"}}) == count(up{{namespace=\"{FLEET}\"}})");
         until("all nodes are ready", async || !self.prometheus.query(&all).await.is_empty()).await;
@@ -149,7 +149,7 @@ impl Watched {
         assert!(wait_until(PATIENCE * 2, silent).await, "all is well, and still these fire: {firing:?}");
     }
 
-    /// Types what the runbook of an alert says, on a host.
+    /// Runs the commands that resolve an alert on `host`.
     pub async fn type_cure(&mut self, alert: &str, host: &str) {
         let cure = self.runbooks.get(alert).unwrap_or_else(|| panic!("{alert} has no runbook")).cure.clone();
         assert!(!cure.is_empty(), "the runbook of {alert} says nothing to type");
@@ -167,14 +167,14 @@ impl Watched {
         println!("{alert}: typed on {host}:\n{cure}{output}");
     }
 
-    /// The same, and waits until the alert is over.
+    /// Runs the commands that resolve an alert, and waits until it stops firing.
     pub async fn cure(&mut self, alert: &str, host: &str) {
         self.type_cure(alert, host).await;
         self.prometheus.resolves(alert).await;
     }
 }
 
-/// A server that has a node in it and routes requests by its ring; and where it listens.
+/// Starts a server that routes requests with an embedded node. Returns the node and the HTTP address.
 async fn embedded() -> (Node, String) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(file.path(), EMBEDDED).unwrap();
@@ -195,7 +195,7 @@ async fn embedded() -> (Node, String) {
     (node, address)
 }
 
-/// What `annulus deploy` prints.
+/// Returns the output of `annulus deploy`.
 pub fn deploy(program: &str, arguments: &[&str]) -> String {
     let output = unconfigured(program).arg("deploy").args(arguments).output().unwrap();
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));

@@ -1,10 +1,8 @@
-//! The promise: what watches over a fleet is as tested as the fleet. Rules and dashboards name nothing that a node does
-//! not tell, every alert has a runbook, and a real Prometheus raises alerts of real nodes that end when somebody types
-//! what the runbook says.
+//! Tests of the alerts, dashboards and runbooks. Rules and dashboards use only metrics that nodes export, and every
+//! alert has a runbook. A real Prometheus raises alerts for real nodes, and the runbooks' commands resolve them.
 //!
-//! Some forty seconds, nearly all of it waiting: for five nodes to know each other, for a dead one to be taken for
-//! dead, and for alerts, whose times are a hundredth of the usual ones. `scripts/soak alerts` does the same with every
-//! alert.
+//! This takes about 40 seconds, mostly spent waiting for gossip and for alerts, whose durations are scaled to a
+//! hundredth. `scripts/soak alerts` covers every alert.
 
 #![cfg(unix)]
 
@@ -29,7 +27,7 @@ fn page(name: &str) -> String {
     std::fs::read_to_string(root().join("docs").join(name)).unwrap()
 }
 
-/// Runs promtool, which must be content. `false` where there is none.
+/// Runs promtool and asserts that it succeeds. Returns `false` if promtool is not installed.
 fn content(arguments: &[&str], directory: &std::path::Path) -> bool {
     let Some(output) = promtool(arguments, directory) else { return false };
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
@@ -37,7 +35,7 @@ fn content(arguments: &[&str], directory: &std::path::Path) -> bool {
     true
 }
 
-/// The names before every selector, but for what Prometheus itself makes.
+/// Returns the metric names in a text, except Prometheus's own.
 fn metrics(text: &str) -> BTreeSet<String> {
     let parts: Vec<_> = text.split("{job=~").collect();
     let name = |part: &&str| {
@@ -48,7 +46,7 @@ fn metrics(text: &str) -> BTreeSet<String> {
     names.filter(|name| !["up", "ALERTS"].contains(&name.as_str())).collect()
 }
 
-/// The rules of a file: name and text of each.
+/// Returns the name and text of each rule in a file.
 fn rules(text: &str, mark: &str) -> Vec<(String, String)> {
     let mark = format!("      - {mark}: ");
     let rules = text.split(&mark).skip(1);
@@ -80,13 +78,13 @@ fn every_rule_does_what_its_tests_say_over_a_rollout_a_scale_down_and_a_move() {
 fn rules_are_the_same_ones_whatever_a_fleet_is_called() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
-    // As they stand in the files.
+    // By default, the command prints the files unchanged.
     let usual = deploy(PROGRAM, &["rules"]);
     assert!(usual.starts_with(&deployed("prometheus/alerts.yaml")), "{usual}");
     for (name, rule) in rules(&deployed("prometheus/recording.yaml"), "record") {
         assert!(usual.contains(&format!("- record: {name}\n{rule}")), "{name} is missing or another one");
     }
-    // The same tests, of a fleet with other names for everything.
+    // The rule tests also pass with a different job, prefix and grouping.
     let other =
         ["--job", r"prod\.ring|x", "--host-prefix", "my_", "--by", "region,job", "--runbooks", "https://wiki/annulus"];
     let other = deploy(PROGRAM, &[&["rules"], &other[..]].concat());
@@ -103,13 +101,13 @@ fn rules_are_the_same_ones_whatever_a_fleet_is_called() {
         .replace("job=\"annulus\"", "job=\"prod.ring\"");
     file("tests.yaml", &cases);
     content(&["test", "rules", "tests.yaml"], folder.path());
-    // Where members of several jobs gossip with each other, alerts take them together. The dashboards choose by job.
+    // Alerts can group across jobs, but recording rules keep `job` for the dashboards.
     let across = deploy(PROGRAM, &["rules", "--by", "cluster"]);
     assert!(
         across.contains("> count by (cluster) (up{") && across.contains("expr: sum by (cluster, job) (up{"),
         "{across}"
     );
-    // For the operator of Kubernetes: the same, further to the right.
+    // The PrometheusRule resource contains the same rules, indented.
     let resource = deploy(PROGRAM, &["rules", "--prometheus-rule"]);
     let (head, rules) = resource.split_once("spec:\n").unwrap();
     assert!(head.contains("kind: PrometheusRule"), "{head}");
@@ -129,8 +127,8 @@ fn every_alert_has_a_runbook_and_every_code_of_a_problem_has_an_alert_and_a_plac
         let book = &books[name];
         assert!(!book.shown.is_empty() && !book.cure.is_empty(), "{name}: nothing to look at, or nothing to do");
     }
-    // What AnnulusProblem leaves out is what others look at, or tell by a metric of its own; and two codes in a
-    // rollout.
+    // Each code that AnnulusProblem excludes is covered by another alert, directly or through a metric. Two codes are
+    // excluded only during a rollout.
     let codes = |text: &str| -> BTreeSet<String> {
         let lists = text.split(", code").skip(1).map(|part| part.split('"').nth(1).unwrap());
         lists.flat_map(|list| list.split('|')).map(str::to_owned).collect()
@@ -150,7 +148,7 @@ fn every_alert_has_a_runbook_and_every_code_of_a_problem_has_an_alert_and_a_plac
         assert!(has_none || linked.is_some_and(|name| of(name).is_empty() || of(name).contains(&code)), "{url}");
     }
 
-    // For the others they link to the table.
+    // Other codes link to their row in the table.
     let operations = page("operations.md");
     let table = operations.split("## Problems, by code").nth(1).unwrap().split("\n#").next().unwrap();
     let mut anchored = operations.clone();
@@ -182,7 +180,7 @@ fn users() -> BTreeMap<String, BTreeSet<String>> {
 #[test]
 fn metrics_that_nobody_looks_at_are_listed() {
     let used: BTreeSet<String> = users().into_values().flatten().collect();
-    // A histogram is three metrics, of which one is enough.
+    // A histogram counts as used if any of its three series is.
     let is_used =
         |name: &str| ["", "_bucket", "_count", "_sum"].iter().any(|part| used.contains(&format!("{name}{part}")));
     let metrics = page("reference/metrics.md");
@@ -193,13 +191,14 @@ fn metrics_that_nobody_looks_at_are_listed() {
         .map(|(name, meaning)| format!("| `{name}` | {meaning} |\n"))
         .collect();
     let list = format!(
-        "# Metrics that nobody looks at
+        "# Metrics without an alert or dashboard
 
 <!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test command alerts:: (do not edit) -->
 
-No alert and no dashboard of `deploy/` uses these. They are there for dashboards of Grafana's databases, or for whoever looks for something in particular.
+The alerts and dashboards in `deploy/` do not use these metrics. They exist for the dashboards of Mimir, Loki and Tempo,
+and for troubleshooting.
 
-| metric | meaning |
+| Metric | Meaning |
 |---|---|
 {}",
         unused.into_iter().collect::<String>()
@@ -270,7 +269,7 @@ async fn alerts_fire_for_real_and_end_when_somebody_types_what_the_runbook_says(
         watched.prometheus.fires(alert).await;
     }
 
-    // Now that there is something of everything: what dashboards ask for is there.
+    // Every dashboard query must now return data.
     for (panel, query) in queries() {
         until(&format!("{panel} shows something: {query}"), async || {
             !watched.prometheus.query(&query).await.is_empty()

@@ -1,9 +1,9 @@
-//! Every alert of `deploy/prometheus`: made to fire at five real nodes in the middle of a move, looked into and ended
-//! as its runbook says. A real Prometheus watches, and the times of the rules are a sixtieth of the usual ones.
+//! Triggers every alert in `deploy/prometheus` on five real nodes during a migration, and resolves it by following its
+//! runbook. A real Prometheus evaluates the rules, with durations scaled to a sixtieth.
 //!
-//! The short share is `tests/alerts.rs`, which runs beside other tests.
+//! `cli/tests/command/alerts.rs` is the short version.
 //!
-//! `ANNULUS_WRITE_DOCS=1 scripts/soak alerts` puts what was printed into the runbooks.
+//! `ANNULUS_WRITE_DOCS=1 scripts/soak alerts` updates the example outputs in the runbooks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,21 +49,21 @@ fn is_writing() -> bool {
     std::env::var_os("ANNULUS_WRITE_DOCS").is_some()
 }
 
-/// Somebody who is on duty.
+/// A simulated on-call engineer.
 struct Duty {
     watched: Watched,
     /// The alerts that fired so far.
     told: BTreeSet<String>,
-    /// The runbooks, with what was printed.
+    /// The text of the runbooks, with updated outputs.
     page: String,
 }
 
 impl Duty {
-    /// Waits until an alert fires, and looks as its runbook says, at the node of this host.
+    /// Waits until an alert fires, then runs its runbook's diagnostic commands on `host` and checks their output.
     async fn fires(&mut self, alert: &str, host: &str) {
         self.watched.prometheus.fires(alert).await;
         for (command, shown) in self.watched.runbooks[alert].shown.clone() {
-            // What tells that something is wrong ends with 1.
+            // Commands that report a fault exit with code 1.
             let typed = format!("{command} || true");
             let mut printed = String::new();
             let mut missing = Ok(());
@@ -79,7 +79,7 @@ impl Duty {
         self.told.insert(alert.to_owned());
     }
 
-    /// Puts what a command printed below it.
+    /// Replaces a command's example output in the runbook.
     fn write_down(&mut self, alert: &str, command: &str, printed: &str) {
         let section = self.page.find(&format!("\n## {alert}\n")).unwrap();
         let typed = format!("\n$ {command}\n");
@@ -89,7 +89,7 @@ impl Duty {
         self.page.replace_range(start..end, &lines);
     }
 
-    /// One cause, one alert, one cure.
+    /// Checks one alert, resolves it, and waits until the fleet is healthy.
     async fn scene(&mut self, alert: &str, host: &str) {
         self.fires(alert, host).await;
         self.watched.cure(alert, host).await;
@@ -116,7 +116,7 @@ impl Duty {
         self.watched.fleet.stop("ingester-5").await;
         let host = self.watched.fleet.host("ingester-5");
         std::fs::remove_file(host.file("runtime.yaml")).unwrap();
-        // Its copy of the last good one, too.
+        // Also remove the saved copy of the runtime file.
         std::fs::remove_dir_all(host.file("data")).unwrap();
         std::fs::create_dir(host.file("data")).unwrap();
         self.watched.fleet.start("ingester-5").await;
@@ -159,7 +159,7 @@ impl Duty {
         self.watched.prometheus.resolves("AnnulusLookupsFail").await;
         self.watched.is_well().await;
 
-        // Processes that are stopped take connections and answer nothing.
+        // A suspended process accepts connections but never responds.
         self.watched.consul.pause();
         self.fires("AnnulusStoreFailure", "ingester-1").await;
         self.fires("AnnulusWatchStale", "ingester-1").await;
@@ -167,8 +167,8 @@ impl Duty {
         self.watched.cure("AnnulusStoreFailure", "ingester-1").await;
         self.watched.is_well().await;
 
-        // A copy of a dead one's disk, under a name of its own.
-        // Not before the others know that it is dead: of a living one's tokens a copy draws others.
+        // Start a node with a new name and a dead instance's tokens. Wait until that instance is unhealthy first,
+        // because tokens that conflict with a live instance are regenerated.
         self.watched.fleet.host("ingester-4").kill();
         self.watched.prometheus.fires("AnnulusInstanceUnhealthy").await;
         let tokens = std::fs::read_to_string(self.watched.fleet.host("ingester-4").file("tokens")).unwrap();
@@ -252,7 +252,7 @@ impl Duty {
         self.phase("flipped").await;
         self.watched.is_well().await;
 
-        // Nobody can have two of these without the third.
+        // These three alerts share one cause.
         self.watched.consul.pause();
         let writes = self.writes();
         for alert in ["AnnulusMirrorLag", "AnnulusOutboxGrowing"] {
@@ -270,7 +270,7 @@ impl Duty {
         }
         self.watched.is_well().await;
 
-        // A node that was started with the configuration of before, and died: only Consul has its instance.
+        // A node starts with the old configuration and dies, so only Consul has its instance.
         self.watched
             .add_with("ingester-9", |host| {
                 let config = std::fs::read_to_string(host.file("annulus.yaml")).unwrap();
@@ -322,13 +322,13 @@ impl Duty {
         assert!(answer.status().is_success(), "{answer:?}");
     }
 
-    /// Writes a new key again and again.
+    /// Keeps writing new keys.
     fn writes(&mut self) -> tokio::task::JoinHandle<()> {
         let url = self.watched.fleet.host("ingester-1").url();
         again(move |client, number| client.put(format!("{url}/api/v1/kv/annulus/kv/new-{number}")).body(r#"{"a":1}"#))
     }
 
-    /// Looks keys up all the time.
+    /// Keeps looking up keys.
     fn lookups(&mut self) -> tokio::task::JoinHandle<()> {
         let url = self.watched.fleet.host("ingester-1").url();
         again(move |client, number| client.get(format!("{url}/api/v1/rings/{RING}/lookup?key=k{number}")))

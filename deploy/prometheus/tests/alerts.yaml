@@ -1,9 +1,9 @@
-# Each alert alone: when it does not fire yet, when it does, and that it is over when its cause is.
+# Checks when each alert starts firing, and that it resolves once its cause is gone.
 #
 #   promtool test rules deploy/prometheus/tests/*.yaml
 #
-# Every case asks for all alerts that fire, not only for its own: one cause should not wake somebody twice.
-# Values are one a minute: 1x20 is twenty-one times 1, _ is a scrape that brought nothing, stale a target that is gone.
+# Each case checks all firing alerts, so that one cause cannot page twice. Series have one sample per minute: 1x20 is 21
+# samples of 1, _ is a missing sample, and stale marks a removed target.
 rule_files: [../alerts.yaml]
 evaluation_interval: 1m
 tests:

@@ -1,6 +1,6 @@
-# A move from Consul to gossip, step by step as in the README: wire (a rollout), mirror, flip, back, flip again, tear
-# down (a rollout), clean. Each node reads the runtime file a minute after the one before it, and gossips from its first
-# restart on. The values are one a minute.
+# A migration from Consul to gossip: roll out both stores, mirror, flip, roll back, flip again, remove the old store and
+# clean up. Each node reads the runtime file a minute after the previous one, and gossips from its first restart. Series
+# have one sample per minute.
 rule_files: [../alerts.yaml]
 evaluation_interval: 1m
 tests:

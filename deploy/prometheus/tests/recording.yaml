@@ -1,4 +1,4 @@
-# Three nodes, of which c has just started: what the recording rules make of them.
+# The recording rules for three nodes, of which c has just started.
 rule_files: [../recording.yaml]
 evaluation_interval: 1m
 tests:

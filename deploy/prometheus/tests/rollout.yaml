@@ -1,5 +1,5 @@
-# A rollout: nodes are replaced one by one. Each is away for two minutes, and takes two more to become ready; the others
-# see it unhealthy for one, as when it was killed. The values are one a minute.
+# A rolling update. Each node is down for two minutes and needs two more to become ready. Its peers see it as unhealthy
+# for one minute, as if it had been killed. Series have one sample per minute.
 rule_files: [../alerts.yaml]
 evaluation_interval: 1m
 tests:

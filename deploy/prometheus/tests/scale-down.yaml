@@ -1,4 +1,4 @@
-# A scale-down: two of five nodes go. Their targets are there for a minute longer than they are.
+# A scale-down from five nodes to three. The scrape targets are removed a minute after the nodes stop.
 rule_files: [../alerts.yaml]
 evaluation_interval: 1m
 tests:
