@@ -302,12 +302,12 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
     let waited = agent.json(&["wait", "--for", "ready,members=1,instances=ingester:1,primary=memberlist"]);
     assert_eq!((&waited["met"], &waited["missing"]), (&json!(true), &json!([])));
     let late = agent.ask(&["wait", "--for", "members=2", "--timeout", "1ms"]);
-    assert_eq!((late.status.code(), &*late.stdout), (Some(1), &b"not in time: n1: 1 of 2 members\n"[..]));
+    assert_eq!((late.status.code(), &*late.stdout), (Some(1), &b"timed out: n1: 1 of 2 members\n"[..]));
 
     let folder = TempDir::new().unwrap();
     let bundle = folder.path().join("bundle").display().to_string();
     assert_eq!(agent.json(&["debug", "bundle", "--file", &bundle])["silent"], json!([]));
-    assert_ends(&agent.ask(&["debug", "bundle", "--file", &bundle]), 1, &["cannot make"]);
+    assert_ends(&agent.ask(&["debug", "bundle", "--file", &bundle]), 1, &["cannot create"]);
     let lines = fs::read_to_string(&bundle).unwrap();
     let node: Value = serde_json::from_str(lines.lines().nth(1).unwrap()).unwrap();
     assert_eq!(node["answers"]["/api/v1/summary"]["node"], "n1");
@@ -339,7 +339,7 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
     assert_ends(&agent.ask(&["ring", "forget", "ingester", "gone"]), 1, &["there is no instance gone"]);
     assert_ends(&agent.ask(&["ring", "forget", "ingester"]), 2, &["required arguments were not provided"]);
     assert_ends(&agent.ask(&["ring", "forget", "ingester", "n1", "--dry-run"]), 2, &["cannot be used with"]);
-    assert!(agent.text(&["ring", "read-only", "ingester"]).contains("takes reads only"));
+    assert!(agent.text(&["ring", "read-only", "ingester"]).contains("accepts reads only"));
     assert_eq!(agent.json(&["ring", "read-only", "ingester", "--off"]), json!({ "read_only": false }));
 
     agent.eventually(&["partitions", "ingest", "--output", "json"], |ring| ring["partitions"][0]["state"] == "ACTIVE");
@@ -352,7 +352,7 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
 
     // One more of two gets half of the keys, more or less, from the ring of a node as from a file.
     let plan = agent.text(&["ring", "plan", "ingester", "--add", "n2=z"]);
-    assert!(plan.contains(" of all data is copied, in ") && plan.contains("\nn2        z     0.0 %"), "{plan}");
+    assert!(plan.contains(" of all data would be copied, in ") && plan.contains("\nn2        z     0.0 %"), "{plan}");
     let (_saved, file) = written(&agent.json(&["ring", "ingester", "--tokens"]).to_string());
     let planned =
         |what: &[&str]| json_of(&run(&[&["ring", "plan", "--output", "json", "--file", &file], what].concat()));
@@ -363,7 +363,7 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
         1,
         &["there is no instance \"n9\" in this ring"],
     );
-    assert_ends(&agent.ask(&["ring", "plan", "ingester"]), 1, &["nothing is planned"]);
+    assert_ends(&agent.ask(&["ring", "plan", "ingester"]), 1, &["no change to plan"]);
 
     let key = "annulus/kv/a b/../c?";
     assert_ends(&agent.ask(&["kv", "get", key]), 1, &["there is no key"]);
@@ -475,7 +475,7 @@ fn keys_are_changed_on_all_nodes_or_on_none() {
     }
     let text = run(&["keys", "list", "--node", &first.url, "--node", &second.url]);
     assert!(stdout(&text).contains(&format!("n2    {new}  256   yes")), "{text:?}");
-    assert_ends(&run(&["members", "--node", &both]), 1, &["asks one node"]);
+    assert_ends(&run(&["members", "--node", &both]), 1, &["queries one node"]);
 
     // A key is shown nowhere, not even where a wrong one was given.
     first.child.signal("TERM");
@@ -579,7 +579,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
     }
     let text = agent.text(&preflight);
     assert!(
-        text.contains("n1    dual   inmemory  memberlist") && text.contains("\nsafe: nothing is in the way\n"),
+        text.contains("n1    dual   inmemory  memberlist") && text.contains("\nsafe: nothing blocks the flip\n"),
         "{text}"
     );
 }
@@ -595,11 +595,11 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     let planned = agent.text(&["migrate", "flip", "--dry-run"]);
     assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");
     assert!(
-        planned.contains("has not changed for 1s") && planned.contains("set rings[].tokens_file_path"),
+        planned.contains("has not changed for 1s") && planned.contains("Set rings[].tokens_file_path"),
         "{planned}"
     );
     assert_eq!(planned, agent.text(&["migrate", "plan"]));
-    assert!(agent.text(&["migrate", "flip", "--dry-run", "--canary", "5%"]).contains("first, and be watched: n1"));
+    assert!(agent.text(&["migrate", "flip", "--dry-run", "--canary", "5%"]).contains("canaries, which flip first: n1"));
     let plan = agent.json(&["migrate", "plan"]);
     assert_eq!(plan["next_steps"], json!(["annulus migrate mirror"]));
     let watched = ["--canary", "5%", "--soak", "10m", "--check", "true", "--check-for", "1m"];
@@ -607,25 +607,27 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     assert_eq!(watched["takes_s"], plan["takes_s"].as_u64().unwrap() + 660);
     let too_early = agent.ask(&["migrate", "rollback", "--dry-run"]);
     assert_ends(&too_early, 1, &[]);
-    assert!(text_of(&too_early).contains("there is no way there"));
+    assert!(text_of(&too_early).contains("the target stage cannot be reached"));
     let refused = agent.ask(&["migrate", "flip", "--canary", "zone=nowhere"]);
     assert_ends(&refused, 1, &["no node is in zone nowhere"]);
     let flipped = agent.text(&["migrate", "flip", "--reason", "it is time", "--canary", "5%", "--soak", "1s"]);
     // The command shows what it finds when it asks, so only what lasts is sure to be there. The log has every step.
-    for part in
-        ["shadow → flipped: n1 first", "all are at flipped", "next: annulus migrate seal\nor: annulus migrate rollback"]
-    {
+    for part in [
+        "shadow → flipped: n1 first",
+        "all nodes are at flipped",
+        "next: annulus migrate seal\nor: annulus migrate rollback",
+    ] {
         assert!(flipped.contains(part), "{flipped}");
     }
     assert_eq!(agent.json(&["migrate", "status"])["primary"], "memberlist");
     // It does not begin with a check that fails. One that fails later has it go back; while one is content, it stays.
     let refused = agent.ask(&["migrate", "flip", "--check", "echo no such program; false"]);
-    assert_ends(&refused, 1, &["nothing was changed: the check fails already", "no such program"]);
+    assert_ends(&refused, 1, &["nothing was changed: the check already fails", "no such program"]);
     let folder = TempDir::new().unwrap();
     let later =
         format!("mkdir {} 2> /dev/null || {{ echo many errors; false; }}", folder.path().join("first").display());
     let checked = agent.ask(&["migrate", "flip", "--check", &later]);
-    assert_ends(&checked, 1, &["the check failed, so the fleet goes back", "many errors"]);
+    assert_ends(&checked, 1, &["the check failed, rolling back", "many errors"]);
     assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
     agent.text(&["migrate", "flip", "--check", "true", "--check-for", "1s"]);
     assert_eq!(agent.json(&["migrate", "status"])["primary"], "memberlist");
@@ -633,14 +635,14 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     let status = agent.text(&["migrate", "status"]);
     assert!(status.contains("flipped: both stores are written, the new one is read"), "{status}");
     agent.text(&["migrate", "seal"]);
-    assert_ends(&agent.ask(&["migrate", "rollback"]), 1, &["there is no way back"]);
+    assert_ends(&agent.ask(&["migrate", "rollback"]), 1, &["cannot roll back: the fleet is at sealed"]);
     // Over is over: since when, and what is left, without a word about an old store that grows old.
     let says = |parts: &[&str]| {
         let status = agent.text(&["migrate", "status"]);
         assert!(parts.iter().all(|part| status.contains(part)), "{status}");
         assert!(["STALE", "closed gate", "last error"].iter().all(|alarm| !status.contains(alarm)), "{status}");
     };
-    says(&["sealed since 20", "there is no way back", "left to do", "annulus migrate finish"]);
+    says(&["sealed since 20", "rollback is no longer possible", "left to do", "annulus migrate finish"]);
     agent.text(&["migrate", "finish"]);
     says(&["finished since 20", "the migration is over", "kv.store: memberlist"]);
     assert_eq!(agent.json(&["migrate", "status"])["guided"]["over"], true);
@@ -656,10 +658,10 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
 fn an_order_waits_for_its_time_and_a_dry_run_names_who_objects_unless_overridden() {
     let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
     let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
-    assert_ends(&agent.ask(&["migrate", "backfill", "--at", "2020-01-01T00:00:00Z"]), 1, &["is over"]);
+    assert_ends(&agent.ask(&["migrate", "backfill", "--at", "2020-01-01T00:00:00Z"]), 1, &["--at is in the past"]);
     for when in [&["--at", "2999-01-01T00:00:00Z"][..], &["--dry-run"]] {
         let wrong = |what: &[&str]| agent.ask(&[&["migrate", "flip"], when, what].concat());
-        assert_ends(&wrong(&["--canary", "n7"]), 1, &["no live node is called n7"]);
+        assert_ends(&wrong(&["--canary", "n7"]), 1, &["no live node is named n7"]);
         assert_ends(&wrong(&["--override", "sise=why"]), 1, &["there is no gate sise"]);
     }
     let at = std::time::SystemTime::now() + Duration::from_secs(5);
@@ -727,12 +729,12 @@ async fn a_query_of_a_real_prometheus_watches_over_a_flip() {
     let address = agent.url.trim_start_matches("http://").to_owned();
     prometheus.scrape(&[Target { instance: "n1".to_owned(), namespace: "shop".to_owned(), address }]);
     let flip = |query: &str| agent.ask(&["migrate", "flip", "--prometheus", prometheus.url(), "--check-query", query]);
-    assert_ends(&flip("rate("), 1, &["nothing was changed", "Prometheus refuses the query"]);
-    assert_ends(&flip("1 + 1"), 1, &["nothing was changed", "no instant vector"]);
+    assert_ends(&flip("rate("), 1, &["nothing was changed", "Prometheus rejected the query"]);
+    assert_ends(&flip("1 + 1"), 1, &["nothing was changed", "not a Prometheus instant vector"]);
     assert_ends(&flip("vector(7) > 5"), 1, &["nothing was changed", "1 series, such as 7"]);
     // It is content until the node has flipped.
     let flipped = flip(r#"multikv_primary_store{store="memberlist"} == 1"#);
-    assert_ends(&flipped, 1, &["the check failed, so the fleet goes back", "multikv_primary_store"]);
+    assert_ends(&flipped, 1, &["the check failed, rolling back", "multikv_primary_store"]);
     assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
 }
 
@@ -741,7 +743,7 @@ fn a_node_with_one_store_has_neither_parity_nor_preflight_nor_a_log() {
     let agent = Agent::start(GOOD);
     for command in ["parity", "preflight", "log"] {
         let output = agent.ask(&["migrate", command]);
-        assert_ends(&output, 1, &["annulus: this node has one store; kv.store: multi has two"]);
+        assert_ends(&output, 1, &["annulus: this node has one store; a migration needs two (kv.store: multi)"]);
         assert!(output.stdout.is_empty(), "{output:?}");
     }
 }
@@ -778,12 +780,12 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
     let partial = ["migrate", "preflight", "--node", &both, "--partial", "--output", "json"];
     first.eventually(&partial, |report| report["safe"] == true);
 
-    let forgotten = "not asked, though in the cluster: n3";
+    let forgotten = "cluster members not checked: n3";
     let report = json_of(&preflight(&both, &partial[4..]));
     assert_eq!((&report["in_the_way"], &report["warnings"]), (&json!([]), &json!([forgotten])));
     let text = stdout(&preflight(&both, &["--partial"]));
     assert!(
-        text.contains("\nsafe: nothing is in the way\n") && text.contains(&format!("warning: {forgotten}\n")),
+        text.contains("\nsafe: nothing blocks the flip\n") && text.contains(&format!("warning: {forgotten}\n")),
         "{text}"
     );
     assert!(
@@ -794,14 +796,11 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
     let output = preflight(&both, &[]);
     assert_ends(&output, 1, &[]);
     let text = text_of(&output);
-    assert!(text.contains("NOT SAFE YET:\n") && text.contains(forgotten) && text.contains("give --partial"), "{text}");
+    assert!(text.contains("NOT SAFE YET:\n") && text.contains(forgotten) && text.contains("use --partial"), "{text}");
 
-    // Whoever asks one node is told of that node, and whom it does not speak for.
+    // Whoever queries one node is told of that node, and whom it does not speak for.
     let report = json_of(&preflight(&first.url, &["--output", "json"]));
-    assert_eq!(
-        (&report["safe"], &report["warnings"]),
-        (&json!(true), &json!(["not asked, though in the cluster: n2, n3"]))
-    );
+    assert_eq!((&report["safe"], &report["warnings"]), (&json!(true), &json!(["cluster members not checked: n2, n3"])));
 
     // A node that was named and does not answer is in the way, partial or not.
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -813,7 +812,7 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
     assert_ends(&output, 1, &[]);
     assert!(in_the_way(&output).iter().any(|reason| reason.contains("has one store")), "{output:?}");
 
-    assert_ends(&run(&["migrate", "parity", "--node", &both]), 1, &["asks one node"]);
+    assert_ends(&run(&["migrate", "parity", "--node", &both]), 1, &["queries one node"]);
 }
 
 #[test]
@@ -946,7 +945,7 @@ fn an_agent_whose_node_fails_ends_with_the_cause() {
     let sets = [&join, "memberlist.abort_if_cluster_join_fails=true", "memberlist.max_join_retries=1"];
     let mut arguments = vec!["agent", "--config", &path, "--log", "off"];
     arguments.extend(sets.iter().flat_map(|set| ["--set", *set]));
-    assert_ends(&run(&arguments), 1, &["the node failed: membership: joined nobody"]);
+    assert_ends(&run(&arguments), 1, &["the node failed: membership: could not join any seed"]);
 }
 
 /// What `annulus decode` says to this input.
@@ -1010,13 +1009,18 @@ fn what_is_refused_exits_1_and_says_where() {
         let fields: Vec<_> = answer["error"].as_object().unwrap().keys().cloned().collect();
         assert_eq!(fields, ["layer", "offset", "reason"]);
     };
-    refused(&[], "rej-crc-mismatch", "crc", "annulus: crc, byte 1: checksum is ");
+    refused(&[], "rej-crc-mismatch", "crc", "annulus: crc, byte 1: checksum mismatch: computed ");
     refused(&[], "udp-ping-enc16", "encryption", "annulus: encryption, byte 0: encrypted, and no key was given");
-    refused(&["--key", "AQIDBAUGBwgJCgsMDQ4PEA=="], "udp-ping-enc16", "encryption", "no key here decrypts it");
+    refused(
+        &["--key", "AQIDBAUGBwgJCgsMDQ4PEA=="],
+        "udp-ping-enc16",
+        "encryption",
+        "none of the receiver's keys decrypts the message",
+    );
     refused(&["--label", "prod"], "udp-ping-label", "label", "label \"lab\" is not accepted");
-    refused(&["--label", "lab"], "udp-ping-plain", "label", "there is no label, and one is required");
+    refused(&["--label", "lab"], "udp-ping-plain", "label", "the message has no label, but one is required");
     refused(&[], "rej-unknown-type", "message", "unknown message type");
-    refused(&["--transport", "grafana"], "in-dskit-packet-bad-md5", "grafana", "digest does not fit");
+    refused(&["--transport", "grafana"], "in-dskit-packet-bad-md5", "grafana", "does not match its digest");
 }
 
 #[test]
@@ -1034,8 +1038,8 @@ fn bytes_are_read_as_hex_or_as_they_are_from_a_file_or_standard_input() {
     assert!(stdout(&text).lines().count() > 5);
 
     assert_ends(&decode(&[], b"0b8"), 1, &["\"0b8\" has an odd number of digits", "--raw"]);
-    assert_ends(&decode(&[], b"hello"), 1, &["'h' is no hex digit"]);
-    assert_ends(&decode(&[], b""), 1, &["label, byte 0: nothing there"]);
+    assert_ends(&decode(&[], b"hello"), 1, &["'h' is not a hex digit"]);
+    assert_ends(&decode(&[], b""), 1, &["label, byte 0: empty message"]);
     assert_ends(&decode(&["/nonexistent/x"], b""), 1, &["cannot read /nonexistent/x"]);
     assert_ends(&decode(&["--key", "x"], b""), 1, &["--key number 1", "not base64"]);
 }

@@ -55,7 +55,7 @@ fn sample(kind: &str, key: &str) -> &'static str {
 
 /// What is said of a setting that nobody has thought of.
 const FORGOTTEN: [&str; 4] =
-    ["not known here", "Flags that are not about", "Not about gossip", "none of the rings that are known"];
+    ["unknown key", "Flags unrelated to", "Settings unrelated to gossip", "is not a known ring"];
 
 /// Converts one setting alone. It has to be in the result: as a key of ours, or by its name with what became of it.
 fn assert_known(program: Program, key: &str, flag: &str, kind: &str) {

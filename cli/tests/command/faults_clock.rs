@@ -217,7 +217,8 @@ fn a_clock_two_hours_ahead_is_told_and_what_its_node_deletes_and_its_goodbye_hol
     fast.set_clock("+7200");
     // Of one other alone it would not know whose clock it is.
     fast.eventually("its clock is off", |agent| {
-        agent.has_problem("clock_off") && agent.ask("GET", "/api/v1/problems", "").1.contains("ahead of most of those")
+        agent.has_problem("clock_off")
+            && agent.ask("GET", "/api/v1/problems", "").1.contains("ahead of the clocks of most of")
     });
     let problems = fast.ask("GET", "/api/v1/problems", "").1;
     assert!(
@@ -365,7 +366,7 @@ mod through_consul {
                     let reason = gate["reason"].as_str().unwrap_or_default();
                     gate["name"] == "parity"
                         && gate["open"] == false
-                        && reason.contains("dated ahead")
+                        && reason.contains("future timestamps")
                         && reason.contains("bad")
                 })
             });

@@ -133,8 +133,12 @@ fn paths_ports_and_addresses_that_two_parts_share_are_refused_with_both() {
             "memberlist.bind_port",
         ),
         ("memberlist: {bind_addr: '10.0.0.1,10.0.0.1'}\n".to_owned(), "memberlist.bind_addr[1]", "twice"),
-        ("memberlist: {bind_addr: '10.0.0.1,0.0.0.0'}\n".to_owned(), "memberlist.bind_addr[1]", "contains the other"),
-        ("kv: {store: consul, consul: {host: 'localhost:8080'}}\n".to_owned(), "kv.consul.host", "ask itself"),
+        ("memberlist: {bind_addr: '10.0.0.1,0.0.0.0'}\n".to_owned(), "memberlist.bind_addr[1]", "includes the other"),
+        (
+            "kv: {store: consul, consul: {host: 'localhost:8080'}}\n".to_owned(),
+            "kv.consul.host",
+            "this node's own http.listen address",
+        ),
         ("kv: {prefix: annulus/kv/}\nrings: [{name: a}]\n".to_owned(), "rings[0].key", "annulus/kv/"),
     ] {
         assert_refused(&format!("{NODE}{rest}"), key, part);
@@ -197,7 +201,7 @@ fn text_that_another_program_would_have_expanded_is_refused_with_the_way_that_th
     assert_refused(
         "node: {id: n}\nmemberlist: {bind_port: '${PORT}'}\n",
         "memberlist.bind_port",
-        "nothing expands here",
+        "an unexpanded placeholder",
     );
     // A password may be anything, so it is warned of, and not shown.
     let secret = check("node: {id: n}\nkv: {store: consul, consul: {acl_token: '${CONSUL_TOKEN}'}}\n");
@@ -230,9 +234,9 @@ fn addresses_that_nobody_can_dial_are_refused_wherever_others_would() {
         assert_refused(&etcd, "kv.etcd.endpoints[0]", "address");
     }
     for (rest, key, part) in [
-        ("node: {id: n, address: '127.1:9095'}", "node.address", "neither a name nor an IP address"),
-        ("node: {id: n, address: '0:9095'}", "node.address", "neither a name nor an IP address"),
-        ("node: {id: n, address: '10.0.0.256:9095'}", "node.address", "neither a name nor an IP address"),
+        ("node: {id: n, address: '127.1:9095'}", "node.address", "neither a host name nor an IP address"),
+        ("node: {id: n, address: '0:9095'}", "node.address", "neither a host name nor an IP address"),
+        ("node: {id: n, address: '10.0.0.256:9095'}", "node.address", "neither a host name nor an IP address"),
         ("memberlist: {advertise_addr: '::ffff:10.0.0.1'}", "memberlist.advertise_addr", "10.0.0.1"),
         // What failed at start with `Invalid argument (os error 22)`.
         ("memberlist: {bind_addr: 'fe80::1'}", "memberlist.bind_addr[0]", "link-local"),
@@ -295,7 +299,7 @@ fn a_running_node_says_what_it_was_warned_of() {
 #[test]
 fn an_error_about_an_item_of_a_list_names_the_item() {
     let bad = "node: {id: n}\nmemberlist: {bind_addr: [10.0.0.1, nonsense]}\n";
-    assert_refused(bad, "memberlist.bind_addr[1]", "an interface of this machine, but is the text \"nonsense\"");
+    assert_refused(bad, "memberlist.bind_addr[1]", "an interface of this machine, but is the string \"nonsense\"");
 }
 
 #[test]
@@ -410,9 +414,9 @@ fn settings_that_work_and_can_hardly_be_meant_are_warned_of() {
         let reasons = said.reasons("warnings", key);
         assert!(said.ok && reasons.iter().any(|reason| reason.contains(part)), "{text}: {}", said.answer);
     };
-    warned("node: {id: n, address: '10.0.0.5:7946'}\n", "node.address", "that of gossip");
+    warned("node: {id: n, address: '10.0.0.5:7946'}\n", "node.address", "is the gossip port");
     let seeds = "memberlist: {join_members: ['10.0.0.6:7946']}\n";
-    warned(&format!("{NODE}{seeds}kv: {{store: inmemory}}\n"), "memberlist.join_members", "joins nobody");
+    warned(&format!("{NODE}{seeds}kv: {{store: inmemory}}\n"), "memberlist.join_members", "joins no cluster");
     assert_good(&format!("{NODE}{seeds}"));
     // As Mimir and Loki have it.
     let kept = |timeout: &str| format!("{NODE}memberlist: {{obsolete_entries_timeout: {timeout}}}\n");

@@ -215,7 +215,7 @@ async fn a_node_that_leaves_is_not_ready_from_the_signal_on() {
     assert!(wait_until(DEADLINE, async || state().await == "LEAVING").await);
     assert!(leaving().await, "the final sleep is not over");
     assert_eq!(agent.json("/").await["state"], "leaving");
-    assert!(agent.json("/api/v1/rings/r").await["own"]["not_ready"].as_str().unwrap().contains("leaves"));
+    assert!(agent.json("/api/v1/rings/r").await["own"]["not_ready"].as_str().unwrap().contains("is leaving the ring"));
     assert_eq!(agent.get("/live").await, (200, "live".to_owned()));
 }
 
@@ -358,7 +358,7 @@ async fn a_write_that_no_member_could_be_given_is_not_acknowledged() {
     write("sent").await.unwrap();
     deaf.store(true, Ordering::Relaxed);
     let error = write("unsent").await.unwrap_err();
-    assert!(error.to_string().contains("handed to nobody else"), "{error}");
+    assert!(error.to_string().contains("not sent to any peer"), "{error}");
     assert!(writer.problems().iter().any(|problem| problem.code == "gossip_not_sent"));
     deaf.store(false, Ordering::Relaxed);
     // It is kept, and arrives.
@@ -422,7 +422,7 @@ async fn a_goodbye_that_no_member_could_be_sent_is_reported() {
 
     deaf.store(true, Ordering::Relaxed);
     let report = leaver.leave().await;
-    for part in ["ring ingester: ", "gossip: no packet with our goodbye could be sent, "] {
+    for part in ["ring ingester: ", "gossip: the leave message could not be sent to any of the "] {
         assert!(report.unfinished.iter().any(|text| text.contains(part)), "{part} in {report:?}");
     }
     assert!(report.unfinished.iter().any(|text| text.contains("the network is unreachable")), "{report:?}");

@@ -100,7 +100,9 @@ async fn a_fleet_whose_ring_is_in_another_store_is_not_taken_for_a_single_node()
     let said = seen(first).await;
     assert_eq!(said.nodes.len(), 1);
     let why = said.unseen.unwrap();
-    for part in ["only this node is seen", "does not gossip", "are in inmemory", &format!("{RING} has 3 instances")] {
+    for part in
+        ["only this node is visible", "does not gossip", "is stored in inmemory", &format!("{RING} has 3 instances")]
+    {
         assert!(why.contains(part), "{part:?} is not in {why:?}");
     }
     assert_eq!(members(first).await.unseen, Some(why));
@@ -174,7 +176,7 @@ async fn a_plan_names_who_does_not_answer_and_a_log_that_was_edited_does_not_ver
     let url = api(&second, &id(1)).await;
     let migrate = async |more: &[&str]| annulus(&[&["migrate"], more, &["--node", &url]].concat()).await;
     let named = migrate(&["flip", "--dry-run", "--canary", &id(1)]).await;
-    assert!(String::from_utf8_lossy(&named.stderr).contains("leads and goes first"), "{named:?}");
+    assert!(String::from_utf8_lossy(&named.stderr).contains("is both the leader and a canary"), "{named:?}");
     assert!(migrate(&["mirror"]).await.status.success());
     assert!(migrate(&["log", "--verify"]).await.status.success());
 
@@ -189,6 +191,6 @@ async fn a_plan_names_who_does_not_answer_and_a_log_that_was_edited_does_not_ver
     fleet.memory.put_bytes(&format!("{}annulus-migration/decisions", first.config().kv.prefix), edited.unwrap());
     until("the log does not verify", async || migrate(&["log", "--verify"]).await.status.code() == Some(1)).await;
     let log = migrate(&["log"]).await;
-    assert!(log.status.success() && String::from_utf8_lossy(&log.stdout).contains("not as it should be"), "{log:?}");
+    assert!(log.status.success() && String::from_utf8_lossy(&log.stdout).contains("inconsistent decision"), "{log:?}");
     fleet.stop().await;
 }

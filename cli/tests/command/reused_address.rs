@@ -258,9 +258,7 @@ async fn without_labels_two_clusters_become_one_and_the_flip_brings_it_into_the_
         .await;
         // A flip would make owners of them, so the gate is closed. These nodes flip all the same when they are told to.
         let closed = |gates: &[annulus::migration::Gate]| {
-            gates
-                .iter()
-                .any(|gate| gate.name == "parity" && !gate.open && gate.reason.contains("that inmemory has not"))
+            gates.iter().any(|gate| gate.name == "parity" && !gate.open && gate.reason.contains("that inmemory lacks"))
         };
         until_seen("the gate is closed", || node.migration(), async || closed(&node.migration().unwrap().gates)).await;
         assert!(!node.ring(RING).unwrap().forget("nobody").await.unwrap());

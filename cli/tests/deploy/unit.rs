@@ -219,7 +219,7 @@ fn systemd_starts_reloads_watches_and_stops_the_unit() {
     let (ready, text) = annulus(&["wait", "--for", "ready", "--timeout", "10s"]);
     assert!(ready, "{text}");
     // The hardening lets it do all that it does: nothing is wrong, and its state is written.
-    assert_eq!(annulus(&["problems"]), (true, "nothing is known to be wrong\n".to_owned()));
+    assert_eq!(annulus(&["problems"]), (true, "no known problems\n".to_owned()));
     assert!(systemd.run(&["test", "-s", "/var/lib/annulus/tokens"]).status.success());
     let (_, ring) = annulus(&["ring", "ingester"]);
     assert!(ring.contains("from-the-environment") && ring.contains("127.0.0.1:9095"), "{ring}");

@@ -1,6 +1,6 @@
 //! What runs long: thousands of faults, fleets of processes, minutes of suspension. Each soak is one test. In a test
 //! run it does a short share of its work; `scripts/soak NAME` does all of it, and its last line, which begins with
-//! `SOAK`, has the figures for `docs/reliability.md`.
+//! `SOAK`, has the figures for `docs/testing.md`.
 //!
 //! The short shares take about a minute and a half together, most of it waiting for processes and for heartbeats to
 //! grow old.
