@@ -161,7 +161,7 @@ async fn a_node_whose_actor_cannot_be_kept_alive_gives_up_with_the_cause_and_onl
     let exit = drilled_to_death(&doomed, "gossip").await;
     let Exit::Failed { actor, cause } = exit else { panic!("{exit:?}") };
     assert_eq!(actor, "gossip");
-    assert!(cause.contains("a drill asked for this panic"), "{cause}");
+    assert!(cause.contains("panic injected by a drill"), "{cause}");
     // Whoever asks later is told the same, and nothing hangs on a node that is gone.
     assert!(matches!(doomed.closed().await, Exit::Failed { .. }));
     doomed.stop().await;

@@ -332,27 +332,27 @@ fn an_interface_may_stand_for_its_address() {
 #[test]
 fn a_value_of_the_wrong_kind_is_refused_with_what_was_expected() {
     for (text, key, got) in [
-        ("memberlist: {bind_port: many}", "memberlist.bind_port", "the text \"many\""),
+        ("memberlist: {bind_port: many}", "memberlist.bind_port", "the string \"many\""),
         ("memberlist: {bind_port: 70000}", "memberlist.bind_port", "the number 70000"),
         ("memberlist: {bind_port: -1}", "memberlist.bind_port", "the number -1"),
-        ("memberlist: {bind_port: '7946'}", "memberlist.bind_port", "the text \"7946\""),
-        ("memberlist: {tls_enabled: 'true'}", "memberlist.tls_enabled", "the text \"true\""),
+        ("memberlist: {bind_port: '7946'}", "memberlist.bind_port", "the string \"7946\""),
+        ("memberlist: {tls_enabled: 'true'}", "memberlist.tls_enabled", "the string \"true\""),
         ("memberlist: {leave_timeout: 20}", "memberlist.leave_timeout", "the number 20"),
-        ("memberlist: {leave_timeout: soon}", "memberlist.leave_timeout", "the text \"soon\""),
-        ("memberlist: {udp_buffer_size: 1400bytes}", "memberlist.udp_buffer_size", "the text \"1400bytes\""),
-        ("memberlist: {bind_addr: [10.0.0.1, localhost]}", "memberlist.bind_addr[1]", "the text \"localhost\""),
-        ("memberlist: {bind_addr: 10.0.0.1 10.0.0.2}", "memberlist.bind_addr[0]", "the text \"10.0.0.1 10.0.0.2\""),
+        ("memberlist: {leave_timeout: soon}", "memberlist.leave_timeout", "the string \"soon\""),
+        ("memberlist: {udp_buffer_size: 1400bytes}", "memberlist.udp_buffer_size", "the string \"1400bytes\""),
+        ("memberlist: {bind_addr: [10.0.0.1, localhost]}", "memberlist.bind_addr[1]", "the string \"localhost\""),
+        ("memberlist: {bind_addr: 10.0.0.1 10.0.0.2}", "memberlist.bind_addr[0]", "the string \"10.0.0.1 10.0.0.2\""),
         ("memberlist: {join_members: [1]}", "memberlist.join_members[0]", "the number 1"),
         ("memberlist: {bind_addr: 5}", "memberlist.bind_addr", "the number 5"),
-        ("memberlist: {profile: LAN}", "memberlist.profile", "the text \"LAN\""),
+        ("memberlist: {profile: LAN}", "memberlist.profile", "the string \"LAN\""),
         ("memberlist: 5", "memberlist", "the number 5"),
-        ("kv: {store: redis}", "kv.store", "the text \"redis\""),
-        ("kv: {consul: localhost}", "kv.consul", "the text \"localhost\""),
-        ("kv: {consul: {acl_token: 12345}}", "kv.consul.acl_token", "a value of another kind"),
+        ("kv: {store: redis}", "kv.store", "the string \"redis\""),
+        ("kv: {consul: localhost}", "kv.consul", "the string \"localhost\""),
+        ("kv: {consul: {acl_token: 12345}}", "kv.consul.acl_token", "a value of another type"),
         ("kv: {consul: {watch_rate_limit: .nan}}", "kv.consul.watch_rate_limit", ""),
         ("node: {id: 12}", "node.id", "the number 12"),
         ("rings: {name: x}", "rings", "a section"),
-        ("rings: [x]", "rings[0]", "the text \"x\""),
+        ("rings: [x]", "rings[0]", "the string \"x\""),
     ] {
         match load_yaml(text) {
             Err(ConfigError::WrongType { key: k, got: g, origin: Origin::File(_), .. }) => {
@@ -365,7 +365,7 @@ fn a_value_of_the_wrong_kind_is_refused_with_what_was_expected() {
     }
     assert!(matches!(sets(&["memberlist.bind_port=x"]), Err(ConfigError::WrongType { origin: Origin::Set, .. })));
     assert!(matches!(sets(&["memberlist=x"]), Err(ConfigError::WrongType { .. })));
-    assert!(load_yaml("node: {id: 12}").unwrap_err().to_string().contains("must be a text in quotes"));
+    assert!(load_yaml("node: {id: 12}").unwrap_err().to_string().contains("must be a string in quotes"));
     assert!(matches!(sets(&["rings=x"]), Err(ConfigError::WrongType { .. })));
 }
 

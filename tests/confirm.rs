@@ -74,6 +74,6 @@ fn who_died_a_moment_ago_is_named_and_the_write_stands() {
     let error = cluster.run(writer.confirm(&key, &written, Concern::Nodes(5), Duration::from_secs(1))).unwrap_err();
     assert_eq!((error.by.len(), &error.silent[..]), (3, &["node-4".to_owned()][..]), "{error}");
     let said = error.to_string();
-    assert!(said.contains("written here and not confirmed") && said.ends_with("no word from node-4"), "{said}");
+    assert!(said.contains("written locally but not confirmed") && said.ends_with("no response from node-4"), "{said}");
     assert!(cluster.nodes().all(|node| cluster.run(has(node, "without the fifth"))));
 }

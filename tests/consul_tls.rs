@@ -77,15 +77,15 @@ async fn what_is_wrong_is_said_with_what_to_do() {
     assert!(text.contains("not signed by the authorities in") && text.contains("consul-agent-ca.pem"), "{text}");
     let misnamed = ConsulTls { server_name: Some("consul.elsewhere".to_owned()), ..client(ours.path()) };
     let text = reason(host(), misnamed).await;
-    assert!(text.contains("not for consul.elsewhere") && text.contains("server.dc1.consul"), "{text}");
+    assert!(text.contains("not valid for consul.elsewhere") && text.contains("server.dc1.consul"), "{text}");
     assert!(text.contains("kv.consul.tls_server_name"), "{text}");
     let text = reason(host(), knows(ours.path())).await;
-    assert!(text.contains("wants a certificate from us: set kv.consul.tls_cert_path"), "{text}");
+    assert!(text.contains("requires a client certificate: set kv.consul.tls_cert_path"), "{text}");
     let theirs = ConsulTls { ca_path: knows(ours.path()).ca_path, ..client(theirs.path()) };
     let text = reason(host(), theirs).await;
-    assert!(text.contains("does not accept our certificate in"), "{text}");
+    assert!(text.contains("rejected the client certificate in"), "{text}");
     let text = reason(consul.host(), client(ours.path())).await;
-    assert!(text.contains("speaks no TLS at this port"), "{text}");
+    assert!(text.contains("does not use TLS on this port"), "{text}");
 
     // No TLS where it is wanted.
     let plain = ConsulOptions { host: host(), ..ConsulOptions::default() };
@@ -126,11 +126,11 @@ fn settings_that_cannot_work_are_refused_at_once_and_keys_are_not_shown() {
     let file = |name: &str| Some(ours.path().join(name));
     for (unusable, says) in [
         (ConsulTls { ca_path: file("missing.pem"), ..good() }, "missing.pem"),
-        (ConsulTls { key_path: None, ..good() }, "needs its key"),
-        (ConsulTls { key_path: file("consul-agent-ca.pem"), ..good() }, "no private key"),
-        (ConsulTls { ca_path: file("dc1-client-consul-0-key.pem"), ..good() }, "no certificate"),
+        (ConsulTls { key_path: None, ..good() }, "certificate and its key must be set together"),
+        (ConsulTls { key_path: file("consul-agent-ca.pem"), ..good() }, "no PEM private key"),
+        (ConsulTls { ca_path: file("dc1-client-consul-0-key.pem"), ..good() }, "no PEM certificate"),
         (ConsulTls { key_path: file("dc1-server-consul-0-key.pem"), ..good() }, "cannot be used"),
-        (ConsulTls { server_name: Some("not a name".to_owned()), ..good() }, "set the server name"),
+        (ConsulTls { server_name: Some("not a name".to_owned()), ..good() }, "set kv.consul.tls_server_name"),
     ] {
         let refused = open(host(), unusable.clone()).unwrap_err().to_string();
         assert!(refused.contains(says), "{unusable:?}: {refused}");

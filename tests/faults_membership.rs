@@ -103,7 +103,9 @@ async fn a_node_with_a_mistyped_label_says_that_it_is_alone_and_its_cluster_says
     .await;
     let (status, text) = page(&lost, "/ready").await;
     assert_eq!(status, 503, "{text}");
-    for part in ["alone (node-3): no other member is known", "\"prdo\"", "10.0.0.1:7946", "memberlist.cluster_label"] {
+    for part in
+        ["alone (node-3): no other member has been seen", "\"prdo\"", "10.0.0.1:7946", "memberlist.cluster_label"]
+    {
         assert!(text.contains(part), "{part} in {text}");
     }
     // When its attempts are used up it is ready, as pods that start one after the other need it, and goes on saying so.
@@ -123,7 +125,7 @@ async fn a_node_with_a_mistyped_label_says_that_it_is_alone_and_its_cluster_says
     let refused = lost.join(vec![addr(1)]).await.unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "10.0.0.1:7946: it closed the connection without an answer",
+        "10.0.0.1:7946: the peer closed the connection without an answer",
         "the address stands there once"
     );
 
@@ -178,7 +180,10 @@ async fn a_node_that_must_have_seeds_is_not_ready_without_them_at_the_start_and_
     };
     let node = start(&network, 2, &[addr(1)], never).await;
     let alone = until_problem(&node, "alone", &id(2)).await;
-    assert!(alone.severity == Severity::NotReady && alone.text.contains("nobody listens there"), "{alone}");
+    assert!(
+        alone.severity == Severity::NotReady && alone.text.contains("nothing is listening at this address"),
+        "{alone}"
+    );
     until("it registered all the same", async || is_complete(&node, 1)).await;
     assert!(node.ready().is_err());
 
@@ -206,9 +211,14 @@ async fn a_dead_seed_beside_one_that_answers_and_a_name_that_means_nothing_are_t
     let one = start(&network, 1, &[], |_| {}).await;
     let two = start(&network, 2, &[addr(1), addr(9)], |memberlist| memberlist.join_members.push(nowhere.clone())).await;
     until("they are a cluster", async || live_members(&two).len() == 2).await;
-    assert!(until_problem(&two, "seed_unreachable", "10.0.0.9:7946").await.text.contains("nobody listens there"));
+    assert!(
+        until_problem(&two, "seed_unreachable", "10.0.0.9:7946")
+            .await
+            .text
+            .contains("nothing is listening at this address")
+    );
     let unresolved = until_problem(&two, "seed_unresolved", &nowhere).await;
-    assert!(unresolved.text.contains("nobody is contacted through it"), "{unresolved}");
+    assert!(unresolved.text.contains("so it cannot be contacted"), "{unresolved}");
     until("it is ready all the same", async || two.ready().is_ok()).await;
     let mut outcomes: Vec<_> = two.seeds().into_iter().map(|seed| seed.outcome).collect();
     outcomes.sort_unstable();
@@ -245,7 +255,10 @@ async fn a_member_whose_port_takes_no_packets_is_named_and_finds_out_itself() {
     }
     // To the member itself all others look like that, and it says that this is its own fault.
     let own = until_problem(&deaf, "udp_blocked", &id(3)).await;
-    assert!(own.text.contains("2 of 2 members") && own.text.contains("no UDP packet comes to this node"), "{own}");
+    assert!(
+        own.text.contains("2 of 2 members") && own.text.contains("UDP packets probably do not reach this node"),
+        "{own}"
+    );
 
     largest.store(usize::MAX, Ordering::SeqCst);
     for node in [&one, &two, &deaf] {
@@ -269,7 +282,7 @@ async fn a_node_to_which_only_small_packets_come_finds_that_broadcasts_are_lost(
     let largest = Arc::new(AtomicUsize::new(200));
     let two = start_on(with(2, &[addr(1)], often), firewalled(network.endpoint(addr(2)), &largest)).await;
     let lost = until_problem(&two, "broadcasts_lost", &id(2)).await;
-    assert!(lost.text.contains("by push/pull alone"), "{lost}");
+    assert!(lost.text.contains("only by push/pull"), "{lost}");
     assert!(problem(&one, "broadcasts_lost", &id(1)).is_none(), "{:?}", one.problems());
     assert!(two.metrics().contains(r#"annulus_news_total{way="push_pull"}"#), "{}", two.metrics());
     largest.store(usize::MAX, Ordering::SeqCst);
@@ -384,7 +397,7 @@ async fn a_node_whose_ring_has_a_mistyped_key_says_so_and_names_that_of_the_othe
     }
     // Nor does a look-up find anybody there.
     let few = until_problem(&lost, "too_few_instances", RING).await;
-    assert!(few.text.starts_with("1 of 1 instances are healthy, and a look-up needs 2"), "{few}");
+    assert!(few.text.starts_with("1 of 1 instances are healthy, and a lookup needs 2"), "{few}");
     // Those that know their ring and hear of another one are well.
     for node in [&one, &two] {
         assert!(problems(node).is_empty(), "{:?}", problems(node));

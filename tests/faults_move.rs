@@ -222,7 +222,7 @@ async fn a_fleet_that_was_killed_at_once_while_consul_is_away_goes_on_says_so_an
     assert!(problem.text.contains("consul"), "{problem}");
     assert!(!has(&first, "before").await, "it goes on without");
     let gate = gate(&first, "parity");
-    assert!(!gate.open && gate.reason.contains("is not in memberlist yet"), "{gate:?}");
+    assert!(!gate.open && gate.reason.contains("restoring from consul into memberlist"), "{gate:?}");
     set(&first, "meanwhile").await;
 
     proxy.set(Fault::None);
@@ -295,7 +295,7 @@ async fn a_joiner_without_the_section_in_its_runtime_file_is_told_that_the_fleet
     .await;
     let joiner = fleet.add(3).await;
     let alone = told(&joiner, "fleet_on_other_store").await;
-    assert!(alone.text.contains("node-1") && alone.text.contains("does not see it"), "{alone}");
+    assert!(alone.text.contains("node-1") && alone.text.contains("cannot see it"), "{alone}");
     assert_eq!(joiner.migration().unwrap().primary, StoreKind::Consul);
     for node in &fleet.nodes[..2] {
         assert!(!fleet::ring_ids(node).contains(&"node-3".to_owned()), "{:?}", ring_text(node));
@@ -345,7 +345,7 @@ async fn a_mirror_that_does_not_take_what_is_written_is_a_problem_until_it_does(
     proxy.set(Fault::answer("PUT", "403 Forbidden", "Permission denied"));
     for node in &fleet.nodes {
         let problem = told(node, "mirror_behind").await;
-        assert!(problem.text.contains("Permission denied") && problem.text.contains("stale"), "{problem}");
+        assert!(problem.text.contains("Permission denied") && problem.text.contains("has been unsafe"), "{problem}");
     }
     proxy.set(Fault::None);
     for node in &fleet.nodes {
@@ -354,7 +354,7 @@ async fn a_mirror_that_does_not_take_what_is_written_is_a_problem_until_it_does(
     // One that Consul never takes.
     put(&fleet.nodes[0], "large", json!("x".repeat(600 << 10))).await;
     // On a busy machine it has waited long enough to be told before anybody knows that it is too large.
-    let names_it = |text: &str| text.contains("large") && text.contains("bytes of at most");
+    let names_it = |text: &str| text.contains("large") && text.contains("bytes (limit ");
     let tells = async || problem(&fleet.nodes[0], "mirror_behind").is_some_and(|problem| names_it(&problem.text));
     until_seen("the key is named, with its size", || fleet.nodes[0].problems(), tells).await;
     fleet.nodes[0].kv::<Map>(JSON_PREFIX).delete("large").await.unwrap();

@@ -140,7 +140,7 @@ async fn keys_that_consul_can_never_hold_are_refused_named_and_cleared() {
         values(&second).delete(key).await.unwrap();
     }
     let one_left =
-        async || closed(&second).iter().any(|(name, reason)| *name == "keys" && reason.contains("hold 1 keys"));
+        async || closed(&second).iter().any(|(name, reason)| *name == "keys" && reason.contains("cannot store 1 keys"));
     assert!(wait_until(DEADLINE, one_left).await, "{:?}", closed(&second));
     values(&second).delete(bad[0]).await.unwrap();
     assert!(wait_until(DEADLINE, async || closed(&second).iter().all(|(name, _)| *name != "keys")).await);

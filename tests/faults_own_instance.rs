@@ -376,7 +376,7 @@ async fn tokens_that_cannot_be_saved_are_told_and_saved_later() {
     });
     let node = fleet.add(1).await;
     let text = told(&node, "not_saved").await.text;
-    assert!(text.contains("tried again"), "{text}");
+    assert!(text.contains("saving is retried"), "{text}");
     assert_eq!(problem(&node, "not_saved").unwrap().subject, file.display().to_string());
     std::fs::remove_dir(obstacle).unwrap();
     over(&node, "not_saved").await;

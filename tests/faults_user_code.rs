@@ -217,7 +217,7 @@ async fn values_over_which_the_code_of_every_receiver_panics_end_nobody_and_leav
     for node in &fleet.nodes {
         until("it is there", async || count(node, "shown", "debug").await.is_some()).await;
         let shown = format!("{:?}", node.store().get("notes/shown").await);
-        assert!(shown.contains("`Debug` of its codec or its type panicked: a bug in debug"), "{shown}");
+        assert!(shown.contains("`Debug` of the codec or value type panicked: a bug in debug"), "{shown}");
         assert_unharmed(node);
         assert!(is_complete(node, 5));
         assert!(node.ready().is_ok(), "{:?}", node.ready());

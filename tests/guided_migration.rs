@@ -49,10 +49,10 @@ fn one_node_leads_all_others_there_and_back_and_a_canary_goes_first() {
 
     let refused = |order| cluster.run(cluster.node(1).guide(order)).unwrap_err().to_string();
     let canary = BTreeSet::from(["node-7".to_owned()]);
-    assert!(refused(GuideOrder { canary, ..order(Stage::Dual) }).contains("no live node is called node-7"));
+    assert!(refused(GuideOrder { canary, ..order(Stage::Dual) }).contains("no live node is named node-7"));
     let overrides = [("sise".to_owned(), "why".to_owned())].into();
     assert!(refused(GuideOrder { overrides, ..order(Stage::Dual) }).contains("there is no gate sise"));
-    assert!(refused(GuideOrder { back: true, ..order(Stage::Shadow) }).contains("shadow is ahead"));
+    assert!(refused(GuideOrder { back: true, ..order(Stage::Shadow) }).contains("shadow is a later stage"));
 
     let log = cluster.node(2).guide_log().unwrap();
     assert!(log.breaks.is_empty() && log.epochs.len() > 10, "{log:?}");
@@ -177,7 +177,7 @@ fn of_two_who_lead_at_once_one_is_told_to_stop() {
         (Err(refused), Ok(())) => (Stage::Shadow, refused),
         both => panic!("{both:?}"),
     };
-    assert!(refused.to_string().contains("somebody else has decided something meanwhile"), "{refused}");
+    assert!(refused.to_string().contains("another node recorded a decision in the meantime"), "{refused}");
     wait_for(&cluster, 2, goal);
     assert_eq!(cluster.node(2).guide_log().unwrap().breaks, []);
 }
@@ -211,7 +211,7 @@ fn a_node_that_reaches_neither_store_goes_by_its_disk_and_says_when_that_is_dama
     });
     cluster.kill(3);
     let refused = cluster.run(async { Node::builder(unguided).start_local() }).unwrap_err().to_string();
-    assert!(refused.contains("took part in a guided migration that is at flipped"), "{refused}");
+    assert!(refused.contains("is part of a guided migration that is at flipped"), "{refused}");
 
     std::fs::write(folder.path().join("3/migration.json"), "{").unwrap();
     cluster.restart(3);

@@ -83,7 +83,7 @@ async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
     let foreign = MemberFiles::of(&another);
     let stranger = dskit("stranger", &foreign.flags()).await.unwrap();
     let (we, it) = apart(&one, &stranger).await;
-    assert!(we.contains("its certificate is not signed by the authorities in"), "{we}");
+    assert!(we.contains("the peer's certificate is not signed by the authorities in"), "{we}");
     assert!(it.contains("certificate signed by unknown authority"), "{it}");
     failed(&one, "in", "refused").await;
     // Where it trusts us, it is we who refuse it, and say so.
@@ -108,7 +108,7 @@ async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
     flags.push("-memberlist.tls-server-name=others".to_owned());
     let stranger = dskit("stranger", &flags).await.unwrap();
     let (we, it) = apart(&two, &stranger).await;
-    assert!(we.contains("is not for members, but for") && we.contains("memberlist.tls_server_name"), "{we}");
+    assert!(we.contains("is not valid for members, only for") && we.contains("memberlist.tls_server_name"), "{we}");
     assert!(it.contains("certificate is valid for") && it.contains("not others"), "{it}");
     record(Scenario::TlsName, begin.elapsed());
     two.stop().await;
@@ -118,12 +118,12 @@ async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
     ended.show(authority.certificate(&["127.0.0.1"], days_ago(1)));
     let stranger = dskit("stranger", &ended.flags()).await.unwrap();
     let (we, _) = apart(&one, &stranger).await;
-    assert!(we.contains("its certificate is not valid now"), "{we}");
+    assert!(we.contains("the peer's certificate is not valid now"), "{we}");
     failed(&one, "in", "expired").await;
     // Ours ends while it runs: a node would not start with it.
     ended.show(authority.certificate(&["127.0.0.1"], SystemTime::now() + Duration::from_secs(6)));
     let two = node(2, |config| ended.apply(config)).await;
-    let has_ended = async || problem(&two, "certificate_expires").is_some_and(|it| it.text.contains("ended at"));
+    let has_ended = async || problem(&two, "certificate_expires").is_some_and(|it| it.text.contains("expired at"));
     until_seen("our certificate has ended", || two.problems(), has_ended).await;
     let it = first.join(&two).await.unwrap_err();
     assert!(it.contains("certificate has expired"), "{it}");
@@ -133,7 +133,7 @@ async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
     let begin = Instant::now();
     let stranger = dskit("stranger", &[]).await.unwrap();
     let (we, _) = apart(&one, &stranger).await;
-    assert!(we.contains("as a member does that has no TLS"), "{we}");
+    assert!(we.contains("it may not have TLS enabled"), "{we}");
     failed(&one, "in", "no_tls").await;
     let two = node(2, |_| {}).await;
     let stranger = dskit("stranger", &files.flags()).await.unwrap();

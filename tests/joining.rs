@@ -63,7 +63,7 @@ async fn a_node_that_must_join_at_once_ends_when_too_few_seeds_answer() {
 
         let alone = start(&network, 2, &[2, 8, 9], fast(1));
         let said = cause(&alone).await;
-        assert!(said.contains("joined 0 of the 1 seeds") && said.contains("10.0.0.9:7946"), "{said}");
+        assert!(said.contains("joined only 0 of the 1 seeds") && said.contains("10.0.0.9:7946"), "{said}");
 
         // Itself and the first.
         let second = start(&network, 3, &[1, 3, 9], fast(2));
@@ -72,7 +72,7 @@ async fn a_node_that_must_join_at_once_ends_when_too_few_seeds_answer() {
         let third = start(&network, 4, &[1, 4, 9], fast(3));
         let said = cause(&third).await;
         assert!(
-            said.contains("joined 1 of the 3 seeds") && said.contains("abort_if_cluster_fast_join_fails"),
+            said.contains("joined only 1 of the 3 seeds") && said.contains("abort_if_cluster_fast_join_fails"),
             "{said}"
         );
         for node in [first, second] {
@@ -169,5 +169,5 @@ async fn names_in_the_place_of_addresses_are_looked_up_at_the_start() {
         node.stop().await;
     }
     let local = LocalSet::new().run_until(async { Node::builder(named(&|_| ())).start_local().map(drop) }).await;
-    assert!(local.unwrap_err().to_string().contains("Node::start looks up"), "which a simulation does not");
+    assert!(local.unwrap_err().to_string().contains("Node::start resolves"), "which a simulation does not");
 }

@@ -146,7 +146,7 @@ async fn instances_are_forgotten_after_the_number_was_typed() {
     let left = async || node.ring("ingester").unwrap().snapshot().instances().len();
     let ring = "/ring/ingester";
     let (_, question) = page(&node, "/ring/ingester?forget=dead%201").await;
-    assert!(question.contains("Forget 1 instance") && question.contains("get another first owner"), "{question}");
+    assert!(question.contains("Forget 1 instance") && question.contains("will get a new primary owner"), "{question}");
     assert_eq!(left().await, 4, "asking changes nothing");
     let (status, refused) = send(&node, ring, "forget=dead+1&number=1&typed=2").await;
     assert!(status == 400 && refused.contains("nothing was forgotten"), "{refused}");
@@ -176,9 +176,9 @@ async fn a_fleet_is_led_on_from_the_page_after_the_stage_was_typed() {
     config.migration.enabled = true;
     let node = started(config.clone()).await;
     let (_, html) = page(&node, "/migration").await;
-    assert!(html.contains("Nothing was decided yet") && html.contains("Write to both stores: type"), "{html}");
+    assert!(html.contains("No decision has been made yet") && html.contains("Write to both stores: type"), "{html}");
     let (status, refused) = send(&node, "/migration", "goal=dual&typed=yes").await;
-    assert!(status == 400 && refused.contains("dual was to be typed"), "{refused}");
+    assert!(status == 400 && refused.contains("type dual to confirm"), "{refused}");
     assert_eq!(send(&node, "/migration", "goal=dual&typed=dual&reason=%3Cb%3Enow").await.0, 303);
     let shown = async || page(&node, "/migration").await.1;
     let is_there = async || shown().await.contains("The fleet is at <strong>dual</strong>");
@@ -193,7 +193,7 @@ async fn a_fleet_is_led_on_from_the_page_after_the_stage_was_typed() {
     let goes_on = async || {
         let html = page(&node, "/migration").await.1;
         let is_offered = |order: &str| html.contains(&format!("{order}: type"));
-        is_offered("Go on until the new store has everything") && !is_offered("Call the move off")
+        is_offered("Continue until the new store has all data") && !is_offered("Cancel the migration")
     };
     assert!(wait_until(DEADLINE, goes_on).await, "{}", page(&node, "/migration").await.1);
     node.stop().await;

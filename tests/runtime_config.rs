@@ -274,7 +274,7 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
     assert!(node.ready().is_err() && node.ring(RING).unwrap().get(1, Operation::Read).is_err());
     // That is what it says, and not that a store refuses its heartbeat: none was asked.
     let waits = problems::told(&node, "runtime_file_awaited").await;
-    assert!(waits.text.contains("waits for its runtime file") && waits.subject == RING, "{waits}");
+    assert!(waits.text.contains("is waiting for its runtime file") && waits.subject == RING, "{waits}");
     assert!(problems::problem(&node, "primary_refuses_writes").is_none(), "{:?}", node.problems());
     // A bad file is no permission to begin.
     file.write("multi_kv_config: { primary: zookeeper }\n");
@@ -326,7 +326,7 @@ async fn a_node_that_starts_after_its_section_went_away_says_that_it_is_on_anoth
         assert_eq!(warning(&node).is_some(), warned, "{text:?}: {:?}", warning(&node));
         if warned {
             let text = warning(&node).unwrap();
-            assert!(text.contains("named memberlist") && text.contains("on inmemory"), "{text}");
+            assert!(text.contains("named memberlist") && text.contains("uses inmemory"), "{text}");
         }
         if text == FLIPPED {
             let reloads = node.runtime_config().unwrap().reloads;

@@ -61,7 +61,7 @@ async fn an_empty_answer_is_no_success_and_the_name_is_asked_again() {
     config.memberlist.max_join_retries = 1;
     let lonely = Node::builder(config).dns_server(dns.addr()).start().await.unwrap();
     let end = tokio::time::timeout(fleet::PATIENCE, lonely.closed()).await.expect("it gives up");
-    assert!(format!("{end:?}").contains("joined nobody"), "{end:?}");
+    assert!(format!("{end:?}").contains("could not join any seed"), "{end:?}");
 
     // One that may live alone finds the others when they are in DNS.
     let patient = start(3, &format!("dnssrv+{SERVICE}"), &dns).await;

@@ -80,12 +80,12 @@ async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
     // Of another authority: each refuses the other, and both say why.
     let other = stranger(&fleet, 4, |config| foreign.apply(config)).await;
     let refused = other.join(addresses(&fleet)).await.unwrap_err().to_string();
-    assert!(refused.contains("its certificate is not signed by the authorities in"), "{refused}");
+    assert!(refused.contains("the peer's certificate is not signed by the authorities in"), "{refused}");
     failed(first, "in", "refused").await;
     let said = told(first, "tls_failed").await;
-    assert!(said.subject == "127.0.0.1" && said.text.contains("refuses our certificate"), "{said}");
+    assert!(said.subject == "127.0.0.1" && said.text.contains("rejected this node's certificate"), "{said}");
     let refused = first.join(vec![other.gossip_addr().unwrap()]).await.unwrap_err().to_string();
-    assert!(refused.contains("compare memberlist.tls_ca_path"), "{refused}");
+    assert!(refused.contains("check that memberlist.tls_ca_path on this node"), "{refused}");
 
     // One who accepts everybody is still not let in: TLS is mutual.
     let lenient = stranger(&fleet, 5, |config| {
@@ -94,7 +94,7 @@ async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
     })
     .await;
     let refused = lenient.join(addresses(&fleet)).await.unwrap_err().to_string();
-    assert!(refused.contains("it refuses our certificate"), "{refused}");
+    assert!(refused.contains("the peer rejected this node's certificate"), "{refused}");
     failed(first, "in", "untrusted").await;
 
     // One without TLS, and one without a certificate, who comes with HTTP.
@@ -109,7 +109,7 @@ async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
     assert!(refused.contains("closed the connection without an answer"), "{refused}");
     failed(first, "in", "no_tls").await;
     let refused = first.join(vec![plain.gossip_addr().unwrap()]).await.unwrap_err().to_string();
-    assert!(refused.contains("as a member does that has no TLS"), "{refused}");
+    assert!(refused.contains("it may not have TLS enabled"), "{refused}");
     let tls = ConsulTls { ca_path: Some(own), ..ConsulTls::default() };
     let client = ConsulOptions { host: addresses(&fleet)[0].to_string(), tls: Some(tls), ..ConsulOptions::default() };
     ConsulStore::new(client, codecs()).unwrap().get("key").await.unwrap_err();
@@ -203,7 +203,7 @@ async fn certificates_are_replaced_under_running_members_and_what_is_wrong_chang
         (half, "in the middle of a certificate"),
         (old.certificate(&["members"], days_ago(1)), "is not valid now"),
         (new.certificate(&["members"], in_days(200)), "is not signed by the authorities in"),
-        (old.certificate(&["127.0.0.1"], in_days(200)), "is not for members"),
+        (old.certificate(&["127.0.0.1"], in_days(200)), "is not valid for members"),
         ((good.0.clone(), old.certificate(&["members"], in_days(200)).1), "cannot be used"),
     ] {
         mine.show(wrong);
@@ -304,7 +304,7 @@ async fn a_certificate_that_ends_soon_is_told() {
     files.show(authority.certificate(&["127.0.0.1"], in_days(5)));
     let fleet = Fleet::start(1, move |_, config| files.apply(config)).await;
     let said = told(&fleet.nodes[0], "certificate_expires").await;
-    assert!(said.subject == "own" && said.text.contains("ends within 5days"), "{said}");
+    assert!(said.subject == "own" && said.text.contains("expires within 5days"), "{said}");
     fleet.stop().await;
 }
 
@@ -326,11 +326,8 @@ async fn a_node_does_not_start_with_files_that_others_would_refuse() {
         (&|files, _| files.trust(&[&Authority::new("theirs")]), "is not signed by the authorities in"),
         (&|files, _| show(files, "127.0.0.1", days_ago(1)), "is not valid now"),
         (&|files, _| show(files, "members", in_days(90)), "or set memberlist.tls_server_name on every node"),
-        (&|_, config| config.memberlist.tls_server_name = "others".to_owned(), "is not for others, but for"),
-        (
-            &|_, config| config.memberlist.tls_server_name = "no name".to_owned(),
-            "no name that a certificate could have",
-        ),
+        (&|_, config| config.memberlist.tls_server_name = "others".to_owned(), "is not valid for others, only for"),
+        (&|_, config| config.memberlist.tls_server_name = "no name".to_owned(), "is not a valid TLS server name"),
     ];
     for (change, says) in cases {
         let text = refused(change).await;

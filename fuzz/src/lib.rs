@@ -1,7 +1,7 @@
 //! What each fuzz target feeds to the decoders, and what must hold whatever the bytes are.
 //!
 //! The targets in `fuzz_targets/` only name these functions, and `tests/fuzz_corpus.rs` runs the same ones over the
-//! seeds and over everything that was ever found. A property that fails panics. `docs/fuzzing.md` says how to run them.
+//! seeds and over everything that was ever found. A property that fails panics. `docs/testing.md` says how to run them.
 //!
 //! Everything goes through the public API: what cannot be reached through it cannot be reached by a stranger either.
 

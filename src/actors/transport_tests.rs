@@ -51,8 +51,8 @@ fn a_peer_of_our_own_cluster_is_told_why_its_request_cannot_be_read_and_a_strang
         let (plain, keyed) = (options("prod", None), options("prod", Some(1)));
         let damaged = [&request(&plain)[..6], &[99]].concat().into();
         let rows: [(&PacketOptions, Bytes, Result<&str, ()>); 5] = [
-            (&keyed, request(&plain), Ok("not encrypted, though there is a key here")),
-            (&keyed, request(&options("prod", Some(2))), Ok("no key here decrypts it")),
+            (&keyed, request(&plain), Ok("the message is not encrypted, but the receiver requires encryption")),
+            (&keyed, request(&options("prod", Some(2))), Ok("none of the receiver's keys decrypts the message")),
             (&plain, damaged, Ok("unknown message type 99")),
             (&plain, request(&options("other", None)), Err(())),
             (&plain, request(&options("", None)), Err(())),

@@ -37,7 +37,7 @@
 //!   pass (`grafana`)
 //!
 //! What one packet or stream may make in memory is measured in `tests/decode_allocation.rs`. Rates, deadlines and what
-//! all streams may take together are the transport's. Whatever else bytes can be is for the fuzzer (`docs/fuzzing.md`).
+//! all streams may take together are the transport's. Whatever else bytes can be is for the fuzzer (`docs/testing.md`).
 
 #![allow(clippy::unwrap_used)]
 

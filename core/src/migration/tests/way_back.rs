@@ -18,7 +18,7 @@ fn a_node_that_has_to_be_sure_stays_says_why_and_flips_by_itself_when_the_gates_
     assert_eq!(bench.view().primary, Side::A);
     assert!(bench.said(|event| matches!(event, MigrationEvent::FlipHeld { .. })));
     let reason = bench.core.status(bench.now).pending_flip.unwrap().reason;
-    assert!(reason.contains("lacks 0 keys, 2 instances"), "{reason}");
+    assert!(reason.contains("is missing 0 keys, 2 instances"), "{reason}");
     // Told once for each set of reasons, not once a comparison.
     bench.wait(secs(5));
     let said = stores.work(&mut bench);
