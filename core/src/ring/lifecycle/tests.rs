@@ -350,7 +350,7 @@ fn readiness_needs_an_active_entry_for_a_while_and_then_stays() {
     assert!(world.core.is_ready(world.now));
     // Whoever leaves must be given nothing more, whatever the store knows of it.
     world.give(Input::Shutdown);
-    assert!(world.core.not_ready_reason(world.now).unwrap().contains("leaves"));
+    assert!(world.core.not_ready_reason(world.now).unwrap().contains("is leaving the ring"));
     assert_eq!(world.told.iter().filter(|told| **told == Output::Ready).count(), 1);
 }
 
