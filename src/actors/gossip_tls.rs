@@ -1,7 +1,7 @@
-//! TLS around the connections between members: who is let in, and what is said of those who are not.
+//! TLS for connections between members: admits peers and explains failures.
 //!
-//! dskit marks each connection by its first byte, 1 or 2; TLS begins with 22. So a listener can take both, which is how
-//! a running cluster changes over (`memberlist.tls_mode`).
+//! dskit starts each connection with the byte 1 or 2, while TLS starts with 22. A listener can therefore accept both,
+//! which lets a running cluster switch to TLS (`memberlist.tls_mode`).
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -20,18 +20,18 @@ use crate::tls::{BadCertificate, Fault, MemberTls};
 use crate::transport::secure::{Dialed, Refusal, Secure};
 use crate::transport::{BoxFuture, Stream};
 
-/// The first byte of a TLS connection: a record of the handshake.
+/// The first byte of a TLS connection: the handshake record type.
 const HANDSHAKE: u8 = 22;
 
-/// Makes the connections of the transport secure.
+/// Adds TLS to the transport's connections.
 pub(crate) struct GossipTls(Arc<Rules>);
 
 struct Rules {
     tls: Arc<MemberTls>,
     mode: TlsMode,
-    /// Who has to sign, in a sentence.
+    /// A description of the trusted CAs, for error messages.
     authorities: String,
-    /// What stands in all certificates, if there is such a name.
+    /// The server name expected in all certificates, if configured.
     name: Option<String>,
     handshakes: Arc<Handshakes>,
 }
@@ -59,7 +59,8 @@ impl Secure for GossipTls {
             let stream = rules.by(deadline, Direction::Out, to, rules.tls.connect(to, stream)).await?;
             let (_, session) = stream.get_ref();
             rules.handshakes.done(Direction::Out, kind(session.handshake_kind()));
-            // Before TLS 1.3 the handshake ends with the verdict. Since then only who has passed is given tickets.
+            // Before TLS 1.3, a completed handshake means that the server accepted the client. With TLS 1.3, only a
+            // session ticket shows that.
             let settled =
                 session.protocol_version() != Some(ProtocolVersion::TLSv1_3) || session.tls13_tickets_received() > 0;
             let stream = Heeded { stream, with: to, direction: Direction::Out, rules: rules.clone() };
@@ -96,7 +97,7 @@ fn kind(kind: Option<HandshakeKind>) -> &'static str {
 }
 
 impl Rules {
-    /// A handshake that may take until a deadline.
+    /// Runs a handshake with a deadline.
     async fn by<T>(
         &self,
         deadline: Instant,
@@ -108,48 +109,49 @@ impl Rules {
             Ok(done) => done.map_err(|error| self.failed(direction, with, error)),
             Err(_) => {
                 self.handshakes.failed(direction, "timeout");
-                Err(io::Error::new(ErrorKind::TimedOut, "there was no TLS handshake in time"))
+                Err(io::Error::new(ErrorKind::TimedOut, "the TLS handshake timed out"))
             }
         }
     }
 
-    /// Somebody sent something else than TLS.
+    /// Counts and explains an inbound connection that does not use TLS.
     fn without_tls(&self, from: SocketAddr, first: u8) -> io::Error {
-        let text = "it sends gossip without TLS, which is refused: set memberlist.tls_enabled there. While a running \
-                    cluster changes over, set memberlist.tls_mode";
+        let text = "the peer sends gossip without TLS, which this node rejects. Set memberlist.tls_enabled on the \
+                    peer. To switch a running cluster to TLS, use memberlist.tls_mode (see docs/security.md)";
         if Connection::by(first).is_ok() {
             self.handshakes.refused(Direction::In, "no_tls", from, text);
         } else {
-            // A browser, or somebody who looks for open ports.
+            // Not gossip either: probably a browser or a port scanner.
             self.handshakes.failed(Direction::In, "no_tls");
         }
         Refusal(text.to_owned()).into()
     }
 
-    /// Counts what went wrong and says it in words that help.
+    /// Counts a failed handshake and returns an error that explains it.
     fn failed(&self, direction: Direction, with: SocketAddr, error: io::Error) -> io::Error {
         let Some(fault) = Fault::of(&error) else {
             self.handshakes.failed(direction, "closed");
             if direction == Direction::In {
                 return error;
             }
-            // Members that have no TLS do so. So does one that dies, which is nobody's mistake.
+            // A member without TLS closes the connection, but so does one that crashes, so no problem is raised.
             let text = format!(
-                "it ended the connection in the TLS handshake ({error}), as a member does that has no TLS: compare \
-                 memberlist.tls_enabled, and memberlist.tls_mode while the cluster changes over"
+                "the peer closed the connection during the TLS handshake ({error}); it may not have TLS enabled. \
+                 Compare memberlist.tls_enabled on both nodes, and memberlist.tls_mode if the cluster is switching to \
+                 TLS"
             );
             return Refusal(text).without_a_word();
         };
         let (reason, text) = self.explain(with, &fault);
         match fault {
-            // From those who dial us it may be anything.
+            // Inbound connections can come from any program, so these are only counted.
             Fault::NoTls | Fault::Other(_) if direction == Direction::In => self.handshakes.failed(direction, reason),
             _ => self.handshakes.refused(direction, reason, with, &text),
         }
         Refusal(text).into()
     }
 
-    /// The reason for the metrics, and what is wrong with what to do.
+    /// Returns the `reason` metric label and a message with advice.
     fn explain(&self, with: SocketAddr, fault: &Fault) -> (&'static str, String) {
         match fault {
             Fault::Certificate(bad) => {
@@ -157,47 +159,55 @@ impl Rules {
                 let what = bad.explain(&self.authorities, self.name.as_deref().unwrap_or(&address));
                 let (reason, advice) = match bad {
                     BadCertificate::Untrusted | BadCertificate::AnotherOfThatName => {
-                        ("untrusted", "; compare memberlist.tls_ca_path here with who signed it")
+                        ("untrusted", "; check that memberlist.tls_ca_path on this node contains the CA that signed it")
                     }
-                    BadCertificate::Misnamed(_) if self.name.is_some() => {
-                        ("wrong_name", "; compare memberlist.tls_server_name here with the names in it")
-                    }
+                    BadCertificate::Misnamed(_) if self.name.is_some() => (
+                        "wrong_name",
+                        "; check that memberlist.tls_server_name on this node matches a name in the certificate",
+                    ),
                     BadCertificate::Misnamed(_) => (
                         "wrong_name",
-                        "; put that address into it, or set memberlist.tls_server_name on every node to a name that \
-                         stands in all certificates",
+                        "; add that address to the certificate, or set memberlist.tls_server_name on every node to a \
+                         name that all certificates contain",
                     ),
                     BadCertificate::NotNow(_) => ("expired", ""),
                     BadCertificate::Other(_) => ("bad_certificate", ""),
                 };
-                (reason, format!("its certificate {what}{advice}"))
+                (reason, format!("the peer's certificate {what}{advice}"))
             }
             Fault::NoCertificate => (
                 "no_certificate",
-                "it shows no certificate, and every member needs one: memberlist.tls_cert_path".into(),
+                "the peer presented no certificate, but every member needs one. Set memberlist.tls_cert_path on the \
+                 peer"
+                    .into(),
             ),
             Fault::Refused(AlertDescription::HandshakeFailure) => (
                 "nothing_in_common",
-                "it refuses our handshake; compare memberlist.tls_cipher_suites and tls_min_version of both".into(),
+                "the peer rejected the TLS handshake; compare memberlist.tls_cipher_suites and tls_min_version on \
+                 both nodes"
+                    .into(),
             ),
             Fault::Refused(alert) => (
                 "refused",
                 format!(
-                    "it refuses our certificate ({alert:?}): compare its memberlist.tls_ca_path with who signed ours, its \
-                     tls_server_name with the names in ours, and its clock with ours"
+                    "the peer rejected this node's certificate ({alert:?}). On the peer, check that \
+                     memberlist.tls_ca_path contains the signing CA, that tls_server_name matches a name in the \
+                     certificate, and that the clock is correct"
                 ),
             ),
-            Fault::NoTls => ("no_tls", "what it answers is no TLS: compare memberlist.tls_enabled".into()),
+            Fault::NoTls => {
+                ("no_tls", "the peer's response is not TLS; compare memberlist.tls_enabled on both nodes".into())
+            }
             Fault::NothingInCommon(error) => (
                 "nothing_in_common",
-                format!("{error}; compare memberlist.tls_min_version and tls_cipher_suites of both"),
+                format!("{error}; compare memberlist.tls_min_version and tls_cipher_suites on both nodes"),
             ),
             Fault::Other(error) => ("other", format!("TLS: {error}")),
         }
     }
 }
 
-/// A connection with TLS, whose errors are counted and explained.
+/// A TLS stream whose errors are counted and explained.
 struct Heeded<S> {
     stream: S,
     with: SocketAddr,
@@ -208,7 +218,7 @@ struct Heeded<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for Heeded<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(match ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
-            // Closed without TLS's word for it. What members send says itself where it ends, or has a digest.
+            // Closed without `close_notify`. This is safe: gossip messages are self-delimiting or carry a digest.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
             Err(error) if Fault::of(&error).is_some() => Err(self.rules.failed(self.direction, self.with, error)),
             read => read,
@@ -234,7 +244,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Heeded<S> {
 }
 
 impl<S: AsyncRead + Unpin> Heeded<S> {
-    /// Who hangs up while we write may have said why before.
+    /// Returns the peer's TLS alert if it sent one before closing the connection, and `error` otherwise.
     fn last_words(&mut self, cx: &mut Context<'_>, error: io::Error) -> io::Error {
         let mut byte = [0];
         match Pin::new(self).poll_read(cx, &mut ReadBuf::new(&mut byte)) {

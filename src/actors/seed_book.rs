@@ -1,8 +1,8 @@
-//! What became of each seed: when it was contacted, whether it answered, and why not.
+//! Tracks the status of each seed: when it was contacted, whether it responded, and why not.
 //!
-//! A node with a wrong label, wrong keys or wrong seeds is alive, serves, and stands alone beside the cluster that it
-//! belongs to. It is reported here: per seed (`seed_unreachable`, `seed_unresolved`), and once more when no other
-//! member is known at all (`alone`), which is what readiness may depend on.
+//! A node with a wrong label, wrong keys or wrong seeds runs and serves, but is isolated from its cluster. This module
+//! reports that per seed (`seed_unreachable`, `seed_unresolved`), and as `alone` if no other member is known. Readiness
+//! may depend on `alone`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -20,32 +20,37 @@ use super::problems::Severity;
 use super::strangers::{Strangers, named};
 use crate::config::ReadyWithoutSeeds;
 
-/// Most seeds that are reported one by one.
+/// Maximum seed problems reported individually.
 const MOST: usize = 32;
 
-/// Most reasons in one text.
+/// Maximum reasons listed in one problem text.
 const MOST_REASONS: usize = 3;
 
-/// Most addresses of one seed that are kept: DNS decides how many there are.
+/// Maximum addresses kept per seed. DNS can return any number.
 const MOST_ADDRESSES: usize = 256;
 
-/// One address of a seed, or a seed that has none.
+/// The status of one address of a seed, or of a seed that has no address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedStatus {
-    /// The seed as it stands in `memberlist.join_members`.
+    /// The seed as written in `memberlist.join_members`.
     pub seed: String,
-    /// The address that it means now; `None` when its name could not be resolved.
+    /// The address that the seed resolves to; `None` if its name could not be resolved.
     pub address: Option<SocketAddr>,
-    /// How it stands. `member`: it is a live member, so nobody contacts it. `answered`, or `ourselves`: how the last
-    /// contact ended. `not_tried`: there was none yet, others answered first. `unresolved`: DNS has no address. The
-    /// rest is how the last contact failed: `refused`, `unreachable`, `timeout`, `closed`, `label`, `keys`, `versions`,
-    /// `rejected`, `unreadable`, `failed`.
+    /// The seed's state, which is one of:
+    ///
+    /// * `member`: it is a live member and need not be contacted.
+    /// * `answered`: the last contact succeeded.
+    /// * `ourselves`: the address is this node's own.
+    /// * `not_tried`: it has not been contacted yet, for example because other seeds answered first.
+    /// * `unresolved`: DNS returned no address.
+    /// * The way in which the last contact failed: `refused`, `unreachable`, `timeout`, `closed`, `label`, `keys`,
+    ///   `tls`, `versions`, `rejected`, `unreadable` or `failed`.
     pub outcome: Cow<'static, str>,
-    /// Why it failed, as far as the other side shows it, and the most likely cause.
+    /// The error and its most likely cause, if the seed could not be resolved or contacted.
     pub reason: Option<String>,
-    /// How long ago it was contacted, in milliseconds.
+    /// Time since the last contact attempt, in milliseconds.
     pub last_attempt_ms_ago: Option<u64>,
-    /// How long ago it answered, in milliseconds.
+    /// Time since the last successful contact, in milliseconds.
     pub last_success_ms_ago: Option<u64>,
 }
 
@@ -55,30 +60,30 @@ impl SeedStatus {
     }
 }
 
-/// How far the first join is.
+/// The phase of the first join.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum JoinPhase {
-    /// The quick attempts, before which a node does nothing else.
+    /// The quick attempts, during which the node accepts no writes.
     #[default]
     Quick,
-    /// Those after them, of which `max_join_retries` are made.
+    /// The slower attempts that follow, up to `max_join_retries`.
     Retrying,
-    /// Over: somebody answered, or all attempts were made.
+    /// Finished: a seed responded, or the attempts ran out.
     Over,
 }
 
-/// A name among the seeds, and what it means now.
+/// A seed name and its current addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SeedName {
     pub(crate) name: String,
     pub(crate) addresses: Vec<SocketAddr>,
-    /// Why it could not be resolved the last time, wholly or in part; the addresses are then those that it had before.
+    /// The error if the last resolution failed wholly or partly. `addresses` then includes the previous addresses.
     pub(crate) problem: Option<String>,
-    /// Whether the name is an address, so that nobody has to be asked what it means.
+    /// Whether the name is a literal address that needs no DNS lookup.
     pub(crate) is_address: bool,
 }
 
-/// What is known besides the contacts themselves.
+/// The node state needed to explain a seed's status.
 pub(crate) struct Surroundings<'a> {
     pub(crate) members: &'a Members,
     pub(crate) own: &'a str,
@@ -99,21 +104,21 @@ struct Book {
     names: Vec<SeedName>,
     contacts: BTreeMap<SocketAddr, Contacted>,
     phase: JoinPhase,
-    /// Whether there was ever another member.
+    /// Whether another member has ever been seen.
     had_company: bool,
-    /// What is on the list of problems.
+    /// The problems that are currently raised.
     reported: BTreeSet<(&'static str, String)>,
     lookups: Lookups,
 }
 
-/// What DNS was asked for seeds.
+/// Statistics on DNS lookups of seeds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lookups {
-    /// How often a name was looked up.
+    /// Number of lookups.
     pub(crate) all: u64,
-    /// How often that failed, wholly or in part.
+    /// Number of lookups that failed wholly or partly.
     pub(crate) failed: u64,
-    /// How many addresses each name means now.
+    /// The current number of addresses of each name.
     pub(crate) results: Vec<(String, usize)>,
 }
 
@@ -142,7 +147,7 @@ impl SeedBook {
         self.book().phase = phase;
     }
 
-    /// The names were resolved anew.
+    /// Records a new resolution of the seed names.
     pub(crate) fn resolved(&self, mut names: Vec<SeedName>) {
         for name in &mut names {
             name.addresses.truncate(MOST_ADDRESSES);
@@ -157,12 +162,12 @@ impl SeedBook {
         book.names = names;
     }
 
-    /// What DNS was asked.
+    /// Returns the DNS statistics.
     pub(crate) fn lookups(&self) -> Lookups {
         self.book().lookups.clone()
     }
 
-    /// Contacting an address ended. Others than those of seeds are not kept.
+    /// Records the outcome of a contact. Addresses that belong to no seed are ignored.
     pub(crate) fn contacted(&self, now: Instant, to: SocketAddr, outcome: Contact) {
         let mut book = self.book();
         if !book.names.iter().any(|name| name.addresses.contains(&to)) {
@@ -173,17 +178,17 @@ impl SeedBook {
         book.contacts.insert(to, Contacted { at: now, answered_at, outcome });
     }
 
-    /// How each seed stands.
+    /// Returns the status of each seed.
     pub(crate) fn list(&self, now: Instant, around: &Surroundings<'_>) -> Vec<SeedStatus> {
         self.book().list(now, around)
     }
 
-    /// Brings the list of problems up to date.
+    /// Raises and clears the seed problems.
     pub(crate) fn report(&self, now: Instant, around: &Surroundings<'_>, events: &EventHub) {
         let mut book = self.book();
         let has_company = others(around).next().is_some();
         book.had_company |= has_company;
-        // Those who start together do not find each other at once.
+        // Nodes that start together need a moment to find each other.
         if book.phase == JoinPhase::Quick || book.names.is_empty() {
             return;
         }
@@ -228,7 +233,7 @@ impl Book {
         self.names.iter().flat_map(|name| self.of_name(name, now, around, &members)).collect()
     }
 
-    /// How one seed stands, with one entry for each of its addresses.
+    /// Returns the status of one seed, with one entry per address.
     fn of_name(
         &self,
         SeedName { name, addresses, problem, .. }: &SeedName,
@@ -271,14 +276,14 @@ impl Book {
     }
 }
 
-/// The addresses of all other live members.
+/// Returns the addresses of all other live members.
 fn others<'a>(around: &'a Surroundings<'_>) -> impl Iterator<Item = SocketAddr> + 'a {
     let others = around.members.list.iter().filter(|member| member.is_live() && member.name.as_str() != around.own);
     others.filter_map(|member| member.socket_addr())
 }
 
-/// The outcome and the most likely cause of a failed contact. What this node heard from that address says more than
-/// what the address did not answer.
+/// Returns the outcome and most likely cause of a failed contact. A label received from that address is better evidence
+/// than the missing response, so it is used if known.
 fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>) -> (&'static str, Option<String>) {
     let own = named(&around.options.label);
     let heard = around.members.heard_labels.of(address).filter(|label| !around.options.accepts(label)).cloned();
@@ -287,14 +292,13 @@ fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>)
     let (outcome, reason) = match (error.kind, label) {
         (ContactErrorKind::Closed | ContactErrorKind::Label, Some(label)) => (
             ContactErrorKind::Label,
-            format!("{text}; what it sends has {}, and this node has {own} (memberlist.cluster_label)", named(&label)),
+            format!("{text}; the peer uses {}, and this node has {own} (memberlist.cluster_label)", named(&label)),
         ),
         (ContactErrorKind::Closed, None) => (
             ContactErrorKind::Closed,
             format!(
-                "{text}, which is what a member does when the label is not its own: most likely its \
-                 memberlist.cluster_label is another than ours, and this node has {own}; or it wants TLS and we have none \
-                 (memberlist.tls_enabled); or what listens there is no member"
+                "{text}. Most likely the peer has a different memberlist.cluster_label (this node has {own}). It may \
+                 also require TLS (memberlist.tls_enabled), or not be a gossip member at all"
             ),
         ),
         (kind @ ContactErrorKind::Label, None) => {
@@ -304,15 +308,24 @@ fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>)
             kind,
             format!("{text}: compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing"),
         ),
-        (kind @ ContactErrorKind::Refused, _) => {
-            (kind, format!("nobody listens there ({text}): it is not running, or this is not its gossip port"))
-        }
-        (kind @ ContactErrorKind::Timeout, _) => {
-            (kind, format!("{text}: it is not running, or a firewall or network policy drops TCP to its gossip port"))
-        }
-        (kind @ ContactErrorKind::Unreadable, _) => {
-            (kind, format!("{text}: what listens there speaks another protocol, or its bytes are damaged on the way"))
-        }
+        (kind @ ContactErrorKind::Refused, _) => (
+            kind,
+            format!(
+                "nothing is listening at this address ({text}); check that the seed is running and that this is its \
+                 gossip port"
+            ),
+        ),
+        (kind @ ContactErrorKind::Timeout, _) => (
+            kind,
+            format!(
+                "{text}; check that the seed is running and that no firewall or network policy drops TCP to its \
+                 gossip port"
+            ),
+        ),
+        (kind @ ContactErrorKind::Unreadable, _) => (
+            kind,
+            format!("{text}; the service at this address uses another protocol, or the data is corrupted in transit"),
+        ),
         (kind, _) => (kind, text.clone()),
     };
     (outcome.as_str(), Some(reason))
@@ -320,11 +333,11 @@ fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>)
 
 fn unresolved(name: &SeedName, problem: &str) -> String {
     let instead = match name.addresses.len() {
-        0 => "so nobody is contacted through it".to_owned(),
-        1 => "the address that is known of it is used on".to_owned(),
-        many => format!("the {many} addresses that are known of it are used on"),
+        0 => "so it cannot be contacted".to_owned(),
+        1 => "so its last known address is used".to_owned(),
+        many => format!("so its {many} last known addresses are used"),
     };
-    format!("this seed cannot be resolved, {instead}: {problem}. Look at DNS and at memberlist.join_members")
+    format!("this seed cannot be resolved, {instead}: {problem}. Check DNS and memberlist.join_members")
 }
 
 fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {
@@ -334,31 +347,34 @@ fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {
         let reasons = reasons(failed.iter().copied(), |seed| seed.address.map(|address| address.to_string()));
         format!("{} of {addresses} addresses of this seed do not answer: {reasons}", failed.len())
     };
-    format!("{what}. Nobody can join through it, and a split that leaves only it as a bridge would not heal")
+    format!(
+        "{what}. Nodes cannot join through it, and a network partition cannot heal if it is the only seed on the \
+         other side"
+    )
 }
 
 fn alone(seeds: &[SeedStatus], had_company: bool, readiness: ReadyWithoutSeeds, severity: Severity) -> String {
     let failed = || seeds.iter().filter(|seed| seed.reason.is_some());
     let why = if failed().next().is_some() {
-        format!("of its seeds {}", reasons(failed(), |seed| Some(seed.seed.clone())))
+        format!("seeds failed ({})", reasons(failed(), |seed| Some(seed.seed.clone())))
     } else {
-        "its seeds lead to nobody but itself".to_owned()
+        "the seeds point only to this node".to_owned()
     };
-    let since = if had_company { "any more" } else { "since it started" };
+    let since = if had_company { "is known any more" } else { "has been seen since startup" };
     let until = match (severity, readiness) {
         (Severity::Warning, _) => "",
         (Severity::NotReady, ReadyWithoutSeeds::AfterRetries) => {
-            "; not ready until one answers, or memberlist.max_join_retries attempts were made"
+            ". It is not ready until a seed answers or memberlist.max_join_retries attempts have been made"
         }
-        (Severity::NotReady, _) => "; not ready until one answers (memberlist.ready_without_seeds: never)",
+        (Severity::NotReady, _) => ". It is not ready until a seed answers (memberlist.ready_without_seeds: never)",
     };
     format!(
-        "no other member is known {since}: {why}. This node is a cluster of its own, hears of no other instance by gossip, \
-         and goes on trying{until}"
+        "no other member {since}: {why}. Check memberlist.join_members and the seeds. This node runs as a one-node \
+         cluster, gets no gossip about other instances, and keeps retrying{until}"
     )
 }
 
-/// The first few reasons, each with what it is about.
+/// Joins the first few failure reasons, each prefixed with its subject.
 fn reasons<'a>(seeds: impl Iterator<Item = &'a SeedStatus>, subject: impl Fn(&SeedStatus) -> Option<String>) -> String {
     let mut texts: Vec<String> = seeds
         .map(|seed| {
@@ -369,7 +385,7 @@ fn reasons<'a>(seeds: impl Iterator<Item = &'a SeedStatus>, subject: impl Fn(&Se
     let more = texts.len().saturating_sub(MOST_REASONS);
     texts.truncate(MOST_REASONS);
     if more > 0 {
-        texts.push(format!("and {more} more (annulus members shows all)"));
+        texts.push(format!("and {more} more (`annulus members` lists all)"));
     }
     texts.join("; ")
 }

@@ -69,7 +69,7 @@ impl World {
         self.members.list = members.iter().map(member).collect();
     }
 
-    /// The codes and subjects of all problems, those of severity `not_ready` with a mark, after they were told anew.
+    /// Updates the problems and returns their codes and subjects, marking those with the severity `not_ready`.
     fn problems(&self) -> Vec<String> {
         self.book.report(self.now, &self.around(), &self.events);
         let shown = |problem: super::super::problems::Problem| {
@@ -110,7 +110,7 @@ fn a_node_that_joins_nobody_is_not_ready_until_its_attempts_are_used_up_and_says
     assert_eq!(world.problems(), [&["alone me".to_owned()][..], &seeds].concat());
     let text = world.text("alone");
     assert!(
-        text.contains(A) && text.contains(r#"the label "prdo""#) && text.contains("nobody listens there"),
+        text.contains(A) && text.contains(r#"the label "prdo""#) && text.contains("nothing is listening"),
         "{text}"
     );
     assert_eq!(world.outcomes(), ["closed", "refused"]);
@@ -169,7 +169,7 @@ fn seeds_that_lead_to_nobody_but_the_node_itself_are_told_of() {
     world.book.set_phase(JoinPhase::Over);
     world.book.contacted(world.now, "127.0.0.1:7946".parse().unwrap(), Contact::Ourselves);
     assert_eq!(world.problems(), ["alone me"]);
-    assert!(world.text("alone").contains("nobody but itself"));
+    assert!(world.text("alone").contains("point only to this node"));
     assert_eq!(world.outcomes(), ["ourselves"]);
 }
 
@@ -188,7 +188,7 @@ fn a_name_that_cannot_be_resolved_is_told_of_with_or_without_addresses_of_before
     assert_eq!(world.problems(), expected);
     assert!(world.text("seed_unreachable").starts_with(&format!("1 of 2 addresses of this seed do not answer: {B}: ")));
     assert_eq!(world.outcomes(), ["unresolved", "member", "refused"]);
-    // DNS has news: what is no seed any more is no problem any more.
+    // After a DNS change, the problems of removed seeds are cleared.
     world.book.resolved(vec![named("dns+gone:7946", &[A], None), named("dns+stale:7946", &[A], None)]);
     assert!(world.problems().is_empty());
 }

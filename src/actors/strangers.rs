@@ -1,9 +1,9 @@
-//! Who sends gossip that this node refuses for its label or its keys: members of another cluster, or members of this
-//! one with a mistake in their configuration.
+//! Reports peers whose gossip is rejected because of their label or keys. They belong to another cluster or are
+//! misconfigured.
 //!
-//! The node that made the mistake sees nothing but seeds that do not answer. The others refuse it, and are the only
-//! ones who know why; so they report it, with its address. Where it is itself the one with the mistake, and was a
-//! member before, the others' packets go on coming for a while, and show it why its seeds are silent.
+//! A misconfigured node only sees seeds that do not respond. The nodes that reject it know the cause, so they report it
+//! with its address. If the misconfigured node was a member before, it keeps receiving their packets for a while, and
+//! uses those to explain why its seeds do not respond.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use super::heard::{Heard, LASTS};
 use super::keys::WireOptions;
 use super::problems::Severity;
 
-/// Strangers heard lately.
+/// Recently rejected peers.
 #[derive(Debug)]
 pub(crate) struct Strangers {
     events: EventHub,
     wire: Arc<WireOptions>,
-    /// With the label that was wrong; `None`: its keys were.
+    /// Each peer's rejected label, or `None` if it was rejected for its keys.
     heard: Mutex<Heard<Option<Label>>>,
 }
 
@@ -30,7 +30,7 @@ impl Strangers {
         Arc::new(Self { events, wire, heard: Mutex::default() })
     }
 
-    /// Something from this address was refused.
+    /// Records that a packet or stream from `from` was rejected.
     pub(crate) fn refused(&self, from: SocketAddr, error: &WireError) {
         let ip = from.ip().to_canonical();
         let label = match error {
@@ -47,31 +47,31 @@ impl Strangers {
                 let options = self.wire.options();
                 let (theirs, own) = (named(&got), named(&options.label));
                 let text = format!(
-                    "it sends gossip under {theirs}, which is refused: this node has {own}. A node whose \
-                     memberlist.cluster_label is mistyped stands apart from its cluster like this, with a ring of its \
-                     own. If it belongs to this cluster, mend its label (annulus label shows the labels of a change); if \
-                     it belongs to another one, take our addresses out of its memberlist.join_members"
+                    "gossip from this address is rejected because it has {theirs} and this node has {own}. If the \
+                     sender belongs to this cluster, it is isolated with a ring of its own: correct its \
+                     memberlist.cluster_label (`annulus label status` shows the labels in use). If it belongs to \
+                     another cluster, remove this cluster's addresses from its memberlist.join_members"
                 );
                 self.events.raise_for(LASTS, "foreign_label", &subject, Severity::Warning, text);
             }
             None => {
                 let text = format!(
-                    "its gossip is refused: {error}. A node whose keys differ from ours stands apart from its cluster; \
-                     compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing (annulus keys \
-                     list shows ours)"
+                    "gossip from this address is rejected: {error}. A node with different keys is isolated from its \
+                     cluster. Compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing \
+                     on both nodes (`annulus keys list` shows this node's keys)"
                 );
                 self.events.raise_for(LASTS, "foreign_keys", &subject, Severity::Warning, text);
             }
         }
     }
 
-    /// The label under which something from this address was refused lately.
+    /// Returns the label for which `ip` was recently rejected.
     pub(crate) fn label_of(&self, ip: IpAddr) -> Option<Label> {
         self.heard.lock().of(ip.to_canonical()).cloned().flatten()
     }
 }
 
-/// A label in a sentence.
+/// Formats a label for use in a message.
 pub(super) fn named(label: &Label) -> String {
     if label.is_empty() { "no label".to_owned() } else { format!("the label {label}") }
 }

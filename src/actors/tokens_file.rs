@@ -1,4 +1,4 @@
-//! The file in which an instance keeps its tokens over restarts, in dskit's form: `{"tokens":[1,2,3]}`.
+//! The file that preserves an instance's tokens across restarts, in dskit's format: `{"tokens":[1,2,3]}`.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::durable;
 
-/// Largest file that is read: far above 4 096 tokens in decimal.
+/// Maximum file size, far above that of 4,096 decimal tokens.
 const MAX_SIZE: u64 = 1 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -15,13 +15,13 @@ struct TokensFile {
     tokens: Vec<u32>,
 }
 
-/// Reads the tokens, sorted; none when there is no file. One that is damaged, or that was [put
-/// aside](durable::set_aside), is an error: the instance draws new tokens, and says why.
+/// Returns the sorted tokens, or no tokens if the file does not exist. Fails if the file is corrupt or was [moved
+/// aside](durable::set_aside); the caller then reports the error and generates new tokens.
 pub(crate) fn load(path: &Path) -> Result<Vec<u32>, String> {
     match read(path) {
         Ok(tokens) => Ok(tokens),
         Err(error) if error.kind() == io::ErrorKind::NotFound && durable::was_set_aside(path) => Err(format!(
-            "the last tokens could not be saved, and the file that is older was put aside as {}",
+            "the latest tokens could not be saved, so the outdated file was moved to {}",
             durable::aside(path).display()
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -40,14 +40,14 @@ fn read(path: &Path) -> io::Result<Vec<u32>> {
     Ok(file.tokens)
 }
 
-/// Replaces the file in one step. Where that fails, a file with tokens that are not ours any more is put aside: they
-/// may be another instance's by now. One that only lacks some of ours is better than none, and stays.
+/// Replaces the file atomically. If that fails and the old file has tokens that this instance no longer holds, it is
+/// moved aside, because another instance may own them by now. A file that only lacks some tokens is kept.
 pub(crate) fn save(path: &Path, tokens: &[u32]) -> io::Result<()> {
     let bytes = serde_json::to_vec(&TokensFile { tokens: tokens.to_vec() })?;
     let Err(error) = durable::replace(path, &bytes) else { return Ok(()) };
     let outdated = read(path).is_ok_and(|old| old.iter().any(|token| !tokens.contains(token)));
     if outdated && durable::set_aside(path).is_err() {
-        let text = format!("{error}; the file that is there is out of date and could not be put aside");
+        let text = format!("{error}; the existing file is outdated and could not be moved aside");
         return Err(io::Error::new(error.kind(), text));
     }
     Err(error)
@@ -80,7 +80,7 @@ mod tests {
         assert!(save(&path, &[1, 5, 9]).is_err());
         assert_eq!(load(&path), Ok(vec![1, 5]), "these are ours");
         assert!(save(&path, &[1, 9]).is_err());
-        assert!(load(&path).unwrap_err().contains("put aside"));
+        assert!(load(&path).unwrap_err().contains("outdated file was moved to"));
         std::fs::remove_dir(directory.path().join("tokens.tmp")).unwrap();
         save(&path, &[1, 9]).unwrap();
         assert_eq!(load(&path), Ok(vec![1, 9]));

@@ -1,4 +1,4 @@
-//! A codec for any mergeable value that serde can serialise: CBOR on the wire, JSON for people.
+//! A codec for any mergeable value that serde can serialise. Uses CBOR on the wire and JSON for display.
 
 use std::marker::PhantomData;
 
@@ -9,13 +9,14 @@ use super::codec::{Codec, CodecError};
 use super::pair::MAX_VALUE_LEN;
 use super::value::{Mergeable, Value};
 
-/// Encodes values of type `T` as CBOR.
+/// A codec that encodes values of type `T` as CBOR.
 ///
-/// Two replicas are compared by their bytes in places, so the encoding should be canonical: keep maps in a
-/// `BTreeMap`, not a `HashMap`.
+/// Replicas are sometimes compared by their bytes, so the encoding should be canonical. Use `BTreeMap` rather than
+/// `HashMap` inside `T`.
 ///
 /// ```
-/// use annulus_core::kv::{CborCodec, Codec, LwwMap, Value};
+/// # use annulus_core as annulus;
+/// use annulus::kv::{CborCodec, Codec, LwwMap, Value};
 ///
 /// let codec = CborCodec::<LwwMap<u32>>::new("my-app.limits");
 /// let value = codec.parse_json(serde_json::json!({"burst": {"value": 10, "stamp": 1}}))?;
@@ -30,7 +31,8 @@ pub struct CborCodec<T> {
 }
 
 impl<T> CborCodec<T> {
-    /// A codec with this id. The id travels with every value: all nodes must use the same one for the same type.
+    /// Creates a codec with the given id. The id is sent with every value, so all nodes must use the same id for the
+    /// same type.
     pub fn new(id: impl Into<String>) -> Self {
         Self { id: id.into(), value: PhantomData }
     }
@@ -42,7 +44,7 @@ impl<T> CborCodec<T> {
 
 impl<T: Mergeable> CborCodec<T> {
     fn typed<'a>(&self, value: &'a Value) -> Result<&'a T, CodecError> {
-        value.downcast_ref().ok_or_else(|| self.error("the value is of another type"))
+        value.downcast_ref().ok_or_else(|| self.error("the value has the wrong type"))
     }
 }
 
@@ -61,14 +63,16 @@ impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
 
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
         if bytes.len() > MAX_VALUE_LEN {
-            return Err(self.error(format!("{} bytes are more than the limit of {MAX_VALUE_LEN}", bytes.len())));
+            return Err(
+                self.error(format!("the value has {} bytes, more than the limit of {MAX_VALUE_LEN}", bytes.len()))
+            );
         }
-        // The decoder limits nesting to 128 levels, and serde caps what it allocates on the word of a length.
+        // The decoder limits nesting to 128 levels, and serde caps allocations based on a declared length.
         serde_cbor::from_slice::<T>(bytes).map(Value::new).map_err(|error| self.error(error))
     }
 
     fn empty(&self) -> Option<Value> {
-        // `T` need not have a default, but what holds entries is a map or a list to serde.
+        // `T` may not implement `Default`, but serde represents a collection as a map or a list, so try those.
         const EMPTY_MAP: &[u8] = &[0xa0];
         const EMPTY_LIST: &[u8] = &[0x80];
         const TWO_MAPS: &[u8] = &[0x82, 0xa0, 0xa0];

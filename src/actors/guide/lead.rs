@@ -1,4 +1,4 @@
-//! Leading a fleet: taking the next decision, and getting it into both stores.
+//! The migration leader: makes the next decision and writes it to both stores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::actors::ask::ask_once;
 use crate::actors::protocol::CompareStores;
 use crate::config::format_duration;
 
-/// How often everybody's first answer is looked for, and the pause in between: ten seconds.
+/// Number of polls for the nodes' first acknowledgements, and the interval between them: ten seconds in total.
 const ANSWERS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Gives the fleet a goal, and leads it from then on. Returns the decisions with this one.
+/// Sets the fleet's goal and makes this node the leader. Returns the decision chain including the new decision.
 pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result<Chain, String> {
     let _turn = shared.turn.lock().await;
     shared.learn_latest().await;
@@ -33,14 +33,14 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
     let stage = epoch.stage;
     if (back && goal > stage) || (!back && goal < stage) {
         return Err(format!(
-            "the fleet is at {stage} already, and {goal} is {}",
-            if back { "ahead" } else { "behind it" }
+            "the fleet is already at {stage}, and {goal} is {}",
+            if back { "a later stage" } else { "an earlier stage" }
         ));
     }
-    // Only `first` leaves it empty.
+    // An empty issuer means that the epoch came from `first`, so this starts a migration.
     if epoch.issuer.is_empty() {
         if goal != stage && stage.toward(goal).is_none() {
-            return Err(format!("there is no way from {stage} to {goal}"));
+            return Err(format!("the migration cannot go from {stage} to {goal}"));
         }
         all_are_at(&shared, &epoch, &overrides).await?;
     }
@@ -51,15 +51,16 @@ pub(super) async fn begin(shared: Arc<GuideShared>, order: GuideOrder) -> Result
     let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
     let chain = issue(&shared, &id, Epoch { reason, canary, soak_ms, overrides, releases, ..epoch }).await?;
     let mut state = shared.state.lock();
-    // Whoever gives the order again gives the fleet its time again.
+    // Repeating an order restarts the leader's timeouts.
     (state.leads, state.leader) = (true, Leader::default());
     Ok(chain)
 }
 
-/// Waits until every node has said where it is, for a while: a move begins where all are.
+/// Waits a limited time for all nodes to report the stage of `epoch`. A migration starts only if all nodes are at the
+/// same stage.
 ///
 /// # Errors
-/// Who is elsewhere, or says nothing; and that this node sees too few to speak of all.
+/// Fails if some nodes are at another stage or have not reported, or if this node sees too few of the fleet.
 async fn all_are_at(shared: &GuideShared, epoch: &Epoch, overrides: &BTreeMap<String, String>) -> Result<(), String> {
     let here = epoch.stage.runtime(epoch.from, epoch.to);
     let is_here = |ack: &Ack| (Some(ack.primary), Some(ack.mirror)) == (here.primary, here.mirror_enabled);
@@ -77,14 +78,15 @@ async fn all_are_at(shared: &GuideShared, epoch: &Epoch, overrides: &BTreeMap<St
         }
         tokio::time::sleep(PAUSE).await;
     }
-    let named = if away.is_empty() { "nobody is seen".to_owned() } else { few(&away) };
+    let named = if away.is_empty() { "no nodes are visible".to_owned() } else { few(&away) };
     Err(format!(
-        "a move begins where all nodes are, and these are not at {}, or were not heard of: {named}",
+        "cannot start the migration until all nodes are at {}. These nodes are at another stage or have not reported: \
+         {named}",
         epoch.stage
     ))
 }
 
-/// The decision by which a fleet has this goal, and the name of the one that it follows.
+/// Returns the id of the latest decision and a new decision that sets `goal`.
 fn follow_up(shared: &GuideShared, goal: Stage) -> Result<(EpochId, Epoch), String> {
     let state = shared.state.lock();
     let Some((id, latest)) = state.chain.latest() else {
@@ -92,21 +94,21 @@ fn follow_up(shared: &GuideShared, goal: Stage) -> Result<(EpochId, Epoch), Stri
     };
     let (is_ours, from, to) = (shared.is_ours(latest), latest.from, latest.to);
     match latest.stage {
-        // Of what was before nothing counts any more.
+        // The previous migration was released, so start a new one.
         _ if latest.is_released() => Ok((id.clone(), first(shared, id, goal))),
-        // Another move, or the same in the other direction.
+        // The previous migration is complete. Start one between other stores, or in the opposite direction.
         Stage::Clean if !is_ours || (shared.stores == (to, from) && goal < Stage::Sealed) => {
             Ok((id.clone(), first(shared, id, goal)))
         }
         _ if is_ours => Ok((id.clone(), aim((id, latest), goal)?)),
         stage => Err(format!(
-            "the move from {from} to {to} is not over: it is at {stage}, and this node has other stores. Finish it, or call it \
-             off, on nodes that have both"
+            "the migration from {from} to {to} is still at {stage}, and this node is configured with different \
+             stores. Finish or abort that migration from a node that has both stores"
         )),
     }
 }
 
-/// The first decision of a move: the fleet is where this node is.
+/// Returns the first decision of a migration, which starts at this node's current stage.
 fn first(shared: &GuideShared, follows: &EpochId, goal: Stage) -> Epoch {
     let ((from, to), status) = (shared.stores, shared.mirror.status.load());
     Epoch {
@@ -127,14 +129,15 @@ fn first(shared: &GuideShared, follows: &EpochId, goal: Stage) -> Epoch {
     }
 }
 
-/// Takes the next decision, if it is time. Returns all of them then.
+/// Issues the next decision if one is due, and returns the resulting chain.
 pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
     let _turn = shared.turn.try_lock().ok()?;
     let (id, latest) = {
         let mut state = shared.state.lock();
         let (id, latest) = state.chain.latest().map(|(id, epoch)| (id.clone(), epoch.clone()))?;
         if latest.issuer != shared.own {
-            tracing::warn!(target: "annulus::migration", leader = %latest.issuer, "another node leads the migration now");
+            tracing::warn!(target: "annulus::migration", leader = %latest.issuer,
+                "another node has taken over as migration leader");
             (state.leads, state.waits) = (false, Vec::new());
             return None;
         }
@@ -143,7 +146,7 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
     tell::all(&shared, &id, &latest).await;
     let fleet = shared.fleet().await;
     if !fleet.nodes.contains_key(&shared.own) {
-        shared.state.lock().waits = vec!["this node does not see itself among the members".to_owned()];
+        shared.state.lock().waits = vec!["this node to appear in its own member list".to_owned()];
         return None;
     }
     let now = shared.env.instant();
@@ -160,16 +163,17 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
         }
         Next::Watch => {
             let soak = format_duration(Duration::from_millis(latest.soak_ms));
-            shared.state.lock().waits = vec![format!("those who went first to stay well for {soak}")];
+            shared.state.lock().waits = vec![format!("the canary nodes to stay healthy for {soak}")];
             None
         }
         Next::Issue(epoch) => match issue(&shared, &id, checked(&shared, &latest, *epoch).await?).await {
             Ok(chain) => Some(chain),
             Err(error) => {
-                tracing::warn!(target: "annulus::migration", %error, "a decision was not taken");
-                // It is tried again; until then whoever watches has to know why nothing happens.
-                shared.state.lock().waits = vec![format!("the next decision was not taken: {error}")];
-                // Who decided meanwhile is seen at the next turn.
+                tracing::warn!(target: "annulus::migration", %error,
+                    "could not record the next migration decision; retrying");
+                // The next turn retries. Until then, the status shows why there is no progress.
+                shared.state.lock().waits = vec![format!("the next decision to be recorded (last attempt: {error})")];
+                // If another node took over, the next turn detects it.
                 shared.learn_latest().await;
                 None
             }
@@ -177,20 +181,20 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
     }
 }
 
-/// The next decision, after a comparison of the stores where it needs one. `None`: that is tried again.
+/// Returns the next decision, comparing the stores first if it starts the seal. `None` means retry later.
 async fn checked(shared: &GuideShared, latest: &Epoch, next: Epoch) -> Option<Epoch> {
     if !begins_seal(latest, &next) {
         return Some(next);
     }
-    shared.state.lock().waits = vec!["a last comparison of both stores".to_owned()];
+    shared.state.lock().waits = vec!["a final comparison of both stores".to_owned()];
     let compared = ask_once(shared.compare.clone(), CompareStores).await.ok()?;
     Some(seal_or_stay(next, compared.as_deref().map_err(String::as_str)))
 }
 
-/// Writes a decision that follows the one of this name into both stores.
+/// Writes a decision that succeeds `follows` to both stores.
 ///
-/// Consul or etcd takes it only if nothing else was decided meanwhile. While they are out of reach it goes into gossip
-/// alone, where two may decide differently; nodes take care of that.
+/// Consul or etcd accepts it only if no newer decision exists. While that store is unreachable, the decision goes to
+/// gossip only. Two leaders may then issue conflicting decisions, which the followers resolve.
 async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<Chain, String> {
     let now = shared.env.now();
     let epoch = Epoch { issuer: shared.own.clone(), unix_ms: now.unix_millis(), ..epoch };
@@ -204,7 +208,7 @@ async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<
         let mut stored = current.and_then(|value| value.downcast_ref::<Chain>()).cloned().unwrap_or_default();
         if stored.latest().is_some_and(|(id, _)| *id > follows) {
             return CasAction::Abort(
-                "somebody else has decided something meanwhile; look at `annulus migrate log`".to_owned(),
+                "another node recorded a decision in the meantime; check `annulus migrate log`".to_owned(),
             );
         }
         let _ = stored.join(&ours, now);
@@ -215,19 +219,21 @@ async fn issue(shared: &GuideShared, follows: &EpochId, epoch: Epoch) -> Result<
     match tokio::time::timeout(LOOK, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
         Ok(_) => {}
         Err(error @ (StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))) => {
-            tracing::warn!(target: "annulus::migration", %error, "a decision goes into gossip alone");
+            tracing::warn!(target: "annulus::migration", %error,
+                "Consul or etcd is unavailable; writing the migration decision to gossip only");
         }
         Err(StoreError::Aborted(reason)) => return Err(reason),
-        Err(error) => return Err(format!("{} does not take the decision: {error}", server.kind())),
+        Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.kind())),
     }
-    // It counts from here on, whoever hears of it when.
+    // The decision is in effect from here on, regardless of when other nodes receive it.
     {
         let mut state = shared.state.lock();
         state.learn(&chain, now);
         state.waits = Vec::new();
     }
     if let Err(error) = shared.sides[1].join(&shared.key, Value::new(chain.clone())).await {
-        tracing::warn!(target: "annulus::migration", %error, "a decision is known to this node, and was not told to others yet");
+        tracing::warn!(target: "annulus::migration", %error,
+            "the migration decision is recorded on this node but has not been gossiped yet");
     }
     Ok(chain)
 }

@@ -1,4 +1,4 @@
-//! What the heartbeat actor reports of its instance when something is wrong, in words.
+//! The problems that the heartbeat actor raises about its instance.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 use crate::config::RingConfig;
 
-/// How long something stays on the list that happened once.
+/// Lifetime of a problem raised for a one-off event.
 const ONCE: Duration = Duration::from_secs(10 * 60);
 
-/// The code of a store that answers reads and does not take our heartbeat.
+/// Problem code: the store serves reads but rejects this node's heartbeat.
 const REFUSES_WRITES: &str = "primary_refuses_writes";
 
-/// The code of a node that does not know yet into which store its heartbeat belongs.
+/// Problem code: the node does not know yet which store is primary.
 const FILE_AWAITED: &str = "runtime_file_awaited";
 
-/// The tokens that were read at the start; none where that failed.
+/// Returns the tokens loaded at startup. If loading failed, raises a problem and returns no tokens.
 pub(in crate::actors) fn loaded(
     events: &EventHub,
     ring: &RingConfig,
@@ -32,8 +32,8 @@ pub(in crate::actors) fn loaded(
         Ok(tokens) => tokens,
         Err(error) => {
             let text = format!(
-                "the tokens file was not used: {error}; unless the ring still has this instance, it draws new tokens, and other \
-                 instances own its keys"
+                "the tokens file was not used: {error}. Unless the ring still lists this instance, it generates new \
+                 tokens and its keys move to other instances. Check the file"
             );
             events.raise_for(ONCE, "tokens_file_not_used", &subject, Severity::Warning, text);
             Vec::new()
@@ -43,18 +43,19 @@ pub(in crate::actors) fn loaded(
     if found > wanted {
         tracing::warn!(
             ring = %ring.name, path = %subject, found, wanted,
-            "the tokens file has more tokens than num_tokens asks for: some are given up, and their keys get other owners"
+            "the tokens file has more tokens than num_tokens; the extra tokens are dropped and their keys move to \
+             other instances"
         );
     }
     tokens
 }
 
-/// Tokens were drawn anew.
+/// Reports that conflicting tokens were regenerated.
 pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
     let file = shared.tokens_file.as_ref().map_or(String::new(), |path| format!(" (tokens file {})", path.display()));
     let text = format!(
-        "{} tokens of our instance {}{file} are those of living instances, too ({}), which own them: others were drawn in their \
-         place; do not start instances from copies of one tokens file",
+        "{} tokens of instance {}{file} conflict with live instances ({}) and were regenerated. Give each instance \
+         its own tokens file; do not start instances from copies of one file",
         given_up.tokens,
         shared.config.id,
         given_up.to.join(", ")
@@ -62,34 +63,38 @@ pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
     shared.events.raise_for(ONCE, "tokens_redrawn", &shared.ring, Severity::Warning, text);
 }
 
-/// What the application had to do was not done in time.
+/// Reports that the hand-over timed out.
 pub(super) fn hand_over_late(shared: &HeartbeatShared) {
     let limit = humantime::format_duration(shared.config.hand_over.unwrap_or_default());
     let text = format!(
-        "the application did not hand over the data of our instance within hand_over_timeout, {limit}, and the instance went on \
-         without: what was written before may be missing where it is looked for"
+        "the application did not finish its data hand-over within hand_over_timeout ({limit}), and the instance \
+         continued without it. Data written earlier may be missing on its new owners. Speed up the hand-over, or \
+         raise hand_over_timeout"
     );
     shared.events.raise_for(ONCE, "hand_over_late", &shared.ring, Severity::Warning, text);
 }
 
-/// The application's code panicked over it.
+/// Reports that the hand-over callback panicked.
 pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error: &dyn std::error::Error) {
-    let what = if leaving { "give away the data of" } else { "fetch or send data of" };
+    let what = if leaving { "sending the data of a leaving instance" } else { "fetching or sending data" };
     let text = format!(
-        "the application's code that should {what} our instance panicked, and the instance goes on without: {error}; what was \
-         written before may be missing where it is looked for"
+        "the application's hand-over callback panicked while {what}: {error}. The instance continued without it, so \
+         data written earlier may be missing on its new owners. Fix the callback"
     );
     shared.events.raise_for(ONCE, "hand_over_panicked", &shared.ring, Severity::Warning, text);
 }
 
-/// Somebody else writes our entry.
+/// Reports that another process writes this instance's entry.
 pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
     let config = &shared.config;
-    let theirs =
-        if addr == config.addr { format!("{addr}, as from ours") } else { format!("{addr}, ours is {}", config.addr) };
+    let theirs = if addr == config.addr {
+        format!("{addr} (the same as this node's)")
+    } else {
+        format!("{addr} (this node's is {})", config.addr)
+    };
     let text = format!(
-        "another process writes the entry of our instance {} from the address {theirs}: two nodes have one node.id, and lookups \
-         go now to the one and now to the other; give each node its own id",
+        "another process with the address {theirs} is writing the ring entry of instance {}. Two nodes have the same \
+         node.id, so lookups alternate between them. Give each node its own node.id",
         config.id
     );
     let (code, over, severity) = match earlier {
@@ -97,15 +102,16 @@ pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
         false => ("entry_overwritten", "id_taken", Severity::Warning),
     };
     shared.events.clear(over, &shared.ring);
-    // It writes at least once in a heartbeat period, and so do we; our periods may differ.
+    // Both processes write at least once per heartbeat period, but their periods may differ.
     let lasts = config.rival_window().max(3 * config.heartbeat_period);
     shared.events.raise_for(lasts, code, &shared.ring, severity, text);
 }
 
-/// Who was forgotten, and who was not and why.
+/// Logs the instances that auto-forget removed, and reports those that it held back.
 pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
     if !findings.forgotten.is_empty() {
-        tracing::info!(ring = %shared.ring, forgotten = %findings.forgotten.join(", "), "forgot instances that are long dead");
+        tracing::info!(ring = %shared.ring, forgotten = %findings.forgotten.join(", "),
+            "removed long-dead instances from the ring (auto-forget)");
     }
     let Some(held) = &findings.held_back else {
         if forgets {
@@ -115,11 +121,11 @@ pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Fin
     };
     let why = match held.waits {
         true => {
-            "our own heartbeats did not go through a moment ago, so those of others may not have, either".to_owned()
+            "this node's own heartbeats failed recently, so those of other instances may have failed too".to_owned()
         }
         false => format!(
-            "only {} of {} instances, this one included, have a recent heartbeat, so it may be our own view that is wrong, and \
-             neither gossip nor {} of watching has shown that they are gone yet",
+            "only {} of {} instances, including this one, have a recent heartbeat, so this node's view may be wrong. \
+             It waits until gossip confirms that they are gone or it has watched them for {}",
             held.fresh,
             held.all,
             humantime::format_duration(
@@ -129,8 +135,8 @@ pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Fin
         ),
     };
     let text = format!(
-        "{} instances have been dead for long enough to be forgotten, and are not ({}): {why}. They keep their places among the \
-         owners; if you know that they are gone: annulus ring forget {} ID",
+        "auto-forget is not removing {} dead instances ({}) because {why}. They remain owners of their keys. If you \
+         know that they are gone, run `annulus ring forget {} ID`",
         held.count,
         held.dead.join(", "),
         shared.ring
@@ -138,7 +144,7 @@ pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Fin
     shared.events.raise("auto_forget_held_back", &shared.ring, Severity::Warning, text);
 }
 
-/// The tokens were written to their file, or not.
+/// Reports the result of saving the tokens.
 pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Result<()>) {
     let subject = path.display().to_string();
     match result {
@@ -148,52 +154,54 @@ pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Res
             &subject,
             Severity::Warning,
             format!(
-                "the tokens of our instance could not be saved; if the ring loses it, the next start draws others, and other \
-                 instances own its keys; it is tried again: {error}"
+                "cannot save this instance's tokens: {error}. If the ring loses the instance, the next start \
+                 generates new tokens and its keys move to other instances. Check the directory's permissions and \
+                 free space; saving is retried automatically"
             ),
         ),
     }
 }
 
-/// The store takes our heartbeats, or is out of reach, which others report.
+/// Clears the write problems. Also called when the store is unreachable, which the ring watcher reports.
 pub(super) fn writes_taken(shared: &HeartbeatShared) {
     shared.events.clear(REFUSES_WRITES, &shared.ring);
     shared.events.clear(FILE_AWAITED, &shared.ring);
 }
 
-/// Our heartbeat waits in this node, and has not gone to a store.
+/// Reports that the heartbeat is held back locally and has not reached a store.
 pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
     shared.events.clear(REFUSES_WRITES, &shared.ring);
-    // A restore tells of itself, and what was decided about a guided migration is known in a moment.
+    // A restore is reported separately, and the decisions of a guided migration arrive shortly.
     if status.restore.is_some() || !shared.has_runtime_file {
         return shared.events.clear(FILE_AWAITED, &shared.ring);
     }
     let text = format!(
-        "this node waits for its runtime file, which says whether the ring is in {} or in {}: until then it writes \
-         nothing, and its instance is not in the ring. Nothing is wrong with the stores. Put the file of the other nodes \
-         where runtime_config.file names it, and it goes on by itself",
+        "this node is waiting for its runtime file, which selects {} or {} as the primary store. Until then it writes \
+         nothing and its instance is not in the ring. The stores are not at fault. Copy the other nodes' runtime file \
+         to the path in runtime_config.file; the node then continues automatically",
         status.primary, status.secondary
     );
     shared.events.raise(FILE_AWAITED, &shared.ring, Severity::NotReady, text);
 }
 
-/// The store answers reads, and our heartbeat with this. Where nobody else's arrives either, time has stood still for
-/// so long.
+/// Reports that the store serves reads but fails heartbeats with `answer`. `stopped_for` is how long the health clock
+/// has been suspended, if no other node's heartbeats arrive either.
 pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for: Option<Duration>) {
     shared.events.clear(FILE_AWAITED, &shared.ring);
     let (severity, text) = if let Some(stopped_for) = stopped_for {
         let text = format!(
-            "the store answers reads and does not take this node's heartbeat: {answer}. Nobody else's has arrived for \
-             {} s either, so heartbeats are judged as of then and lookups go on; who dies now is not noticed, and \
-             new instances cannot join. Let the store take writes again: its policy or account, its space, its quorum; \
-             or, with the mirror on, flip to the other store",
+            "the store serves reads but does not accept this node's heartbeat: {answer}. No other heartbeat has \
+             arrived for {} s either, so instance health is frozen at that time. Lookups continue, but failures go \
+             undetected and new instances cannot join. Restore write access (check the store's ACL policy or account, \
+             free space and quorum) or, if mirroring is on, flip to the other store",
             stopped_for.as_secs()
         );
         (Severity::Warning, text)
     } else {
         let text = format!(
-            "the store does not take this node's heartbeat: {answer}. Others' heartbeats arrive, so they take this \
-             node's instance for dead after the heartbeat timeout. Look at the token or account of this node"
+            "the store does not accept this node's heartbeat: {answer}. Other nodes' heartbeats still arrive, so they \
+             will consider this instance dead after the heartbeat timeout. Check this node's ACL token or account for \
+             the store"
         );
         let looks_dead = shared.view.snapshot.load().heartbeat(&shared.config.id).is_some_and(|own| !own.fresh);
         (if looks_dead { Severity::NotReady } else { Severity::Warning }, text)

@@ -1,4 +1,4 @@
-//! Reports addresses that members are given and nobody, or only one host, can dial.
+//! Reports advertised addresses that cannot be dialed, or only from the same host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -10,15 +10,15 @@ use crate::actors::events::EventHub;
 use crate::actors::members::Members;
 use crate::actors::problems::Severity;
 
-/// Most members that are reported one by one. Anybody can announce any number of names.
+/// Maximum members reported individually. A sender can announce any number of names.
 const MOST: usize = 16;
 
-/// How long a refused announcement is reported. Whoever has such an address says so again with every push/pull.
+/// Lifetime of the `undialable_member` problem. The member repeats its address with every push/pull.
 const LASTS: Duration = Duration::from_secs(150);
 
 const LOOPBACK: &str = "advertises_loopback";
 
-/// What is on the list of problems.
+/// The members for which problems are currently raised.
 #[derive(Debug, Default)]
 pub(super) struct AddressReports {
     undialable: BTreeMap<String, Instant>,
@@ -26,7 +26,7 @@ pub(super) struct AddressReports {
 }
 
 impl AddressReports {
-    /// An announcement was refused for its address.
+    /// Reports an announcement that was rejected because of its address.
     pub(super) fn undialable(&mut self, now: Instant, events: &EventHub, alive: &Alive, reason: &'static str) {
         self.undialable.retain(|_, at| now.saturating_duration_since(*at) < LASTS);
         let name = alive.node.to_string();
@@ -38,14 +38,15 @@ impl AddressReports {
             None => format!("no address, port {}", alive.port),
         };
         let text = format!(
-            "it announces itself at {address}, which nobody can dial, so it is not taken in ({reason}): it sees the \
-             others, and none of them sees it. Set memberlist.advertise_addr on it to the address at which others reach it"
+            "this member advertises {address}, which cannot be dialed, so it is rejected ({reason}). It sees the \
+             other members, but they do not see it. Set memberlist.advertise_addr on that member to an address that \
+             the others can reach"
         );
         events.raise_for(LASTS, "undialable_member", &name, Severity::Warning, text);
         self.undialable.insert(name, now);
     }
 
-    /// Looks for members, ourselves among them, that announce an address of the loopback interface.
+    /// Reports members, including this node, that advertise a loopback address in a cluster that spans hosts.
     pub(super) fn loopback(
         &mut self,
         events: &EventHub,
@@ -64,9 +65,9 @@ impl AddressReports {
             let mut all = others().map(|(_, address)| address).chain(seeds.iter().copied());
             if let Some(elsewhere) = all.find(|address| !is_loopback(address)) {
                 let text = format!(
-                    "this node tells others to dial it at {own_addr}, an address of the loopback interface, although {elsewhere} \
-                     is not on this host: there it leads to that host itself, so others take this node for dead. Set \
-                     memberlist.advertise_addr, or bind an address that others reach"
+                    "this node advertises the loopback address {own_addr}, but its peer {elsewhere} is on another \
+                     host. Other hosts cannot reach that address and will consider this node dead. Set \
+                     memberlist.advertise_addr, or bind to an address that they can reach"
                 );
                 events.raise(LOOPBACK, own, Severity::Warning, text);
                 found.insert(own.to_owned());
@@ -74,8 +75,8 @@ impl AddressReports {
         } else {
             for (name, address) in others().filter(|(_, address)| is_loopback(address)).take(MOST) {
                 let text = format!(
-                    "it tells others to dial it at {address}, an address of the loopback interface: from other hosts that leads \
-                     to themselves, so they take it for dead. Set memberlist.advertise_addr on it"
+                    "this member advertises the loopback address {address}. Other hosts cannot reach that address and \
+                     will consider it dead. Set memberlist.advertise_addr on that member"
                 );
                 events.raise(LOOPBACK, name, Severity::Warning, text);
                 found.insert(name.to_owned());

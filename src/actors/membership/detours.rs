@@ -1,4 +1,4 @@
-//! Reports members whose packets do not get through, although they are alive by other ways.
+//! Reports live members that answer probes only by a fallback, which means that direct packets are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,30 +9,30 @@ use annulus_core::wire::message::NodeName;
 use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
-/// How many probes in a row must have been answered by a detour: any packet may get lost.
+/// Consecutive fallback probes before a member is reported. A single lost packet is normal.
 const ENOUGH: u32 = 2;
 
-/// Most members that are reported one by one.
+/// Maximum members reported individually.
 const MOST: usize = 16;
 
-/// It is over when it was not seen again for this long, at least: as long as a round of probes of all members may take.
+/// Minimum lifetime of the problem. It must cover a full round of probes of all members.
 const LASTS: Duration = Duration::from_secs(300);
 
-/// What is on the list of problems.
+/// The problems that are currently raised.
 #[derive(Debug, Default)]
 pub(super) struct DetourReports {
     problems: BTreeSet<(&'static str, String)>,
-    /// How many probes took a detour, and how many members were on one, at the last look.
+    /// The number of fallback probes and of affected members at the last check.
     seen: (u64, usize),
 }
 
 impl DetourReports {
-    /// Whether nothing happened since the last look; `probes` is how many took a detour so far.
+    /// Returns whether nothing changed since the last call. `probes` is the total number of fallback probes.
     pub(super) fn is_up_to_date(&mut self, probes: u64, detours: &BTreeMap<NodeName, Detour>) -> bool {
         std::mem::replace(&mut self.seen, (probes, detours.len())) == self.seen
     }
 
-    /// Looks at the members as they are now. `others` is how many live ones there are besides `own`.
+    /// Raises and clears the problems. `others` is the number of live members other than `own`.
     pub(super) fn look(
         &mut self,
         events: &EventHub,
@@ -50,7 +50,7 @@ impl DetourReports {
                 .filter(|(_, detour)| detour.way == way && detour.times >= ENOUGH)
                 .map(|(name, _)| name)
                 .collect();
-            // Nobody but us is the common cause of many.
+            // If most members are affected, this node is the likely cause.
             if names.len() >= 2 && 2 * names.len() > others {
                 let text = own_fault(way, names.len(), others);
                 events.raise_for(lasts, code, own.as_str(), Severity::Warning, text);
@@ -72,13 +72,13 @@ impl DetourReports {
 fn fault(way: ProbeWay, name: &NodeName) -> String {
     match way {
         ProbeWay::Helpers => format!(
-            "{name} answers probes through other members only: packets between it and this node are lost. Look at what \
-             stands between the two (routes, firewalls, network policies)"
+            "{name} answers probes only through other members: direct packets between it and this node are lost. \
+             Check the routes, firewalls and network policies between the two"
         ),
         ProbeWay::Stream | ProbeWay::Packets => format!(
-            "{name} answers probes over TCP only, no UDP packet comes back: it counts as alive, but hears of changes by \
-             push/pull alone, so its ring is late and heartbeats may look old. Open its gossip port for UDP too, both \
-             ways (firewall, network policy, the protocol of the container's port), or use memberlist.transport tcp"
+            "{name} answers probes over TCP only; no UDP packets come back. It counts as alive but gets updates only \
+             by push/pull, so its ring lags and heartbeats may look stale. Open its gossip port for UDP in both \
+             directions (firewall, network policy, container port protocol), or set memberlist.transport to tcp"
         ),
     }
 }
@@ -86,13 +86,13 @@ fn fault(way: ProbeWay, name: &NodeName) -> String {
 fn own_fault(way: ProbeWay, many: usize, others: usize) -> String {
     match way {
         ProbeWay::Helpers => format!(
-            "{many} of {others} members answer probes through others only: packets between them and this node are lost. \
-             Look at this node's network"
+            "{many} of {others} members answer probes only through other members: direct packets between them and \
+             this node are lost. Check this node's network"
         ),
         ProbeWay::Stream | ProbeWay::Packets => format!(
-            "{many} of {others} members answer probes over TCP only: most likely no UDP packet comes to this node. It \
-             counts as alive, but hears of changes by push/pull alone, so its ring is late. Open its gossip port for UDP \
-             too (firewall, network policy, the protocol of the container's port), or use memberlist.transport tcp"
+            "{many} of {others} members answer probes over TCP only, so UDP packets probably do not reach this node. \
+             It counts as alive but gets updates only by push/pull, so its ring lags. Open this node's gossip port \
+             for UDP (firewall, network policy, container port protocol), or set memberlist.transport to tcp"
         ),
     }
 }

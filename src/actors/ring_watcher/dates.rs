@@ -1,4 +1,4 @@
-//! Reports clocks that are wrong by the dates in a ring: those of others, and our own.
+//! Detects wrong clocks, local or remote, from the heartbeat timestamps in a ring.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use super::shared::RingShared;
 use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
-/// A clock that is off by less than this, and by less than a heartbeat timeout, does no harm and is not reported.
+/// A clock offset is harmless and not reported unless it exceeds both this and the heartbeat timeout.
 const TOLERATED: Duration = Duration::from_secs(60);
 
-/// How many instances of a ring are reported one by one.
+/// Maximum instances per ring that are reported individually.
 const NAMED: usize = 16;
 
-/// Follows the dates of one ring.
+/// Tracks the timestamps of one ring.
 pub(super) struct Dates {
     ring: String,
     own: Option<String>,
     clock: ClockOffset,
     events: EventHub,
     offsets: Offsets,
-    /// Who was dated ahead at the last look, and reported.
+    /// Instances reported for future timestamps at the last check.
     ahead: BTreeSet<Arc<str>>,
 }
 
@@ -40,12 +40,12 @@ impl Dates {
         }
     }
 
-    /// Takes the ring as it has just been delivered.
+    /// Records the timestamps of a newly delivered ring.
     pub(super) fn observe(&mut self, desc: &Desc, now: Now) {
         self.offsets.observe(desc, self.own.as_deref(), now);
     }
 
-    /// Reports what the dates of a ring say.
+    /// Raises and clears the clock problems.
     pub(super) fn report(&mut self, snapshot: &Snapshot, now: Now) {
         self.report_ahead(snapshot, now);
         self.report_clock(snapshot, now);
@@ -56,11 +56,13 @@ impl Dates {
         let all = snapshot.dated_ahead().len();
         for (one, timestamp) in snapshot.dated_ahead().take(NAMED) {
             let ahead = apart(timestamp.saturating_sub(now.unix_secs()));
-            let more = if all > NAMED { format!(" So are {} others.", all - 1) } else { String::new() };
+            let more =
+                if all > NAMED { format!(" The same applies to {} other instances.", all - 1) } else { String::new() };
             let text = format!(
-                "instance {} of ring {} is dated {ahead} ahead of this node's clock: its clock is or was wrong. That is no sign \
-                 of life, so it counts as unhealthy here; Grafana nodes count it as healthy until it is forgotten. If it \
-                 lives, set its clock, and it dates itself back; if not, `annulus ring forget {} {}`.{more}",
+                "the heartbeat of instance {} in ring {} is {ahead} ahead of this node's clock, so the instance's \
+                 clock is or was wrong. It counts as unhealthy here; Grafana nodes count it as healthy until it is \
+                 forgotten. If the instance is running, correct its clock and it resets the timestamp itself. \
+                 Otherwise run `annulus ring forget {} {}`.{more}",
                 one.id.escape_debug(),
                 self.ring,
                 self.ring,
@@ -82,26 +84,32 @@ impl Dates {
         let tolerated = TOLERATED.max(snapshot.options().heartbeat_timeout);
         let off = |estimate: &ClockEstimate| estimate.offset_secs.unsigned_abs() > tolerated.as_secs();
         let estimate = self.offsets.estimate(now).filter(off);
-        // One other clock may be wrong just as well: it is reported, and not followed.
+        // With only one other clock, either could be wrong, so the offset is reported but not applied.
         let followed = estimate.as_ref().filter(|estimate| estimate.others > 1);
         self.clock.set(followed.map_or(0, |estimate| estimate.offset_secs));
         let text = match &estimate {
             Some(ClockEstimate { offset_secs, others, example }) => {
                 let (apart, is) = (apart(*offset_secs), if *offset_secs < 0 { "ahead of" } else { "behind" });
                 let whom = match others {
-                    1 => format!("that of instance {}, the only one to compare with", example.escape_debug()),
-                    others => format!("most of those of {others} other instances, such as {}", example.escape_debug()),
+                    1 => format!(
+                        "the clock of instance {}, the only one available for comparison",
+                        example.escape_debug()
+                    ),
+                    others => {
+                        format!("the clocks of most of {others} other instances, such as {}", example.escape_debug())
+                    }
                 };
-                let more = if *others == 1 { " It may be that one that is wrong." } else { "" };
+                let more = if *others == 1 { " The other instance's clock may be the wrong one." } else { "" };
                 format!(
-                    "this node's clock is {apart} {is} {whom}, by their heartbeats in ring {}. The others may refuse what it \
-                     writes, and take it for dead: set its clock.{more}",
+                    "this node's clock is {apart} {is} {whom}, based on heartbeats in ring {}. Other nodes may reject \
+                     this node's writes and consider it dead. Correct this node's clock.{more}",
                     self.ring
                 )
             }
             None if snapshot.own_clock_behind() => format!(
-                "most instances of ring {} are dated ahead of this node's clock by more than half an hour: it is behind, or \
-                 theirs were wrong when they wrote. None of them is judged by it; compare the clocks",
+                "most heartbeats in ring {} are more than half an hour ahead of this node's clock. Either this clock \
+                 is behind, or the writers' clocks were wrong. These instances are not marked unhealthy because of \
+                 it. Compare the nodes' clocks",
                 self.ring
             ),
             None => return self.events.clear("clock_off", &self.ring),
@@ -110,7 +118,7 @@ impl Dates {
     }
 }
 
-/// A difference of clocks for people.
+/// Formats the magnitude of a clock offset.
 fn apart(seconds: i64) -> String {
     humantime::format_duration(Duration::from_secs(seconds.unsigned_abs())).to_string()
 }

@@ -1,4 +1,4 @@
-//! The addresses that this node announces, for others to dial: that of gossip, and that of its instance in the rings.
+//! Determines the addresses that this node advertises for gossip and for its ring instance.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -9,13 +9,13 @@ use annulus_core::backoff::Backoff;
 use super::error::StartError;
 use crate::config::{Config, dial, interfaces};
 
-/// How long a host name may take to be in DNS: that of a pod is there a while after it started.
+/// Maximum wait for a host name to resolve. A pod's name appears in DNS some time after the pod starts.
 const NAMED_WITHIN: Duration = Duration::from_secs(30);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// Puts the address behind a host name in `memberlist.advertise_addr` into its place, and returns the name. Without a
-/// name, or without gossip, nothing is looked up.
+/// Replaces a host name in `memberlist.advertise_addr` with its address and returns the name. Does nothing if the
+/// setting is not a name or the node does not gossip.
 pub(crate) async fn look_up(config: &mut Config) -> Result<Option<String>, StartError> {
     let named = config.memberlist.advertise_addr.clone();
     if named.is_empty() || named.parse::<IpAddr>().is_ok() || !config.kv.uses_gossip() {
@@ -30,34 +30,38 @@ pub(crate) async fn look_up(config: &mut Config) -> Result<Option<String>, Start
             Ok(found) => {
                 if let Some(ip) = found.iter().find(|ip| ip.is_ipv6() == v6).or(found.first()) {
                     if let Some(reason) = dial::undialable(*ip) {
-                        let reason = format!("{named:?} means {ip}, which {reason}");
+                        let reason = format!("{named:?} resolves to {ip}, which {reason}");
                         return Err(StartError::config("memberlist.advertise_addr", reason));
                     }
-                    tracing::info!(name = named, address = %ip, "others are told to dial the address behind this name");
+                    tracing::info!(name = named, address = %ip,
+                        "resolved memberlist.advertise_addr; advertising this address");
                     config.memberlist.advertise_addr = ip.to_string();
                     return Ok(Some(named));
                 }
-                "it has no address".to_owned()
+                "the name has no address".to_owned()
             }
             Err(error) => error.to_string(),
         };
         let pause = backoff.next_pause();
         if tokio::time::Instant::now() + pause > end {
-            let reason = format!("{named:?} was not found within {} s: {reason}", NAMED_WITHIN.as_secs());
+            let reason = format!("{named:?} could not be resolved within {} s: {reason}", NAMED_WITHIN.as_secs());
             return Err(StartError::config("memberlist.advertise_addr", reason));
         }
         tokio::time::sleep(pause).await;
     }
 }
 
-/// The address that this node announces, for others to dial: what is configured, or the one that is bound, or the one
-/// that this machine reaches others by.
+/// Returns the gossip address to advertise: the configured address, else the bound address, else this machine's
+/// detected address.
 pub(in crate::actors) fn advertised(config: &Config, bound: SocketAddr) -> Result<SocketAddr, StartError> {
     let memberlist = &config.memberlist;
     let port = if memberlist.advertise_port == 0 { bound.port() } else { memberlist.advertise_port };
     if !memberlist.advertise_addr.is_empty() {
         let ip: IpAddr = memberlist.advertise_addr.parse().map_err(|_| {
-            let reason = format!("{:?} is a host name, which only Node::start looks up", memberlist.advertise_addr);
+            let reason = format!(
+                "{:?} is a host name, which only Node::start resolves; use an IP address",
+                memberlist.advertise_addr
+            );
             StartError::config("memberlist.advertise_addr", reason)
         })?;
         return Ok(SocketAddr::new(ip, port));
@@ -72,8 +76,8 @@ pub(in crate::actors) fn advertised(config: &Config, bound: SocketAddr) -> Resul
     Ok(SocketAddr::new(ip, port))
 }
 
-/// The address of this node's instance where the configuration has its port alone. `gossip` is what the members are
-/// told.
+/// Returns the full address of this node's instance if `node.address` has only a port. `gossip` is the advertised
+/// gossip address.
 pub(super) fn of_instance(config: &Config, gossip: Option<SocketAddr>) -> Result<Option<String>, StartError> {
     let node = &config.node;
     let Some(port) = node.address.strip_prefix(':').and_then(|port| port.parse().ok()) else { return Ok(None) };
@@ -82,18 +86,19 @@ pub(super) fn of_instance(config: &Config, gossip: Option<SocketAddr>) -> Result
         _ if !names.is_empty() => interfaces::address(names, v6)
             .map_err(|reason| StartError::config("node.instance_interface_names", reason))?,
         Some(gossip) if gossip.is_ipv6() || !v6 => gossip.ip(),
-        _ => own_ip(v6)
-            .map_err(|why| StartError::config("node.address", format!("has no host, and {why}; write it out")))?,
+        _ => own_ip(v6).map_err(|why| {
+            StartError::config("node.address", format!("has no host, and {why}; set it to host:port"))
+        })?,
     };
     Ok(Some(SocketAddr::new(ip, port).to_string()))
 }
 
-/// The address that this machine reaches others by, or the only one that they could reach it at.
+/// Returns the source address of the default route, or else this machine's only reachable address.
 fn own_ip(v6: bool) -> Result<IpAddr, String> {
     outgoing_address(v6).map_or_else(|| only_address(&interface_addresses(v6)), Ok)
 }
 
-/// The address of the interface that the default route uses. Connecting a datagram socket sends nothing.
+/// Returns the address of the interface that the default route uses. Connecting a UDP socket sends nothing.
 fn outgoing_address(v6: bool) -> Option<IpAddr> {
     let (any, target) = if v6 { ("[::]:0", "[2001:db8::1]:9") } else { ("0.0.0.0:0", "192.0.2.1:9") };
     let socket = UdpSocket::bind(any).ok()?;
@@ -101,24 +106,24 @@ fn outgoing_address(v6: bool) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip())
 }
 
-/// Without a default route: the only private address, or else the only other one that others could reach. An internal
-/// network has no more, and needs no setting then.
+/// Picks an address when there is no default route: the only private address or, if there is none, the only public one.
+/// A host on an internal network has just one, and so needs no configuration.
 fn only_address(all: &BTreeSet<IpAddr>) -> Result<IpAddr, String> {
     let private: Vec<IpAddr> = all.iter().copied().filter(|ip| is_private(*ip)).collect();
     let public = || all.iter().copied().filter(|ip| is_reachable(*ip) && !is_private(*ip)).collect();
     let candidates: Vec<IpAddr> = if private.is_empty() { public() } else { private };
     let why = match candidates.as_slice() {
         [only] => return Ok(*only),
-        [] => "no address of it was found that others could reach".to_owned(),
+        [] => "it has no address that other hosts could reach".to_owned(),
         several => {
             let several: Vec<String> = several.iter().map(IpAddr::to_string).collect();
-            format!("it has {}: others must be told one of them", several.join(", "))
+            format!("it has several candidates ({})", several.join(", "))
         }
     };
-    Err(format!("this machine has no default route to tell which of its addresses others can reach, and {why}"))
+    Err(format!("this machine's address cannot be detected: it has no default route, and {why}"))
 }
 
-/// Whether others may reach this address, as far as that can be seen from it.
+/// Returns whether the address is of a kind that other hosts could reach.
 fn is_reachable(ip: IpAddr) -> bool {
     let link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
@@ -127,7 +132,7 @@ fn is_reachable(ip: IpAddr) -> bool {
     !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || link_local)
 }
 
-/// Whether this is an address for networks of one's own: RFC 1918, RFC 6598 and RFC 4193.
+/// Returns whether the address is private according to RFC 1918, RFC 6598 or RFC 4193.
 fn is_private(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_private() || (ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64),
@@ -135,8 +140,8 @@ fn is_private(ip: IpAddr) -> bool {
     }
 }
 
-/// The addresses of this machine's interfaces. Without the feature `interfaces`, as far as the system tells without a
-/// call that would need unsafe code: on Linux, by what it shows under `/proc`.
+/// Returns the addresses of this machine's interfaces. Without the `interfaces` feature, reads them from Linux's
+/// `/proc`, which needs no unsafe code.
 fn interface_addresses(v6: bool) -> BTreeSet<IpAddr> {
     if let Some(all) = interfaces::all() {
         return all.into_iter().map(|one| one.address).filter(|ip| ip.is_ipv6() == v6).collect();
@@ -145,7 +150,7 @@ fn interface_addresses(v6: bool) -> BTreeSet<IpAddr> {
     if v6 { inet6_addresses(&read("/proc/net/if_inet6")) } else { local_addresses(&read("/proc/net/fib_trie")) }
 }
 
-/// The local addresses in `/proc/net/fib_trie`: those above a line `/32 host LOCAL`.
+/// Parses the local addresses from `/proc/net/fib_trie`: those followed by a line `/32 host LOCAL`.
 fn local_addresses(trie: &str) -> BTreeSet<IpAddr> {
     let mut found = BTreeSet::new();
     let mut last = None;
@@ -159,7 +164,7 @@ fn local_addresses(trie: &str) -> BTreeSet<IpAddr> {
     found
 }
 
-/// The addresses in `/proc/net/if_inet6`: 32 hexadecimal digits at the beginning of each line.
+/// Parses the addresses from `/proc/net/if_inet6`: 32 hexadecimal digits at the start of each line.
 fn inet6_addresses(table: &str) -> BTreeSet<IpAddr> {
     let address = |line: &str| u128::from_str_radix(line.split_whitespace().next()?, 16).ok();
     table.lines().filter_map(address).map(|bits| IpAddr::V6(Ipv6Addr::from_bits(bits))).collect()
@@ -171,7 +176,7 @@ mod tests {
 
     use super::*;
 
-    /// What a container on an internal network without a default route shows.
+    /// The routing table of a container on an internal network without a default route.
     const TRIE: &str = "Main:
   +-- 0.0.0.0/0 3 0 5
      +-- 172.30.0.0/16 2 0 2
@@ -249,6 +254,6 @@ Local:
         let several = only(&["127.0.0.1", "10.0.0.1", "100.64.0.1"]).unwrap_err();
         assert!(several.contains("10.0.0.1, 100.64.0.1"), "{several}");
         let none = only(&["127.0.0.1", "169.254.3.4"]).unwrap_err();
-        assert!(none.contains("no address of it was found"), "{none}");
+        assert!(none.contains("no address that other hosts could reach"), "{none}");
     }
 }

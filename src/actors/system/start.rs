@@ -1,4 +1,4 @@
-//! Builds the actors of a node, in the order in which they depend on each other.
+//! Builds a node's actors in dependency order.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -68,8 +68,8 @@ impl System {
         let swim = SwimConfig { delegate_versions: extras.delegate_versions, ..swim_config(&config)? };
         if let Some((_, own)) = sockets.as_ref().filter(|(_, own)| !swim.allowed_networks.allows(own.ip())) {
             let reason = format!(
-                "does not contain {}, the address that this node advertises: the others would refuse it; add its network, or \
-                 set memberlist.advertise_addr",
+                "does not contain {}, this node's advertised address, so other members would reject this node; add \
+                 its network, or set memberlist.advertise_addr",
                 own.ip()
             );
             return Err(StartError::config("memberlist.cidrs_allowed", reason));
@@ -83,7 +83,7 @@ impl System {
 
         let own = sockets.as_ref().map(|(_, own)| *own);
         if let Some(address) = own_address::of_instance(&config, own)? {
-            tracing::info!(%address, "this is where others are told to find this instance");
+            tracing::info!(%address, "advertising this address for the instance");
             config.node.address = address;
         }
         let config = Arc::new(config);
@@ -106,7 +106,7 @@ impl System {
             start_gossip(&spawner, &config, swim, &codecs, &events, &members, transport, own, meta, dns_server)
         });
         let tracker = &config.memberlist.propagation_delay_tracker;
-        // Also where it is off: what others write passes through, and counts as nothing wrong.
+        // Register the codec even if the tracker is off, so that peers' beacons are relayed and not reported as errors.
         codecs.register_apart(BEACONS_KEY, Arc::new(BeaconsCodec));
         let propagation = gossip.as_ref().filter(|_| tracker.enabled || config.migration.enabled).map(|gossip| {
             let propagation = Propagation::new(env.clone(), &config.node.id, tracker);
@@ -202,7 +202,7 @@ impl System {
     }
 }
 
-/// A node that took part in a guided migration must not go by its configuration alone while that goes on.
+/// Refuses to start with `migration.enabled` off while a guided migration that this node took part in is unfinished.
 fn still_guided(config: &Config, events: &EventHub) -> Result<(), StartError> {
     if config.kv.store != StoreKind::Multi || config.migration.enabled || config.node.data_dir.is_empty() {
         return Ok(());
@@ -215,15 +215,16 @@ fn still_guided(config: &Config, events: &EventHub) -> Result<(), StartError> {
         Some(memory) => Err(StartError::config(
             "migration.enabled",
             format!(
-                "is off, and this node took part in a guided migration that is at {}: it would read {}, maybe apart from the \
-                 others. Leave it on until the move is called off or over; then name {} as the primary, or as the only store",
+                "is off, but this node is part of a guided migration that is at {}. It would read {} while other \
+                 nodes may read the other store. Keep migration.enabled on until the migration is aborted or \
+                 complete; after completion, configure {} as the primary or the only store",
                 memory.epoch.stage, config.kv.multi.primary, memory.epoch.to
             ),
         )),
     }
 }
 
-/// The sockets, and the address at which others reach them.
+/// Returns the bound transport and its advertised address.
 fn sockets(
     config: &Config,
     extras: &Extras,
@@ -234,7 +235,7 @@ fn sockets(
     Ok((transport, own))
 }
 
-/// The stores of a node, each by itself.
+/// The individual stores of a node.
 struct Stores<'a> {
     gossip: Option<&'a GossipSide>,
     others: Vec<(StoreKind, SharedStore)>,

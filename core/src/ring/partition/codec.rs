@@ -1,7 +1,7 @@
-//! The bytes of a partition ring: dskit's `partition_ring_desc.proto`, in one raw snappy block.
+//! The partition ring's wire format: dskit's `partition_ring_desc.proto` in one raw snappy block.
 //!
-//! As with instance rings, sizes are checked before anything is allocated, equal rings have equal bytes, and fields
-//! that this version does not know are written again.
+//! As with instance rings, sizes are checked before allocating, the encoding is canonical, and unknown fields are
+//! preserved.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::ring::MergeStrategy;
 use crate::ring::codec::{MAX_DECLARED, MAX_TEXT, MAX_TOKENS, MAX_UNKNOWN};
 use crate::ring::fields::{Field, Payload, UnknownFields, put_bytes, put_varint, take_varint};
 
-/// The codec's name on the wire.
+/// The codec's id on the wire.
 pub const PARTITION_RING_CODEC_ID: &str = "partitionRingDesc";
 
-/// Most partitions, and most owners, of one ring, removed ones included.
+/// Maximum number of partitions, and of owners, per ring, including tombstones.
 const MAX_ENTRIES: usize = 100_000;
 
-/// The codec of partition rings, `partitionRingDesc`.
+/// The codec for partition rings, with the id `partitionRingDesc`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PartitionRingCodec {
     /// How updates are merged.
@@ -97,7 +97,7 @@ fn ring_of(value: &Value) -> Result<&PartitionRingDesc, CodecError> {
     value.downcast_ref().ok_or_else(|| bad("the value is not a partition ring"))
 }
 
-/// Both maps of the ring are like this: the key, and a message.
+/// Appends a map entry with a key and a message, the layout of both maps.
 fn put_entry(out: &mut Vec<u8>, tag: u32, key: impl FnOnce(&mut Vec<u8>), message: &[u8]) {
     let mut entry = Vec::with_capacity(message.len() + 32);
     key(&mut entry);
@@ -105,7 +105,7 @@ fn put_entry(out: &mut Vec<u8>, tag: u32, key: impl FnOnce(&mut Vec<u8>), messag
     put_bytes(out, tag, &entry);
 }
 
-/// A number, unless it is zero.
+/// Appends a varint field unless it is zero.
 fn put_number(out: &mut Vec<u8>, tag: u32, number: i64) {
     if number != 0 {
         put_varint(out, u64::from(tag) << 3);
@@ -153,11 +153,11 @@ fn decode(mut bytes: &[u8]) -> Result<PartitionRingDesc, CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Bytes(entry) } => partitions.push(partition(entry)?),
             Field { tag: 2, payload: Payload::Bytes(entry) } => owners.push(owner(entry)?),
-            Field { tag: 1 | 2, .. } => return Err(bad("a map of the ring is of another type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("the partition or owner map has the wrong wire type")),
             field => unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
         if partitions.len().max(owners.len()) > MAX_ENTRIES {
-            return Err(bad(format!("more than {MAX_ENTRIES} partitions or owners")));
+            return Err(bad(format!("the ring has more than {MAX_ENTRIES} partitions or owners")));
         }
     }
     Ok(PartitionRingDesc {
@@ -173,12 +173,12 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Varint(key) } => number = key as i32,
             Field { tag: 2, payload: Payload::Bytes(value) } => message = value,
-            Field { tag: 1 | 2, .. } => return Err(bad("an entry of the partitions is of another type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("a partition map entry has the wrong wire type")),
             _ => {}
         }
     }
     if number < 0 {
-        return Err(bad(format!("a partition with the number {number}")));
+        return Err(bad(format!("partition number {number} is negative")));
     }
     let (mut partition, mut tokens) =
         (Partition { state: PartitionState::Unknown(0), ..Partition::default() }, Vec::new());
@@ -186,7 +186,7 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
         match (field.tag, &field.payload) {
             (1, Payload::Bytes(packed)) => {
                 let mut packed = *packed;
-                // One too many says that there are too many.
+                // Stop one token past the limit, which is enough to trigger the error.
                 while !packed.is_empty() && tokens.len() <= MAX_TOKENS {
                     tokens.push(take_varint(&mut packed).map_err(bad)? as u32);
                 }
@@ -197,17 +197,17 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
             (4, Payload::Varint(copy)) => id = Some(*copy as i32),
             (5, Payload::Varint(locked)) => partition.state_change_locked = *locked != 0,
             (6, Payload::Varint(date)) => partition.state_change_locked_timestamp = *date as i64,
-            (1..=6, _) => return Err(bad(format!("field {} of a partition is of another type", field.tag))),
+            (1..=6, _) => return Err(bad(format!("field {} of a partition has the wrong wire type", field.tag))),
             _ => partition.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
         if tokens.len() > MAX_TOKENS {
-            return Err(bad(format!("a partition with more than {MAX_TOKENS} tokens")));
+            return Err(bad(format!("a partition has more than {MAX_TOKENS} tokens")));
         }
     }
     if let Some(id) = id.filter(|id| *id != number) {
-        return Err(bad(format!("partition {number} calls itself {id}")));
+        return Err(bad(format!("partition {number} has a different number in its entry: {id}")));
     }
-    // dskit sorts them when it reads a ring.
+    // dskit also sorts the tokens when it reads a ring.
     tokens.sort_unstable();
     tokens.dedup();
     partition.tokens = tokens.into();
@@ -220,13 +220,13 @@ fn owner(mut entry: &[u8]) -> Result<(Arc<str>, PartitionOwner), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Bytes(key) } => id = key,
             Field { tag: 2, payload: Payload::Bytes(value) } => message = value,
-            Field { tag: 1 | 2, .. } => return Err(bad("an entry of the owners is of another type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("an owner map entry has the wrong wire type")),
             _ => {}
         }
     }
-    let id = std::str::from_utf8(id).map_err(|_| bad("an owner whose id is not UTF-8"))?;
+    let id = std::str::from_utf8(id).map_err(|_| bad("an owner id is not UTF-8"))?;
     if id.is_empty() || id.len() > MAX_TEXT {
-        return Err(bad(format!("an owner whose id has {} bytes, 1 to {MAX_TEXT} are allowed", id.len())));
+        return Err(bad(format!("an owner id has {} bytes, but must have 1 to {MAX_TEXT}", id.len())));
     }
     let mut owner = PartitionOwner { state: OwnerState::Unknown(0), ..PartitionOwner::default() };
     while let Some(field) = Field::next(&mut message).map_err(bad)? {
@@ -234,7 +234,7 @@ fn owner(mut entry: &[u8]) -> Result<(Arc<str>, PartitionOwner), CodecError> {
             (1, Payload::Varint(partition)) => owner.partition = *partition as i32,
             (2, Payload::Varint(state)) => owner.state = OwnerState::from_number(*state as i32),
             (3, Payload::Varint(date)) => owner.updated_timestamp = *date as i64,
-            (1..=3, _) => return Err(bad(format!("field {} of an owner is of another type", field.tag))),
+            (1..=3, _) => return Err(bad(format!("field {} of an owner has the wrong wire type", field.tag))),
             _ => owner.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
     }
