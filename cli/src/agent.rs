@@ -1,4 +1,4 @@
-//! `annulus agent`: one node as a process of its own.
+//! `annulus agent`: runs one node as a standalone process.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus::{Exit, Node, http};
 use anyhow::{Context, bail};
-use clap::{Args, ValueEnum};
+use clap::{Arg, Args, ValueEnum};
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
@@ -14,23 +14,34 @@ use crate::beside::{self, Beside};
 use crate::config::ConfigSource;
 use crate::log::{self, Log, complain};
 use crate::output::escape;
+use crate::signals::{Signal, Signals};
 use crate::systemd::Systemd;
 
+const EXAMPLES: &str = "\
+Examples:
+  annulus agent --config annulus.yaml
+  annulus agent --set node.id=node-1 --set node.address=127.0.0.1:9095 --set rings.0.name=ingester
+
+Settings come from the --config files, then ANNULUS__SECTION__KEY environment variables, then --set. Later sources \
+override earlier ones, and any one of them is enough. To try a local cluster, run `annulus dev`.";
+
 #[derive(Debug, Args)]
+#[command(after_help = EXAMPLES, mut_arg("config", optional_file))]
 pub(crate) struct Agent {
     #[command(flatten)]
     source: ConfigSource,
 
-    /// What is logged to standard error: a level, or directives such as `annulus::swim=debug,info`.
-    #[arg(long, env = "RUST_LOG", hide_env_values = true, default_value = "info", value_name = "FILTER", value_parser = filter)]
+    /// Filter for the log on standard error: a level, or directives such as `annulus::swim=debug,info`.
+    #[arg(long, env = "RUST_LOG", hide_env_values = true, default_value = "info", value_name = "FILTER")]
+    #[arg(value_parser = log_filter)]
     log: String,
 
-    /// How it is logged.
+    /// Format of the log.
     #[arg(long, value_enum, default_value_t, value_name = "FORM")]
     log_format: LogFormat,
 
-    /// Wait with serving in the rings until this TCP port accepts connections: that of the server that the agent stands
-    /// beside. Until then new instances are JOINING, for `hand_over_timeout` of their ring at most.
+    /// Keep new ring instances JOINING until this TCP port accepts connections, but no longer than the ring's
+    /// `hand_over_timeout`. Use it when the agent is a sidecar, with the port of your server.
     #[arg(long, env = "ANNULUS_WAIT_FOR_PORT", hide_env_values = true, value_name = "HOST:PORT")]
     #[arg(value_parser = beside::address)]
     wait_for_port: Option<String>,
@@ -43,7 +54,15 @@ enum LogFormat {
     Json,
 }
 
-fn filter(text: &str) -> Result<String, String> {
+/// Makes `--config` optional when `--set` or the environment provides settings.
+fn optional_file(config: Arg) -> Arg {
+    let in_environment = std::env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with("ANNULUS__"));
+    let config = config.required(false);
+    if in_environment { config } else { config.required_unless_present("set") }
+}
+
+/// Validates the argument of `--log`.
+pub(crate) fn log_filter(text: &str) -> Result<String, String> {
     EnvFilter::try_new(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
@@ -52,7 +71,7 @@ impl Agent {
         let log = self.start_logging()?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let ended = runtime.block_on(self.serve(log));
-        // A thread that reads a file may hang for ever.
+        // A thread may be blocked on a file read forever, so do not wait for it.
         runtime.shutdown_timeout(Duration::from_secs(1));
         ended
     }
@@ -62,7 +81,7 @@ impl Agent {
         let logs = tracing_subscriber::fmt()
             .with_env_filter(EnvFilter::try_new(&self.log)?)
             .with_ansi(std::io::stderr().is_terminal())
-            // They would go to standard error past the log.
+            // Internal errors would bypass the log's queue and write to standard error directly.
             .log_internal_errors(false)
             .with_writer(log.clone());
         match self.log_format {
@@ -73,10 +92,10 @@ impl Agent {
     }
 
     async fn serve(self, log: Log) -> anyhow::Result<ExitCode> {
-        outlive_full_files()?;
+        catch_sigxfsz()?;
         let config = self.source.load()?.config;
         let mut signals = Signals::listen()?;
-        // What is likely to fail comes before the node shows itself to others.
+        // Bind and read certificates first, so that a failure happens before the node joins the cluster.
         let server = http::Server::from_config(&config.http).await?;
         let mut builder = Node::builder(config).http_by_host().revision(env!("ANNULUS_REVISION"));
         let beside = self.wait_for_port.map(Beside::new);
@@ -94,30 +113,30 @@ impl Agent {
         }
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async move { drop(stopped.await) };
-        let mut http = tokio::spawn(answer(server, node.clone(), stopped));
+        let mut http = tokio::spawn(serve_http(server, node.clone(), stopped));
 
         loop {
             tokio::select! {
                 signal = signals.next() => match signal {
                     Signal::End => break,
                     Signal::Reload => {
-                        tracing::info!("SIGHUP: the runtime files and the admin token are read again");
+                        tracing::info!("SIGHUP: reloading the runtime files and the admin token");
                         systemd.reload(&node);
                     }
-                    Signal::Nothing(name) => tracing::info!("{name} is ignored: it means nothing to this program"),
+                    Signal::Unused(name) => tracing::info!("ignoring {name}: the agent does not use this signal"),
                 },
                 exit = node.closed() => return ended(exit),
                 result = &mut http => {
                     node.leave().await;
-                    result?.context("the node has left, since nobody could ask it any more")?;
-                    bail!("the HTTP server ended");
+                    result?.context("the HTTP server failed, so the node left the cluster")?;
+                    bail!("the HTTP server stopped unexpectedly, so the node left the cluster");
                 }
             }
         }
-        tracing::info!("leaving; a second signal ends the process at once");
+        tracing::info!("leaving; a second signal ends the process immediately");
         tokio::spawn(async move {
             while signals.next().await != Signal::End {}
-            complain("annulus: ended at once, by a second signal");
+            complain("annulus: received a second signal; exiting before the node has finished leaving");
             log::finish();
             std::process::exit(1);
         });
@@ -130,15 +149,15 @@ impl Agent {
         http.await??;
         match node.closed().await {
             Exit::Stopped if report.unfinished.is_empty() => Ok(ExitCode::SUCCESS),
-            // Whoever ended the process must not believe that nothing of it is left.
+            // The exit code must show that the node left something behind, such as its ring entry.
             Exit::Stopped => Ok(ExitCode::FAILURE),
             failed @ Exit::Failed { .. } => ended(failed),
         }
     }
 }
 
-/// Answers over HTTP until asked to stop; without a server, only waits for that.
-async fn answer(
+/// Serves HTTP until `stopped` completes. Without a server, it only waits.
+async fn serve_http(
     server: Option<http::Server>,
     node: Node,
     stopped: impl Future<Output = ()> + Send + 'static,
@@ -152,92 +171,26 @@ async fn answer(
     }
 }
 
-/// The node ended although nobody asked for it.
+/// Returns the error for a node that ended without a shutdown request.
 fn ended(exit: Exit) -> anyhow::Result<ExitCode> {
     match exit {
         Exit::Failed { actor, cause } => bail!("the node failed: {}: {}", escape(&actor), escape(&cause)),
-        Exit::Stopped => bail!("the node has stopped"),
+        Exit::Stopped => bail!("the node stopped unexpectedly"),
     }
 }
 
-/// Lets a write to a file that is as large as it may be (`ulimit -f`) fail like one on a full disk. Without a handler
-/// the signal SIGXFSZ ends the process, for a log that nobody rotates.
+/// Makes a write beyond the file size limit (`ulimit -f`) fail like a write to a full disk. Without a handler, SIGXFSZ
+/// would end the process as soon as an unrotated log reached the limit.
 #[cfg(unix)]
-fn outlive_full_files() -> std::io::Result<()> {
-    /// Its number on Linux, the BSDs and macOS.
+fn catch_sigxfsz() -> std::io::Result<()> {
+    /// The signal's number on Linux, the BSDs and macOS.
     const SIGXFSZ: i32 = 25;
-    // The handler stays when the stream of signals is dropped.
+    // The handler stays installed after the stream is dropped.
     tokio::signal::unix::signal(tokio::signal::unix::SignalKind::from_raw(SIGXFSZ)).map(drop)
 }
 
 #[cfg(not(unix))]
 #[expect(clippy::unnecessary_wraps, reason = "as on Unix")]
-fn outlive_full_files() -> std::io::Result<()> {
+fn catch_sigxfsz() -> std::io::Result<()> {
     Ok(())
-}
-
-/// What a signal asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Signal {
-    /// End.
-    End,
-    /// Read again what may change.
-    #[cfg_attr(not(unix), expect(dead_code, reason = "there are no such signals"))]
-    Reload,
-    /// Nothing: other programs have a use for it, and by itself it would end this one.
-    #[cfg_attr(not(unix), expect(dead_code, reason = "there are no such signals"))]
-    Nothing(&'static str),
-}
-
-/// The signals that are heard.
-struct Signals {
-    #[cfg(unix)]
-    terminate: tokio::signal::unix::Signal,
-    #[cfg(unix)]
-    interrupt: tokio::signal::unix::Signal,
-    #[cfg(unix)]
-    hangup: tokio::signal::unix::Signal,
-    #[cfg(unix)]
-    user: [tokio::signal::unix::Signal; 2],
-}
-
-#[cfg(unix)]
-impl Signals {
-    /// From now on the signals do not end the process by themselves.
-    fn listen() -> std::io::Result<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            hangup: signal(SignalKind::hangup())?,
-            user: [signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?],
-        })
-    }
-
-    async fn next(&mut self) -> Signal {
-        let [first, second] = &mut self.user;
-        tokio::select! {
-            _ = self.terminate.recv() => Signal::End,
-            _ = self.interrupt.recv() => Signal::End,
-            _ = self.hangup.recv() => Signal::Reload,
-            _ = first.recv() => Signal::Nothing("SIGUSR1"),
-            _ = second.recv() => Signal::Nothing("SIGUSR2"),
-        }
-    }
-}
-
-#[cfg(not(unix))]
-impl Signals {
-    #[expect(clippy::unnecessary_wraps, reason = "as on Unix")]
-    fn listen() -> std::io::Result<Self> {
-        Ok(Self {})
-    }
-
-    async fn next(&mut self) -> Signal {
-        // Without a way to listen there is no signal.
-        if tokio::signal::ctrl_c().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-        Signal::End
-    }
 }

@@ -1,27 +1,29 @@
-//! `annulus`: one node as a process of its own, and commands that ask a running node.
+//! The `annulus` command: runs nodes, and queries or changes running nodes over HTTP.
 //!
-//! | file | what |
+//! | file | job |
 //! |---|---|
-//! | `agent.rs` | `annulus agent`: runs a node until it is asked to end |
-//! | `beside.rs` | the server that the agent waits for before its instances serve |
-//! | `log.rs` | standard error: the agent's log, and complaints |
-//! | `systemd.rs` | what the service manager is told of the agent |
-//! | `members.rs`, `problems.rs`, `ring.rs`, `kv.rs`, `migrate.rs`, `label.rs` | ask a running node over HTTP |
-//! | `partitions.rs` | rings of partitions |
-//! | `guide.rs`, `outlook.rs`, `canary.rs`, `check.rs` | lead a fleet: the plan, who goes first, who watches |
-//! | `plan.rs` | what a change of a ring would move |
-//! | `status.rs` | asks all nodes how they are |
-//! | `preflight.rs` | asks all nodes whether a flip is safe |
-//! | `keys.rs` | makes gossip keys, and changes those of running nodes |
-//! | `decode.rs` | explains bytes of the wire, without a node |
-//! | `wait.rs` | waits until nodes are as a script needs them |
-//! | `deploy.rs` | alerts, recording rules and dashboards for a fleet |
-//! | `debug.rs` | everything that nodes say about themselves, in one file |
-//! | `config.rs` | checks and shows configuration files, without a node |
-//! | `client.rs`, `http.rs` | the client of those that ask, and its requests |
-//! | `output.rs`, `table.rs` | text and JSON; names from the network are escaped; tables |
+//! | `agent.rs` | `annulus agent`: runs one node until it receives a signal |
+//! | `dev.rs` | `annulus dev`: runs a throwaway local cluster |
+//! | `beside.rs` | waits for the application's port before the agent's instances become active |
+//! | `log.rs` | writes the log and error messages to standard error |
+//! | `signals.rs` | handles signals |
+//! | `systemd.rs` | reports the agent's state to systemd |
+//! | `members.rs`, `problems.rs`, `ring.rs`, `partitions.rs`, `kv.rs`, `migrate.rs`, `label.rs` | call a node's API |
+//! | `guide.rs`, `outlook.rs`, `decisions.rs` | run a guided migration, and show its plan and its log |
+//! | `canary.rs`, `check.rs`, `promql.rs` | choose the canaries of a flip and run its health checks |
+//! | `plan.rs` | predicts which keys a ring change would move |
+//! | `status.rs` | shows the state of all nodes |
+//! | `preflight.rs` | checks on all nodes whether a flip is safe |
+//! | `keys.rs` | generates gossip keys and rotates them on running nodes |
+//! | `decode.rs` | decodes captured gossip traffic |
+//! | `wait.rs` | waits for a condition, for scripts |
+//! | `deploy.rs` | prints alerts, recording rules and dashboards |
+//! | `debug.rs` | collects diagnostics from nodes into one file |
+//! | `config.rs` | checks, prints and converts configuration files |
+//! | `client.rs`, `http.rs` | the HTTP client |
+//! | `output.rs`, `table.rs` | print text, tables and JSON, and escape names that come from the network |
 //!
-//! Exit codes: 0 done, 1 refused or failed (a line on standard error says why), 2 wrong usage.
+//! Exit codes: 0 for success, 1 for a refusal or failure (with the reason on standard error), 2 for a usage error.
 
 mod agent;
 mod beside;
@@ -33,6 +35,7 @@ mod debug;
 mod decisions;
 mod decode;
 mod deploy;
+mod dev;
 mod guide;
 mod http;
 mod keys;
@@ -49,6 +52,7 @@ mod preflight;
 mod problems;
 mod promql;
 mod ring;
+mod signals;
 mod status;
 mod systemd;
 mod table;
@@ -63,20 +67,23 @@ use crate::client::NodeArgs;
 use crate::output::Format;
 use crate::table::View;
 
-/// An embedded hash ring with gossip and a live move from Consul to gossip: run a node, or ask one.
+const GLOBAL_OPTIONS: &str = "Global options";
+
+/// Run, inspect and migrate a hash ring that is stored in gossip, Consul or etcd.
 #[derive(Debug, Parser)]
 #[command(
     name = "annulus",
     version = env!("ANNULUS_VERSION"),
     arg_required_else_help = true,
-    disable_help_subcommand = true
+    disable_help_subcommand = true,
+    after_help = "To try Annulus on this machine, run `annulus dev`."
 )]
 struct Cli {
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = GLOBAL_OPTIONS)]
     target: NodeArgs,
 
-    /// What is printed: text for people, or one JSON object and nothing else.
-    #[arg(long, global = true, value_enum, default_value_t, value_name = "FORM")]
+    /// Output format. With `json`, standard output contains only JSON.
+    #[arg(long, global = true, value_enum, default_value_t, value_name = "FORM", help_heading = GLOBAL_OPTIONS)]
     output: Format,
 
     #[command(subcommand)]
@@ -85,51 +92,58 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node until SIGTERM or SIGINT, then leave gracefully. A second signal ends it at once.
+    /// Start a throwaway cluster on this machine. Ctrl-C stops it and removes its data.
+    Dev(dev::Dev),
+    /// Run one node. On SIGTERM or SIGINT it leaves the cluster gracefully; a second signal ends it immediately.
     Agent(agent::Agent),
-    /// Show the whole fleet on one screen, and what its nodes do not agree on. Exits 1 when something is wrong.
+    /// Show the state of every node, and where nodes disagree. Exits with 1 if anything is wrong.
+    #[command(after_help = "Example:\n  annulus status --node http://10.0.0.5:8080")]
     Status(View),
-    /// Show the members of the gossip cluster.
+    /// List the members of the gossip cluster.
+    #[command(after_help = "Examples:\n  annulus members\n  annulus members --where state=dead")]
     Members(View),
-    /// Show what is wrong on a node now. Exits 1 when something is.
+    /// List a node's current problems. Exits with 1 if there are any.
+    #[command(after_help = "Example:\n  annulus problems --node http://10.0.0.5:8080")]
     Problems(View),
-    /// Wait until nodes are as a script needs them. Exits 1 when that takes too long.
+    /// Wait until nodes meet a condition. Exits with 1 on timeout.
     Wait(wait::Wait),
-    /// Show rings and their instances; look up the owners of a key.
+    /// Show rings, look up the owners of a key, and manage ring instances.
     Ring(ring::Ring),
-    /// Show rings of partitions; change the state of one.
+    /// Show partition rings, or change the state of a partition.
     Partitions(partitions::Partitions),
-    /// Read and write the store, through the node.
+    /// Read and write the key-value store through a node.
     #[command(subcommand)]
     Kv(kv::KvCommand),
-    /// Show the move from one store to the other, and whether its next step is safe.
+    /// Run or inspect a migration from one store to another.
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
-    /// Show who sends which label, and whether the next step of a change of label is safe.
+    /// Show the cluster labels in use, and check whether the next step of a label change is safe.
     #[command(subcommand)]
     Label(label::LabelCommand),
-    /// Make a gossip key and print it in base64.
+    /// Generate a gossip encryption key and print it in base64.
     Keygen(keys::Keygen),
-    /// Show and change the gossip keys of running nodes. Name every node with --node.
+    /// List and rotate the gossip encryption keys of running nodes. Name every node with --node.
     #[command(subcommand)]
     Keys(keys::KeysCommand),
-    /// Check and show configuration files, without a node.
+    /// Check, print and convert configuration files. Needs no running node.
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Explain bytes that were seen on the network, layer by layer, and where and why they are refused.
+    /// Decode captured gossip traffic layer by layer, and show where and why a node would reject it.
     Decode(decode::Decode),
-    /// Print what watches over nodes: alerts and recording rules for Prometheus, dashboards for Grafana.
+    /// Print Prometheus alerts, recording rules and Grafana dashboards.
     #[command(subcommand)]
     Deploy(deploy::DeployCommand),
-    /// Collect what somebody needs who looks into a cluster from afar.
+    /// Collect diagnostics from a cluster.
     #[command(subcommand)]
     Debug(debug::DebugCommand),
-    /// Print what makes a shell complete this command: `source <(annulus completions bash)`.
+    /// Print a shell completion script.
+    #[command(after_help = "Example:\n  source <(annulus completions bash)")]
     Completions {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: Shell,
     },
-    /// Print the version of this command, and the commit that it was built from.
+    /// Print the version, and the commit that this binary was built from.
+    #[command(after_help = "Example:\n  annulus version --output json")]
     Version,
 }
 
@@ -137,7 +151,7 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let code = match run(cli) {
         Ok(code) => code,
-        // Whoever read our output has seen enough.
+        // The reader, such as `head`, closed the pipe. That is not a failure.
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             log::complain(&format!("annulus: {}", sentence(&error)));
@@ -148,7 +162,7 @@ fn main() -> ExitCode {
     code
 }
 
-/// An error and its causes on one line. A cause that the line has already is not repeated.
+/// Formats an error and its causes on one line, skipping causes that the line already contains.
 fn sentence(error: &anyhow::Error) -> String {
     error.chain().map(ToString::to_string).fold(String::new(), |line, cause| match line.as_str() {
         "" => cause,
@@ -161,6 +175,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let Cli { target, output, command } = cli;
     match command {
         Command::Agent(agent) => agent.run(),
+        Command::Dev(dev) => dev.run(output),
         Command::Config(command) => command.run(output),
         Command::Decode(decode) => decode.run(output),
         Command::Deploy(command) => command.run(output),
@@ -190,12 +205,12 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Runs a command that asks a node; one thread is enough for that.
+/// Runs a command that queries nodes, on a single-threaded runtime.
 fn ask(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
     ask_with_verdict(async { command.await.map(|()| ExitCode::SUCCESS) })
 }
 
-/// As [`ask`], for a command whose answer may be a no.
+/// Like [`ask`], for a command that chooses its own exit code.
 fn ask_with_verdict(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
