@@ -3,7 +3,6 @@
 
 #![cfg(unix)]
 
-use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write as _};
 use std::net::TcpListener;
@@ -1051,7 +1050,7 @@ fn a_second_signal_ends_an_agent_at_once() {
 }
 
 /// The help of a command and of all below it, in the order in which the help lists them.
-fn helps(command: &str) -> Vec<(String, String)> {
+pub(crate) fn helps(command: &str) -> Vec<(String, String)> {
     let arguments: Vec<_> = command.split_whitespace().chain(["--help"]).collect();
     let help = stdout(&run(&arguments));
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
@@ -1070,28 +1069,4 @@ fn the_help_leads_to_every_command() {
         assert!(commands.contains(&known.to_owned()), "{known:?} is not in {commands:?}");
     }
     assert!(!commands.iter().any(|command| command.ends_with("help")), "{commands:?}");
-}
-
-/// `ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test command cli::` writes the page anew.
-#[test]
-fn the_page_in_the_documentation_is_the_help() {
-    let mut page = "\
-# The command line
-
-<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test command cli:: (do not edit: change cli/src) -->
-
-`annulus agent` runs one node. `config` reads files, `decode` explains bytes. The other commands ask a running node over HTTP: `--node URL`.
-
-Exit codes: 0 done, 1 refused or failed (a line on standard error says why), 2 wrong usage. `--output json` prints one object and
-nothing else; commands that watch print one a line. Names that come from the network are escaped in text.
-"
-    .to_owned();
-    for (command, help) in helps("") {
-        write!(page, "\n## {}\n\n```text\n{}\n```\n", format!("annulus {command}").trim(), help.trim_end()).unwrap();
-    }
-    let path = annulus_testkit::root().join("docs/reference/cli.md");
-    if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
-        fs::write(&path, &page).unwrap();
-    }
-    assert_eq!(fs::read_to_string(&path).unwrap_or_default(), page, "docs/reference/cli.md is not the help");
 }

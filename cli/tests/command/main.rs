@@ -1,15 +1,20 @@
-//! The tests that start the command `annulus`: each file named below is a suite. They are one program for the reason
-//! that `library.rs` gives.
+//! Tests that run the `annulus` command. Each module is a suite, except for the fixture `dev_cluster`. They share one
+//! test program for the reason given in `library.rs`.
 
 #![allow(clippy::unwrap_used)]
 
+mod agent_settings;
 mod alerts;
 mod cli;
 mod demonstration;
+mod dev;
+mod dev_cluster;
 mod dskit_files;
 mod faults_clock;
 mod faults_config;
 mod faults_process;
 mod fleet_status;
 mod guides;
+mod help;
+mod readme;
 mod reused_address;
