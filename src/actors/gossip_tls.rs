@@ -229,27 +229,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heeded<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Heeded<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
-        Poll::Ready(written.map_err(|error| self.last_words(cx, error)))
+        Refusal::poll_cause(self, cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = ready!(Pin::new(&mut self.stream).poll_flush(cx));
-        Poll::Ready(flushed.map_err(|error| self.last_words(cx, error)))
+        Refusal::poll_cause(self, cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let shut = ready!(Pin::new(&mut self.stream).poll_shutdown(cx));
-        Poll::Ready(shut.map_err(|error| self.last_words(cx, error)))
-    }
-}
-
-impl<S: AsyncRead + Unpin> Heeded<S> {
-    /// Returns the peer's TLS alert if it sent one before closing the connection, and `error` otherwise.
-    fn last_words(&mut self, cx: &mut Context<'_>, error: io::Error) -> io::Error {
-        let mut byte = [0];
-        match Pin::new(self).poll_read(cx, &mut ReadBuf::new(&mut byte)) {
-            Poll::Ready(Err(said)) if Refusal::is(&said) => said,
-            _ => error,
-        }
+        Refusal::poll_cause(self, cx, shut)
     }
 }

@@ -7,7 +7,10 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
 use super::{BoxFuture, Stream};
@@ -62,10 +65,74 @@ impl Refusal {
     pub(crate) fn is_without_a_word(error: &io::Error) -> bool {
         Self::is(error) && error.kind() == io::ErrorKind::ConnectionAborted
     }
+
+    /// Returns the result of a write to `stream`. If the peer has closed the connection, the error is replaced by the
+    /// refusal that the peer sent first, if any.
+    ///
+    /// A write can fail before the runtime has noticed that the refusal is readable. This then returns `Pending`, and
+    /// the caller repeats its write, which fails again. The wait is short, because a closed socket becomes readable.
+    pub(crate) fn poll_cause<T>(
+        stream: Pin<&mut impl AsyncRead>,
+        cx: &mut Context<'_>,
+        written: io::Result<T>,
+    ) -> Poll<io::Result<T>> {
+        use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, NotConnected};
+        let is_closed = |kind| matches!(kind, BrokenPipe | ConnectionAborted | ConnectionReset | NotConnected);
+        if !written.as_ref().is_err_and(|error| is_closed(error.kind())) {
+            return Poll::Ready(written);
+        }
+        Poll::Ready(match ready!(stream.poll_read(cx, &mut ReadBuf::new(&mut [0]))) {
+            Err(refusal) if Self::is(&refusal) => Err(refusal),
+            _ => written,
+        })
+    }
 }
 
 impl From<Refusal> for io::Error {
     fn from(refusal: Refusal) -> Self {
         Self::new(io::ErrorKind::PermissionDenied, refusal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::future::poll_fn;
+    use std::io::Write as _;
+
+    use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    /// Turns any received byte into a refusal, as TLS does with an alert.
+    struct Alerts(TcpStream);
+
+    impl AsyncRead for Alerts {
+        fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+            ready!(Pin::new(&mut self.0).poll_read(cx, buf))?;
+            Poll::Ready(if buf.filled().is_empty() { Ok(()) } else { Err(Refusal("alert".to_owned()).into()) })
+        }
+    }
+
+    /// Returns the error of writing to a peer that sent `last` and closed, before the runtime has seen either.
+    async fn error_after(last: &[u8]) -> io::Error {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut stream = Alerts(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        stream.0.write_all(b"unread").await.unwrap();
+        listener.accept().unwrap().0.write_all(last).unwrap();
+        while stream.0.try_write(b"more").is_ok() {}
+        let write = |cx: &mut Context<'_>| {
+            let written = ready!(Pin::new(&mut stream.0).poll_write(cx, b"more"));
+            Refusal::poll_cause(Pin::new(&mut stream), cx, written)
+        };
+        poll_fn(write).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn a_failed_write_reports_the_refusal_that_the_runtime_has_not_seen_yet() {
+        assert!(Refusal::is(&error_after(b"alert").await));
+        assert_eq!(error_after(b"").await.kind(), io::ErrorKind::BrokenPipe);
     }
 }
