@@ -40,6 +40,8 @@ fn migrates(config: &mut Config, consul: &str, runtime: &str) {
     config.kv.consul.host = consul.to_owned();
     config.runtime_config.file = vec![runtime.to_owned()];
     config.rings[0].heartbeat_timeout = Duration::from_secs(60);
+    // The default. The fleet's shorter one is for stores without contention.
+    config.memberlist.leave_timeout = Config::default().memberlist.leave_timeout;
 }
 
 /// Looks at the rings of nodes all the time, and remembers who was LEFT.
@@ -137,7 +139,8 @@ async fn nobody_is_left_when_answers_of_consul_are_late_while_nodes_join() {
     assert_eq!((ages.stale_looks, ages.fewest), (0, Some(6)), "{ages:?}");
 
     // Who sees nobody LEFT is able to.
-    fleet.take("node-10").leave().await;
+    let report = fleet.take("node-10").leave().await;
+    assert!(report.unfinished.is_empty(), "{report:?}");
     until("a node that leaves is seen as LEFT", async || looker.left().contains("node-10 on node-99")).await;
     fleet.stop().await;
     observer.stop().await;

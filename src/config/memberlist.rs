@@ -268,8 +268,8 @@ section! {
         pub zone_aware_routing: ZoneAwareRoutingConfig,
         /// Measurement of how long gossip takes to arrive.
         pub propagation_delay_tracker: PropagationTrackerConfig,
-        /// Maximum time to wait at shutdown for the leave message to be sent. Higher values can slow shutdown. With
-        /// lower values, peers may miss the message and treat the node as failed.
+        /// Maximum time for each step of a shutdown, such as leaving the rings. Higher values slow a shutdown while a
+        /// store is down. With lower values, peers may treat the node as failed.
         #[serde(with = "units::duration")]
         pub leave_timeout: Duration = Duration::from_secs(20),
         /// Networks that members may be in, such as 10.0.0.0/8 or fd00::/8. Announcements from or about other addresses

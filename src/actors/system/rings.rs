@@ -204,6 +204,7 @@ fn start_heartbeat(
             min_ready_duration: ring.min_ready_duration,
             final_sleep: ring.final_sleep,
             unregister_on_shutdown: ring.unregister_on_shutdown,
+            leave_timeout: config.memberlist.leave_timeout,
             auto_forget_unhealthy_periods: ring.auto_forget_unhealthy_periods,
             tokens: tokens.unwrap_or_default(),
         },

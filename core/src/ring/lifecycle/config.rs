@@ -45,6 +45,9 @@ pub struct LifecycleConfig {
     /// Whether the instance removes its entry on shutdown. If not, the entry stays LEAVING and a restart reuses its
     /// tokens. Default `true`.
     pub unregister_on_shutdown: bool,
+    /// How long the node waits for the writes of a shutdown. Each is retried for half of this, and for at least a
+    /// heartbeat period. Default zero.
+    pub leave_timeout: Duration,
     /// Tokens from the tokens file. Used only if the ring has no entry for the instance.
     pub tokens: Vec<u32>,
     /// Removes other instances whose heartbeat is older than this many heartbeat timeouts. This requires that a
@@ -74,6 +77,7 @@ impl LifecycleConfig {
             min_ready_duration: Duration::from_secs(15),
             final_sleep: Duration::ZERO,
             unregister_on_shutdown: true,
+            leave_timeout: Duration::ZERO,
             tokens: Vec::new(),
             auto_forget_unhealthy_periods: 0,
         }

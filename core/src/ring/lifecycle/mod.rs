@@ -378,9 +378,9 @@ impl Lifecycle {
         self.rng.random_range(MIN_BACKOFF..=bound)
     }
 
-    /// Returns how long a shutdown retries one write.
+    /// Returns how long a shutdown retries one write. There are two: LEAVING, and the removal.
     fn patience(&self) -> Duration {
-        self.config.heartbeat_period.max(MIN_PATIENCE)
+        self.config.heartbeat_period.max(MIN_PATIENCE).max(self.config.leave_timeout / 2)
     }
 }
 

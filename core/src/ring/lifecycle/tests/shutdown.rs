@@ -75,6 +75,18 @@ fn what_a_goodbye_could_not_write_is_told_unless_it_was_written_later() {
 }
 
 #[test]
+fn a_short_heartbeat_period_does_not_cut_the_leave_timeout_short() {
+    let mut world =
+        World::running(LifecycleConfig { heartbeat_period: SECOND, leave_timeout: SECOND * 20, ..config() });
+    world.down = true;
+    world.give(Input::Shutdown);
+    world.pass(SECOND * 15);
+    world.down = false;
+    world.pass(SECOND * 2);
+    assert_eq!((world.own().state, world.core.is_finished(), world.core.unwritten()), (Left, true, None));
+}
+
+#[test]
 fn a_shutdown_does_not_wait_for_an_answer_that_never_comes() {
     let now = Now { unix: SECOND * 1000, ..Now::read() };
     let mut core = Lifecycle::new(config(), SmallRng::seed_from_u64(1), now);
