@@ -30,7 +30,14 @@ pub(super) async fn history(call: Call) -> Result<Response, ApiError> {
 pub(super) async fn parity(call: Call) -> Result<Response, ApiError> {
     let report = call.node().parity().await.ok_or_else(one_store)?;
     let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));
-    Ok(json(&*report.map_err(unread)?))
+    let mut report = serde_json::json!(*report.map_err(unread)?);
+    // Clients of 47145ca know these fields by other names.
+    let values = report["values"].as_object_mut().into_iter().flat_map(|values| values.values_mut());
+    for value in values {
+        value["secondary_lacks"] = value["missing_in_secondary"].clone();
+        value["primary_lacks"] = value["missing_in_primary"].clone();
+    }
+    Ok(json(&report))
 }
 
 pub(super) async fn restore(call: Call) -> Result<Response, ApiError> {

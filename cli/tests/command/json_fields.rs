@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulus::config::{PartitionRingConfig, Secret};
 use annulus::kv::StoreKind;
-use annulus_testkit::fleet::{Fleet, MIRROR, RING, RuntimeFile, two_stores, until};
+use annulus_testkit::fleet::{Fleet, MIRROR, RING, RuntimeFile, restarts, two_stores, until};
 use annulus_testkit::releases::{Facts, assert_compatible, promised};
 use annulus_testkit::running::unconfigured;
 use annulus_testkit::{PortLease, root, wait_until};
@@ -209,6 +209,9 @@ async fn differing_stores(client: &mut Client, fleet: &Fleet, runtime: &RuntimeF
     until("the mirror is off", async || fleet.nodes.iter().all(|node| !node.migration().unwrap().mirror_enabled)).await;
     client.call("PUT /api/v1/kv/annulus/kv/a", "", Some(json!({ "x": 1, "y": 2 }))).await;
     client.read(&["GET /api/v1/migration/parity", "annulus migrate parity"]).await;
+    let parity = client.call("GET /api/v1/migration/parity", "", None).await;
+    let names = ["secondary_lacks", "missing_in_secondary", "primary_lacks", "missing_in_primary"];
+    assert_eq!(names.map(|name| &parity["values"]["annulus/kv/a"][name]), [1, 1, 0, 0], "47145ca's names: {parity}");
     client.read(&["GET /api/v1/migration/preflight", "annulus migrate preflight", "annulus migrate plan"]).await;
     runtime.write(MIRROR);
     fleet.mirrored().await;
@@ -263,6 +266,12 @@ async fn released_json_fields_are_returned() {
     until("the panic is a problem", async || fleet.nodes[0].problems().iter().any(|it| it.code == "actor_panicked"))
         .await;
     client.read(&["GET /api/v1/problems", "GET /api/v1/actors", "annulus problems"]).await;
+    for (old, new) in [("ring-keeper", "ring-watcher"), ("shadow-keeper", "shadow-watcher")] {
+        let restarts = || restarts(&fleet.nodes[0], &format!("{new}/{RING}"));
+        let before = restarts();
+        client.call("POST /api/v1/drills/{}/ingester?fault=panic", old, None).await;
+        until("47145ca's name reaches the actor", async || restarts() > before).await;
+    }
     fleet.stop().await;
     assert_compatible("json", &client.seen);
 }
