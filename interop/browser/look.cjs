@@ -71,10 +71,10 @@ async function main() {
   const migration = await open(context, `${first}/migration`);
   const step = (name) => migration.locator(".rail [aria-current]", { hasText: name }).waitFor({ timeout: 60_000 });
   await step("Writes go to both");
-  await shown(migration, "Every node that this one reaches is ready");
+  await shown(migration, "All reachable nodes are ready");
   if (given.pictures) await migration.screenshot({ path: `${given.pictures}/migration.png`, fullPage: true });
   console.log("flip");
-  await step("The other store is read");
+  await step("Reads use the new store");
 
   // One person leads a whole fleet there and back.
   const guided = await open(context, `${given.guided}/migration`);
@@ -86,15 +86,15 @@ async function main() {
       await form.locator("[name=soak]").fill("2s");
     }
     await form.getByRole("button", { name: "Begin" }).click();
-    await shown(guided, `The fleet is led to ${stage}.`);
-    for (let tries = 0; !(await guided.getByText(`The fleet is at ${stage}.`).count()); tries += 1) {
+    await shown(guided, `The fleet is moving to ${stage}.`);
+    for (let tries = 0; !(await guided.getByText(`The fleet is at ${stage}:`).count()); tries += 1) {
       if (tries > 120) throw new Error(`the fleet does not get to ${stage}`);
       await guided.waitForTimeout(500);
       await guided.reload();
     }
   }
   await guided.getByText("Audit log").click();
-  await shown(guided, "first to flipped: node-1");
+  await shown(guided, "canaries move to flipped: node-1");
 
   const large = await open(context, `${given.large}/ring/${given.ring}`);
   await shown(large, "1000");

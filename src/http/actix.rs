@@ -1,4 +1,6 @@
 //! Serves a node's pages and API from an application's actix-web server.
+//!
+//! Requires the feature `actix-web`.
 
 use std::io;
 use std::net::IpAddr;

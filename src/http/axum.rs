@@ -1,4 +1,6 @@
 //! Serves a node's pages and API from an application's axum server.
+//!
+//! Requires the feature `axum`.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

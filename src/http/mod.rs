@@ -1,5 +1,7 @@
 //! A node's HTTP interface: status pages, the JSON API under `/api/v1`, metrics and health probes.
 //!
+//! Requires the feature `http`. TLS requires `https`.
+//!
 //! [`Api`] is a framework-independent `tower` service that turns a [`Request`](::http::Request) into a [`Response`].
 //! [`server`] is the small server that `annulus agent` runs around it. An application can also mount the API in its own
 //! server. [`types`] defines the JSON request and response bodies.

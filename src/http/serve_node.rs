@@ -22,6 +22,8 @@ impl NodeBuilder {
     /// is [stopped](Node::stop) or [leaves](Node::leave). Dropping all handles does not stop a node that serves HTTP.
     /// With port 0, a free port is chosen and logged.
     ///
+    /// Requires the feature `http`.
+    ///
     /// # Errors
     /// Returns a [`ServeError`] if the node or the server cannot start. Nothing is left running in that case.
     ///

@@ -1,6 +1,8 @@
 //! A store backed by Consul's key-value HTTP API. Values are plain bytes, so any program with the same codec can read
 //! and write them.
 //!
+//! Requires the feature `consul`. TLS requires `consul-tls`.
+//!
 //! Writes are conditional on the `ModifyIndex` that was read, so concurrent writes are never lost. Consul does not
 //! merge values. By default a removed entry is therefore dropped without a tombstone, as the Grafana databases expect
 //! of a ring in Consul. See [`ConsulOptions::keep_tombstones`] to change this.

@@ -1,5 +1,7 @@
 //! A store backed by etcd's v3 API. Values are plain bytes, so any program with the same codec can read and write them.
 //!
+//! Requires the feature `etcd`. TLS requires `etcd-tls`.
+//!
 //! Reads are linearizable. Writes are conditional on the `mod_revision` that was read, which increases with every write
 //! to the store. etcd's per-key `version` is not used: it restarts when a key is deleted and recreated, so comparing it
 //! could overwrite an unseen value.

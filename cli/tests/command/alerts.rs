@@ -193,7 +193,7 @@ fn metrics_that_nobody_looks_at_are_listed() {
     let list = format!(
         "# Metrics without an alert or dashboard
 
-<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test -p annulus-cli --test command alerts:: (do not edit) -->
+<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test --test command alerts:: (do not edit) -->
 
 The alerts and dashboards in `deploy/` do not use these metrics. They exist for the dashboards of Mimir, Loki and Tempo,
 and for troubleshooting.

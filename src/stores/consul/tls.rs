@@ -140,10 +140,10 @@ mod with_rustls {
             };
             Some(match fault {
                 Fault::Certificate(bad @ BadCertificate::Misnamed(_)) => format!(
-                    "its certificate {}: set kv.consul.tls_server_name to a name in it",
+                    "Consul's certificate {}: set kv.consul.tls_server_name to a name in it",
                     bad.explain(&authorities, &name)
                 ),
-                Fault::Certificate(bad) => format!("its certificate {}", bad.explain(&authorities, &name)),
+                Fault::Certificate(bad) => format!("Consul's certificate {}", bad.explain(&authorities, &name)),
                 Fault::Refused(_) => about_own(),
                 Fault::NoTls => {
                     "Consul does not use TLS on this port: use the port in Consul's `ports.https`, or disable TLS"
