@@ -1,5 +1,4 @@
-//! What a packet costs its receiver: time, packets a second, allocations. `cargo bench --bench
-//! decode`
+//! Measures packet decoding: time, packets per second and allocations. Run `cargo bench --bench decode`.
 #![allow(clippy::unwrap_used)]
 
 use annulus_core::wire::message::{Alive, MemberState, Message, NodeName, PushNode, PushPull, WireIp};
@@ -41,7 +40,7 @@ fn keyed() -> PacketOptions {
     PacketOptions { label: "prod.mimir".parse().unwrap(), keyring, ..PacketOptions::default() }
 }
 
-/// A packet of so many members, and how it is decoded.
+/// Builds a packet that describes `members` members.
 fn packet(members: u32, options: &PacketOptions) -> Bytes {
     let parts: Vec<Bytes> = (0..members).map(|index| encode_message(&alive(index))).collect();
     encode_packets(&parts, options, true, &mut StdRng::seed_from_u64(1)).remove(0)
@@ -88,7 +87,7 @@ fn encrypted_compressed_compound_of_10(bencher: Bencher<'_, '_>, algorithm: &str
     decode(bencher, &packet, &options);
 }
 
-/// What a stranger's packet costs a node with a key.
+/// Measures the cost of rejecting a forged packet when encryption is on.
 #[divan::bench(sample_size = 1_000)]
 fn forgery(bencher: Bencher<'_, '_>) {
     let packet = packet(10, &keyed());

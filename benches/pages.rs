@@ -1,5 +1,4 @@
-//! What the pages of a node cost at 1000 instances: the time until each is there, and what the node's own thread has to
-//! do for it.
+//! Measures a node's web pages at 1000 instances: response time, and CPU time on the node's own thread.
 //!
 //! ```text
 //! cargo bench --bench pages

@@ -1,5 +1,4 @@
-//! What `RouteLayer` adds to a request that is served where it arrives, and what it costs to have it served by another
-//! node.
+//! Measures the overhead of `RouteLayer` for a request that is served locally and for one that is forwarded.
 //!
 //! ```text
 //! cargo bench --bench routing

@@ -1,4 +1,4 @@
-//! How large a cluster may be, on one thread and in virtual time.
+//! Measures how large clusters scale, on one thread and in virtual time.
 //!
 //! ```sh
 //! cargo bench --bench scale                                         # whole nodes, 100 and 300
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 const RING: &str = "ring";
 
-/// Steps of virtual time in which we look whether all have joined.
+/// Polling interval, in virtual time, while waiting for all nodes to join.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// Large clusters in virtual time.
@@ -42,10 +42,10 @@ struct Options {
     /// Seconds between two heartbeats of an instance.
     #[arg(long, default_value_t = 15)]
     period: u64,
-    /// Only the cores of membership and gossip store, in a cluster that has formed: for thousands.
+    /// Run only the membership and gossip store cores, in an already formed cluster. Scales to thousands of nodes.
     #[arg(long)]
     cores: bool,
-    /// Cargo says that this is a benchmark.
+    /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -65,7 +65,7 @@ fn main() {
 }
 
 fn measure_cores(options: &Options) {
-    /// Longer than a heartbeat is under way.
+    /// Longer than a heartbeat takes to propagate.
     const SPREAD: Duration = Duration::from_secs(4);
     println!("| nodes | sent by a node, KB/s | processor, s for a second | heartbeats missing after 4 s, % |");
     println!("|--:|--:|--:|--:|");
@@ -96,7 +96,7 @@ async fn measure(count: u16, options: &Options) {
             _ = ring.wait_for_instances(nodes.len()).await;
         }
     }
-    // Until what the start left behind has gone.
+    // Let the startup traffic subside.
     tokio::time::sleep(Duration::from_secs(60)).await;
 
     let (before, used) = (sent(&nodes), processor());
@@ -132,7 +132,7 @@ fn sent(nodes: &[Node]) -> f64 {
     nodes.iter().map(of).sum()
 }
 
-/// Seconds that this process has had a processor.
+/// Returns the CPU time of this process, in seconds.
 fn processor() -> f64 {
     cpu_seconds().unwrap_or(f64::NAN)
 }

@@ -1,5 +1,5 @@
-//! What a TLS handshake between two members costs: processor time of each side, and bytes. Each packet has one, where
-//! there is TLS.
+//! Measures a TLS handshake between two members: CPU time on each side, and bytes. With TLS, every packet needs a
+//! handshake.
 //!
 //! ```sh
 //! cargo bench --bench tls
@@ -58,7 +58,7 @@ fn main() -> Result<()> {
     println!("| handshake | who dials, µs | who is dialled, µs | bytes, both ways |");
     println!("|---|--:|--:|--:|");
     let same = client()?;
-    // So that there is a session.
+    // Establish a session to resume.
     connect(&same, &server)?;
     for (name, kind) in [("full", HandshakeKind::Full), ("resumed", HandshakeKind::Resumed)] {
         let mut all = Cost::default();

@@ -20,13 +20,13 @@ const RING: &str = "ring";
 
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// Nobody listens there.
+/// An address with no listener.
 const NOWHERE: &str = "127.0.0.1:1";
 
 /// The longest wait for the fleet to be complete.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often an observer looks. Also dskit's.
+/// Polling interval of the observers, the same as on the dskit side.
 const LOOK: Duration = Duration::from_millis(50);
 
 const MIRROR: &str = "multi_kv_config: { mirror_enabled: true }\n";
@@ -50,12 +50,12 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
             answer["took_ms"] = json!(begin.elapsed().as_millis());
             println!("{answer}");
         }
-        // Nobody needs to say goodbye any more.
+        // The run is over, so skip the graceful leave.
         std::process::exit(0)
     })
 }
 
-/// Instances that were LEFT, with the dates at which they are said to have left.
+/// Instances that were seen as LEFT, with the timestamps of those entries.
 type Left = Arc<Mutex<BTreeMap<String, BTreeSet<i64>>>>;
 
 struct Fleet {
@@ -117,7 +117,7 @@ impl Fleet {
         self.nodes().first().and_then(Node::gossip_addr).map(|addr| addr.to_string()).into_iter().collect()
     }
 
-    /// Everything that is not set here is as Annulus sets it.
+    /// Returns a node's configuration. Settings not listed here keep their defaults.
     fn config(&self, seeds: Vec<String>) -> Config {
         let mut config = Config::default();
         config.node.address = "127.0.0.1:9095".to_owned();
@@ -135,7 +135,7 @@ impl Fleet {
         config
     }
 
-    /// Gossips, and is not in the ring.
+    /// Returns the configuration of a node that gossips but does not join the ring.
     fn observer(&self) -> Config {
         let mut config = self.config(self.seeds());
         config.kv.store = StoreKind::Memberlist;
@@ -195,7 +195,7 @@ impl Fleet {
         Ok(json!({}))
     }
 
-    /// What the observers saw since the start, and how many mirrored writes the nodes say have failed.
+    /// Returns the observers' findings since the start, and the number of failed mirror writes.
     fn count(&self) -> Result<Value> {
         let left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
         let live =
@@ -233,7 +233,7 @@ impl Fleet {
     }
 }
 
-/// Remembers what an observer sees that it should not.
+/// Records every instance that an observer sees as LEFT.
 async fn look(observer: Node, left: Left) {
     loop {
         if let Ok(Some(entry)) = observer.store().get(RING_KEY).await

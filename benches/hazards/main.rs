@@ -1,26 +1,27 @@
-//! The two hazards of a live migration, measured side by side with dskit: late answers of the old store, and a node
-//! that gossip does not reach.
+//! Compares Annulus with dskit under two migration hazards: late responses from the old store, and a node that is cut
+//! off from gossip.
 //!
 //! ```sh
 //! cargo bench --bench hazards    # everything: some 40 minutes, mostly idle
 //! cargo bench --bench hazards -- --runs 1 --hazard late    # a look: two minutes
 //! ```
 //!
-//! In dskit's multi store, a write to the primary is copied to the secondary whole, in place of what is there. Two
-//! things follow. **late**: who copies a ring of two seconds ago over gossip marks those as LEFT that joined since.
-//! **cut**: who does not hear gossip writes the ring of long ago into Consul, over everybody's heartbeats. Annulus
-//! joins what an operation changed, so neither can happen; here both are given the opportunity.
+//! dskit's multi store mirrors a write by overwriting the secondary with the whole value. This has two effects.
+//! **late**: a node that mirrors a two-second-old ring to gossip marks instances that joined since then as LEFT.
+//! **cut**: a node that receives no gossip overwrites all heartbeats in Consul with its stale ring. Annulus merges only
+//! the delta of each operation, which prevents both. This benchmark exposes both implementations to both hazards.
 //!
-//! Both sides are real: N whole members each (`interop/dskit-fleet`, built with `go`; N [`annulus::Node`]s in a process
-//! of their own), with the same heartbeats, on a real Consul behind the same proxy, with the same seeds for which
-//! answers are late and when nodes join. Sides and runs take turns. One line of JSON a run, then a table.
+//! Each side runs N complete members in its own process: `interop/dskit-fleet` (built with `go`) or N
+//! [`annulus::Node`]s. Both use the same heartbeat period and a real Consul behind the same proxy. The same seeds
+//! decide which responses are late and when nodes join. The sides alternate. Prints one line of JSON per run, then a
+//! table.
 //!
 //! | file | subject |
 //! |---|---|
 //! | `fleet` | the process with N Annulus nodes and the observers |
-//! | `process` | starting the process of a side, and telling it what to do |
-//! | `scenes` | what happens in a run |
-//! | `consul` | looking at the ring in Consul from outside; `tests/hazards.rs` does, too |
+//! | `process` | starts and controls one side's process |
+//! | `scenes` | the scenarios |
+//! | `consul` | reads the ring directly from Consul; also used by `tests/hazards.rs` |
 //! | `report` | the table |
 
 mod fleet;
@@ -45,26 +46,26 @@ struct Options {
     /// The seed of the first run; each run has the next one.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// late: Consul's answers are late while nodes join. cut: gossip does not reach a node after the flip.
+    /// late: Consul responds late while nodes join. cut: a node receives no gossip after the flip.
     #[arg(long)]
     hazard: Option<Hazard>,
-    /// Who takes part.
+    /// Which implementations to run.
     #[arg(long, default_value = "both")]
     side: Sides,
     /// A built `interop/dskit-fleet`, instead of building it.
     #[arg(long)]
     go: Option<PathBuf>,
-    /// Be the process with the nodes: what this program starts itself as.
+    /// Internal: run as the child process that hosts the nodes.
     #[arg(long, hide = true)]
     be_fleet: bool,
     #[command(flatten)]
     fleet: FleetOptions,
-    /// Cargo says that this is a benchmark.
+    /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-/// What a fleet is told when it starts. `interop/dskit-fleet` has the same options.
+/// Options of the child process. `interop/dskit-fleet` has the same options.
 #[derive(Clone, Debug, Args)]
 struct FleetOptions {
     /// Nodes at the start.

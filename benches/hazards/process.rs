@@ -1,8 +1,9 @@
-//! Starting the process of a side, and telling it what to do.
+//! Starts and controls one side's process.
 //!
-//! A fleet reads commands from its standard input, one a line, and answers each with a line of JSON: `mirror` and
-//! `flip` when that is done everywhere, `join` at once, `count` with what the observers saw, `leave` when they saw the
-//! last node leave the ring. It ends with its input.
+//! The process reads one command per line from standard input and replies with one line of JSON. `mirror` and `flip`
+//! reply when all nodes have applied the change. `join` replies immediately, and `count` returns the observers'
+//! findings. `leave` replies once the observers have seen the last node leave the ring. The process exits at end of
+//! input.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -16,10 +17,10 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use crate::FleetOptions;
 use annulus_testkit::go;
 
-/// Longer than anything takes that does come.
+/// A timeout that only a hung process reaches.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Whose nodes.
+/// The implementation under test.
 #[derive(Clone, Debug)]
 pub(crate) struct Side {
     pub(crate) name: &'static str,
@@ -32,7 +33,7 @@ impl Side {
         Ok(Self { name: "annulus", program: std::env::current_exe()?, arguments: &["--be-fleet"] })
     }
 
-    /// `None` where there is no Go.
+    /// Returns the dskit side, or `None` if Go is not installed.
     pub(crate) fn dskit(built: Option<PathBuf>) -> Option<Self> {
         let program = built.or_else(|| go::build("dskit-fleet", "dskit-fleet", &[]))?;
         Some(Self { name: "dskit", program, arguments: &[] })

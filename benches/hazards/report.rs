@@ -1,4 +1,4 @@
-//! The table: what happened over all runs, both sides beside each other.
+//! Prints a table that summarises all runs of both sides.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub(crate) struct Report {
     results: BTreeMap<Hazard, BTreeMap<String, Vec<Value>>>,
 }
 
-/// A row: what it says, and how it is read from all runs of a side.
+/// A row's title, and the function that computes its cell from one side's runs.
 type Row = (&'static str, fn(&[Value]) -> String);
 
 const LATE: &[Row] = &[
@@ -67,7 +67,7 @@ fn range(runs: &[Value], key: &str) -> String {
     spread(runs.iter().filter_map(|run| run[key].as_u64()))
 }
 
-/// The lowest and the highest.
+/// Formats the minimum and maximum.
 fn spread(values: impl Iterator<Item = u64> + Clone) -> String {
     match (values.clone().min(), values.max()) {
         (Some(low), Some(high)) if low == high => low.to_string(),

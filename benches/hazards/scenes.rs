@@ -1,4 +1,4 @@
-//! What happens in a run.
+//! The scenarios.
 
 use std::time::{Duration, Instant};
 
@@ -17,16 +17,16 @@ use annulus_testkit::ring_in_consul::Ages;
 /// Nodes that join while answers are late.
 const JOINERS: u32 = 10;
 
-/// In which they join.
+/// The period over which those nodes join.
 const JOINING: Duration = Duration::from_secs(45);
 
-/// How late an answer is.
+/// The delay of a late response.
 const LATE: Duration = Duration::from_secs(2);
 
 /// The share of answers that are late.
 const SHARE: f64 = 0.02;
 
-/// For how long Consul is looked at after the flip.
+/// How long Consul is polled after the flip.
 const AFTER_THE_FLIP: Duration = Duration::from_secs(45);
 
 const OBSERVERS: usize = 3;
@@ -66,13 +66,13 @@ async fn late(side: &Side, seed: u64, consul: &Consul, proxy: &FaultProxy) -> Re
         watch(consul, &mut ages, JOINING.mul_f64(rng.random_range(0.8..1.2)) / JOINERS).await?;
         fleet.ask("join").await?;
     }
-    // The last of them has joined, and the last late answer has come.
+    // Wait for the last join and the last delayed response.
     watch(consul, &mut ages, LATE + Duration::from_secs(4)).await?;
     proxy.set(Fault::None);
     let mut result = fleet.ask("count").await?;
     result["late_answers"] = json!(proxy.injected());
     result["left_in_consul"] = json!(ages.left.len());
-    // Observers who see nothing LEFT must be able to.
+    // Control: check that the observers do detect a real leave.
     fleet.ask("leave").await?;
     Ok(result)
 }
@@ -95,7 +95,7 @@ async fn cut(side: &Side, consul: &Consul, proxy: &FaultProxy) -> Result<Value> 
     Ok(result)
 }
 
-/// Looks at the ring in Consul four times a second for a while.
+/// Polls the ring in Consul four times per second for `length`.
 async fn watch(consul: &Consul, ages: &mut Ages, length: Duration) -> Result<()> {
     let end = Instant::now() + length;
     loop {

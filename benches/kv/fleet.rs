@@ -23,15 +23,15 @@ const TOKENS: usize = 128;
 /// Longest wait until every node has the whole ring.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Starts the nodes, lets the instances write for a while, prints what that took, and ends the process.
+/// Starts the nodes, runs the heartbeats, prints the measurements and exits.
 pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
     let before = Memory::now()?;
     tokio::runtime::Runtime::new()?.block_on(async {
         let nodes = start(instances, options).await?;
         let writes = Arc::<Writes>::default();
-        // The other half is the other side's.
+        // In a mixed cluster, dskit writes the other half of the instances.
         let (first, step) = if options.join.is_some() { (1, 2) } else { (0, 1) };
-        // The instance that told the other side to begin would pass for one whose heartbeats never arrive.
+        // Exclude the instance that signals the start to dskit, because it never sends heartbeats.
         let signal = options.join.is_some().then_some(instances);
         for index in (first..instances).step_by(step).chain(signal) {
             let node = nodes[index % nodes.len()].clone();
@@ -62,7 +62,7 @@ pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
             "age_max_s": quantile(&mut ages, 1.0),
         });
         println!("{result}");
-        // Nobody needs to say goodbye any more.
+        // The run is over, so skip the graceful leave.
         std::process::exit(0)
     })
 }
@@ -96,7 +96,7 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
     });
     ensure!(complete.await, "some node has not heard of all nodes and instances");
     if options.join.is_some() {
-        // So the other side knows.
+        // Signal the start to dskit.
         let more = move |stored: Option<&Stored>| match stored.and_then(|value| value.downcast_ref::<Desc>()) {
             Some(ring) => {
                 let mut ring = ring.clone();
@@ -113,7 +113,7 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// As a node in a cluster of Grafana's databases.
+/// Returns a configuration like that of a node in a Mimir or Loki cluster.
 fn config(index: usize, seed: Option<String>, options: &FleetOptions) -> Config {
     let mut config = Config::default();
     config.node.id = format!("ours-{index}");
@@ -126,7 +126,7 @@ fn config(index: usize, seed: Option<String>, options: &FleetOptions) -> Config 
     config.memberlist.join_members = seed.into_iter().collect();
     config.memberlist.compact_gossip = !options.whole;
     if options.rings {
-        // It is read only: what instances write, we write, so that it can be timed.
+        // The node only reads the ring. The benchmark writes the heartbeats so that it can time them.
         config.rings = vec![RingConfig::named("bench").with(|ring| {
             ring.join = false;
             ring.zone_awareness_enabled = true;

@@ -1,4 +1,4 @@
-//! What the instances write, how long that takes, and how old it is where others read it.
+//! Writes heartbeats, and measures their latency and their age at other nodes.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use annulus_testkit::large_ring::{self, with_heartbeat};
 use anyhow::{Context, Result};
 use tokio::time::MissedTickBehavior;
 
-/// Where the ring lies.
+/// The ring's key.
 pub(crate) const KEY: &str = "collectors/ring";
 
 /// How long each compare-and-swap took, in milliseconds, and how many failed.
@@ -19,7 +19,7 @@ pub(crate) const KEY: &str = "collectors/ring";
 pub(crate) struct Writes(Mutex<(Vec<f64>, u64)>);
 
 impl Writes {
-    /// What there was since it was asked last.
+    /// Returns the measurements since the last call.
     pub(crate) fn take(&self) -> (Vec<f64>, u64) {
         self.0.lock().map(|mut writes| std::mem::take(&mut *writes)).unwrap_or_default()
     }
@@ -29,7 +29,7 @@ impl Writes {
 pub(crate) async fn write(node: Node, index: usize, beat: Duration, writes: Arc<Writes>) {
     tokio::time::sleep(beat.mul_f64(rand::random())).await;
     let mut ticks = tokio::time::interval(beat);
-    // A late heartbeat is not made up for. Neither does the other side.
+    // Skip missed heartbeats, as the dskit side does.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
@@ -43,7 +43,7 @@ pub(crate) async fn write(node: Node, index: usize, beat: Duration, writes: Arc<
     }
 }
 
-/// The ring with a date of now at one instance.
+/// Sets one instance's timestamp to the current time.
 fn heartbeat(stored: Option<&Value>, index: usize) -> CasAction {
     match stored.and_then(|value| value.downcast_ref::<Desc>()) {
         Some(ring) => CasAction::Write(Value::new(with_heartbeat(ring, index, Now::read().unix_secs()))),
@@ -51,14 +51,14 @@ fn heartbeat(stored: Option<&Value>, index: usize) -> CasAction {
     }
 }
 
-/// When each instance wrote last, as a node sees it, in Unix seconds.
+/// Returns each instance's last heartbeat as seen by `node`, in Unix seconds.
 pub(crate) async fn dates(node: &Node) -> Result<Vec<i64>> {
     let entry = node.store().get(KEY).await?.context("there is no ring")?;
     Ok(large_ring::dates(entry.value.downcast_ref().context("not a ring")?))
 }
 
-/// How old the last heartbeat of each instance is, as each node sees it, in seconds. Dates are whole seconds, so up to
-/// one of them is rounding.
+/// Returns the age in seconds of each instance's last heartbeat at each node. Timestamps are whole seconds, which adds
+/// up to one second.
 pub(crate) async fn ages(nodes: &[Node]) -> Result<Vec<f64>> {
     let mut ages = Vec::new();
     for node in nodes {

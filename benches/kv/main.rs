@@ -1,20 +1,20 @@
-//! The ring in gossip under its heartbeats, beside dskit doing the same: N nodes in one process, dskit's own transport.
-//! Ours send each other compact heartbeats, or with `--whole` dskit's own format.
+//! Compares the cost of ring heartbeats over gossip with dskit: N nodes in one process, using dskit's transport.
+//! Annulus sends compact heartbeats, or dskit's format with `--whole`.
 //!
 //! ```sh
 //! cargo bench --bench kv                                      # everything: some four minutes
 //! cargo bench --bench kv -- --instances 100 --seconds 10      # a look: a minute
 //! ```
 //!
-//! Each side is a process of its own in a network namespace of its own (needs root), one after the other. The instances
-//! are spread over the nodes. Each writes a heartbeat every `--beat` by a compare-and-swap of the ring's key in its
-//! node's store, as lifecyclers do, and every node watches the key. With `--rings` every node keeps a ring for look-ups
-//! instead, as a server does. All is counted for `--seconds`, after two beats.
+//! The sides run one after the other, each in its own process and network namespace (needs root). The instances are
+//! spread over the nodes. Like a lifecycler, each instance writes a heartbeat every `--beat` with a compare-and-swap on
+//! its node's store. Every node watches the ring's key or, with `--rings`, maintains a ring for lookups as a server
+//! does. The measurement starts after two beats and lasts `--seconds`.
 //!
 //! | file | subject |
 //! |---|---|
 //! | `fleet` | the process with N Annulus nodes; `interop/dskit-kv-bench` is the other side |
-//! | `heartbeats` | what the instances write, and how old it is where others read it |
+//! | `heartbeats` | writes heartbeats and measures their age at other nodes |
 //! | `report` | the table |
 
 mod fleet;
@@ -34,13 +34,13 @@ use serde_json::Value;
 
 use self::report::Report;
 
-/// The ring in gossip under its heartbeats.
+/// Measures the cost of ring heartbeats over gossip.
 #[derive(Debug, Parser)]
 struct Options {
     /// Sizes of the ring, with 128 tokens an instance.
     #[arg(long, value_delimiter = ',', default_value = "100,300,1000")]
     instances: Vec<usize>,
-    /// Who takes part.
+    /// Which implementations to run.
     #[arg(long, default_value = "both")]
     side: Sides,
     /// Both sides in one cluster, with half of the nodes and instances each.
@@ -48,15 +48,15 @@ struct Options {
     mixed: bool,
     #[command(flatten)]
     fleet: FleetOptions,
-    /// Be the process with the nodes and this many instances: what this program starts itself as.
+    /// Internal: run as the child process that hosts the nodes, with this many instances.
     #[arg(long, hide = true)]
     be_fleet: Option<usize>,
-    /// Cargo says that this is a benchmark.
+    /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-/// Who takes part.
+/// Which implementations to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Sides {
     Dskit,
@@ -64,7 +64,7 @@ enum Sides {
     Both,
 }
 
-/// What a fleet is told when it starts.
+/// Options of the child process.
 #[derive(Clone, Debug, Args)]
 struct FleetOptions {
     /// How many nodes.
@@ -79,7 +79,7 @@ struct FleetOptions {
     /// Every node keeps a ring for look-ups, instead of only watching the key.
     #[arg(long)]
     rings: bool,
-    /// Ours send whole entries, as dskit does (`compact_gossip: false`).
+    /// Send whole entries, as dskit does (`compact_gossip: false`).
     #[arg(long)]
     whole: bool,
     /// Join the other side at this address, and write every other instance: with `--mixed`.
@@ -114,7 +114,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Both sides at the same time, in one cluster. Bytes cannot be told apart then.
+/// Runs both sides in one cluster. Traffic cannot be attributed to a side in this mode.
 fn mixed(instances: usize, dskit: &Path, own: &Path, options: &FleetOptions, report: &mut Report) -> Result<()> {
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let half = FleetOptions { nodes: options.nodes / 2, ..options.clone() };
@@ -137,7 +137,7 @@ fn mixed(instances: usize, dskit: &Path, own: &Path, options: &FleetOptions, rep
     Ok(())
 }
 
-/// Lets a side do its work, and returns what it counted.
+/// Runs one side and returns its measurements.
 fn run(program: &Path, isolated: bool, arguments: &[String], options: &FleetOptions) -> Result<Value> {
     let mut command = if isolated { process::in_namespace(program) } else { Command::new(program) };
     command.args(arguments).args(["--nodes", &options.nodes.to_string(), "--seconds", &options.seconds.to_string()]);

@@ -1,4 +1,4 @@
-//! The table: for each size of the ring both sides, and how many times as much dskit took.
+//! Prints both sides' results for each ring size, and the ratio of dskit to Annulus.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 #[derive(Default)]
 pub(crate) struct Report(BTreeMap<usize, BTreeMap<&'static str, Value>>);
 
-/// What a column says, and under which name both sides report the figure.
+/// Each column's title and JSON field.
 const COLUMNS: &[(&str, &str)] = &[
     ("CPU, cores in all", "cpu_cores"),
     ("CAS p50, ms", "cas_p50_ms"),

@@ -1,11 +1,10 @@
-//! What a store does with the value of a ring: merge, copy, encode, decode; beside dskit doing the same.
+//! Compares merging, cloning, encoding and decoding a ring value with dskit.
 //!
 //! ```sh
 //! cargo bench --bench kv_values      # two minutes
 //! ```
 //!
-//! The second table is ours alone: what one heartbeat of another node costs a store, by the size of the ring it goes
-//! into.
+//! The second table covers only Annulus. It shows the cost of receiving one heartbeat, by ring size.
 //!
 //! | file | subject |
 //! |---|---|
@@ -34,10 +33,10 @@ struct Options {
     /// Sizes of the rings that receive a heartbeat.
     #[arg(long, value_delimiter = ',', default_value = "100,300,1000,10000")]
     receivers: Vec<usize>,
-    /// How often both sides measure, in turn. Figures are the least of all rounds, on both sides.
+    /// Number of alternating rounds. Each figure is the minimum over all rounds.
     #[arg(long, default_value_t = 7)]
     rounds: usize,
-    /// Cargo says that this is a benchmark.
+    /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -71,7 +70,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// What the other side measured; nothing where there is no Go.
+/// Returns dskit's measurements, which are empty if Go is not installed.
 fn dskit(instances: usize) -> Result<Value> {
     let Some(program) = go::build("dskit-kv-bench", "dskit-kv-bench", &[]) else { return Ok(Value::Null) };
     let arguments = ["-values".to_owned(), format!("-instances={instances}")];

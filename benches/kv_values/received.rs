@@ -1,5 +1,5 @@
-//! What a heartbeat of another node costs the cores: from the payload of its packet to the stored value, everything
-//! that the store says about it, and the snapshot that lookups read.
+//! Measures the cost of receiving a heartbeat: decoding the payload, merging it, handling the store's outputs and
+//! updating the lookup snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,22 +18,22 @@ use crate::values::TOKENS;
 
 const KEY: &str = "ring";
 
-/// How far the store's clock is ahead of the first heartbeats: room for newer ones that are not dated ahead of it.
+/// How far the store's clock is ahead of the first heartbeats, so that later ones are not in the future.
 const ROOM: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Compact heartbeats in one message: what 300 instances write in two rounds of gossip.
 const TOGETHER: usize = 24;
 
-/// How heartbeats travel.
+/// The wire format of heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     /// As dskit sends them: one entry with its tokens.
     Whole,
-    /// Between nodes of ours.
+    /// The compact encoding that Annulus nodes use with each other.
     Compact,
 }
 
-/// Nanoseconds of one heartbeat that goes into a ring of so many instances.
+/// Returns the nanoseconds needed to apply one heartbeat to a ring of this size.
 pub(crate) fn nanos(instances: usize, form: Form) -> Result<f64> {
     let (begin, ring) = (Now::read(), large_ring::desc(instances, TOKENS));
     let now = begin + ROOM;
@@ -81,7 +81,7 @@ fn stored(store: &GossipStore) -> Result<Desc> {
     store.get(KEY).and_then(|entry| entry.value.downcast_ref().cloned()).context("the ring is gone")
 }
 
-/// The message by which a node of ours tells these heartbeats.
+/// Encodes these heartbeats as a compact message.
 fn compact(sender: &mut GossipStore, heartbeats: impl Iterator<Item = Desc>, now: Now) -> Bytes {
     heartbeats.for_each(|heartbeat| drop(sender.join(now, KEY, &Value::new(heartbeat))));
     let beats = std::iter::from_fn(|| sender.poll_output()).flat_map(|output| match output {

@@ -18,7 +18,7 @@ pub(crate) fn measure(instances: usize) -> Result<Value> {
     let full = large_ring::desc(instances, TOKENS);
     let stored = Stored::new(full.clone());
     let encoded = RingCodec.encode(&stored)?;
-    // Decoded, so that it shares no memory with the other: what comes from another node does not.
+    // Decode a copy so that it shares no memory with the original, like a value from a peer.
     let mut equal = RingCodec.decode(&encoded)?.downcast_ref::<Desc>().context("not a ring")?.clone();
     let merge_equal = nanos(|| (), |()| equal.join(&full, now));
     let as_dskit = RingRules { merge: MergeStrategy::Dskit, ..RingRules::default() };

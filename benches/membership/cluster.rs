@@ -16,7 +16,7 @@ use crate::{ClusterOptions, Threads};
 
 const PORT: u16 = 7946;
 
-/// How often the nodes' members are looked at. Also memberlist's.
+/// Polling interval for member lists, the same as on the memberlist side.
 const LOOK: Duration = Duration::from_millis(10);
 
 pub(crate) fn main(nodes: usize, options: &ClusterOptions) -> Result<()> {
@@ -52,7 +52,7 @@ pub(crate) fn main(nodes: usize, options: &ClusterOptions) -> Result<()> {
             };
             println!("{answer}");
         }
-        // Nobody needs to say goodbye any more.
+        // The run is over, so skip the graceful leave.
         std::process::exit(0)
     })
 }
@@ -118,7 +118,7 @@ impl Cluster {
         Ok(Self { nodes })
     }
 
-    /// Lets all nodes join the first one at once, and waits until everybody sees everybody.
+    /// Joins all nodes to the first one at once, and waits until every node sees all others.
     async fn storm(&self, limit: Duration) -> Result<Value> {
         let (bytes, _) = loopback()?;
         let cpu = cpu_seconds()?;
@@ -142,7 +142,7 @@ impl Cluster {
         }))
     }
 
-    /// Counts what doing nothing costs.
+    /// Measures the cost of an idle cluster.
     async fn idle(&self, length: Duration) -> Result<Value> {
         let (bytes, packets) = loopback()?;
         let (cpu, start) = (cpu_seconds()?, Instant::now());
@@ -156,7 +156,7 @@ impl Cluster {
         }))
     }
 
-    /// Ends the last node as if its process had died: dropping the handle closes its sockets and says nothing.
+    /// Simulates a crash of the last node. Dropping the handle closes its sockets without a leave message.
     async fn kill_the_last(&mut self, limit: Duration) -> Result<Value> {
         let victim = self.nodes.pop().context("no node is left")?;
         let name = victim.id().to_owned();
@@ -173,7 +173,7 @@ impl Cluster {
         self.until_gone(&name, MemberState::Left, start, limit).await
     }
 
-    /// When each of the nodes saw that member go, in milliseconds; 0 for those that did not.
+    /// Returns the milliseconds until each node saw the member disappear, or 0 if it never did.
     async fn until_gone(&self, name: &str, how: MemberState, start: Instant, limit: Duration) -> Result<Value> {
         let mut gone = vec![0.0; self.nodes.len()];
         while gone.contains(&0.0) && start.elapsed() < limit {

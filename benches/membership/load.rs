@@ -1,4 +1,4 @@
-//! A compiler at work beside the nodes: what a busy developer's machine or CI runner is.
+//! Runs a compiler next to the nodes, to simulate a busy workstation or CI runner.
 
 use std::env;
 use std::os::unix::process::CommandExt;
@@ -38,7 +38,7 @@ impl Compiler {
 
 impl Drop for Compiler {
     fn drop(&mut self) {
-        // With all compilers that it started.
+        // Signal the process group, to include the compilers that cargo started.
         let _ = Command::new("kill").args(["-TERM", "--", &format!("-{}", self.cargo.id())]).status();
         let _ = self.cargo.wait();
     }

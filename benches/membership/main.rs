@@ -5,17 +5,16 @@
 //! cargo bench --bench membership -- --nodes 20 --profiles lan --no-busy # a look: two minutes
 //! ```
 //!
-//! What is measured on our side is what is shipped: whole [`annulus::Node`]s with their actors and the gossip store,
-//! over UDP and TCP sockets on loopback; all on one thread (`NodeBuilder::start_local`), or each on its own as in a
-//! server (`--threads own`). On the other side stands `interop/memberlist-bench`, built with `go` where that is
-//! installed. Each cluster is a process of its own in a network namespace of its own (`unshare --net`, needs root), so
-//! that the counters of its loopback interface are its alone. Join storms take turns; the idle phase, which needs
-//! minutes, and the kills are of all clusters at the same time.
+//! The Annulus side runs complete [`annulus::Node`]s, including actors and the gossip store, over loopback UDP and TCP.
+//! They share one thread (`NodeBuilder::start_local`), or each has its own as in a server (`--threads own`). The other
+//! side is `interop/memberlist-bench`, which is built if `go` is installed. Each cluster has its own process and
+//! network namespace (`unshare --net`, needs root), so the loopback counters show only its traffic. Join storms run one
+//! at a time. The idle phase, which takes minutes, and the kills run in all clusters at once.
 //!
 //! | file | subject |
 //! |---|---|
 //! | `cluster` | the process with N Annulus nodes |
-//! | `runs` | starting the processes of both sides, and telling them what to do |
+//! | `runs` | starts and controls both sides' processes |
 //! | `load` | a compiler beside them |
 //! | `report` | the tables |
 
@@ -44,7 +43,7 @@ struct Options {
     /// Profiles of the further join storms, with the largest number of nodes. All other phases are with `lan`.
     #[arg(long, value_delimiter = ',', default_value = "lan,local,wan,grafana")]
     profiles: Vec<String>,
-    /// How often everything is done.
+    /// Number of rounds.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
     /// Leave out the join storms beside a compiler.
@@ -64,15 +63,15 @@ struct Options {
     json: bool,
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// Be the process with this many nodes: what this program starts itself as.
+    /// Internal: run as the child process that hosts this many nodes.
     #[arg(long, hide = true)]
     be_cluster: Option<usize>,
-    /// Cargo says that this is a benchmark.
+    /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-/// What a cluster is told when it starts.
+/// Options of the child process.
 #[derive(Clone, Debug, Args)]
 struct ClusterOptions {
     /// Timings: lan, local, wan or grafana.
@@ -92,9 +91,9 @@ struct ClusterOptions {
 /// Which threads our nodes run on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Threads {
-    /// All on one.
+    /// All nodes share one thread.
     Shared,
-    /// Each on one of its own.
+    /// Each node has its own thread.
     Own,
 }
 
@@ -118,8 +117,8 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// memberlist's first push/pull comes up to 30 s and one period after its start; from then on, a window of one period
-/// holds exactly one of each node, on both sides.
+/// memberlist's first push/pull happens up to 30 s plus one period after startup. After that, any window of one period
+/// contains exactly one push/pull per node, on both sides.
 const SETTLE: Duration = Duration::from_secs(35);
 
 /// Join, idle, kill, leave, with clusters of all sizes.
@@ -144,7 +143,7 @@ fn all_phases(options: &Options, runner: &Runner, report: &mut Report) -> Result
     Ok(())
 }
 
-/// Asks all clusters, then waits for all answers.
+/// Sends a command to all clusters, then waits for all replies.
 fn together(clusters: &mut [Cluster], command: impl Fn(&Cluster) -> String) -> Result<()> {
     for cluster in &mut *clusters {
         let command = command(cluster);

@@ -1,16 +1,16 @@
-//! The tables: medians over the rounds of both sides, and ours as a share of theirs.
+//! Prints each side's medians over all rounds, and the ratio of Annulus to memberlist.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-/// The results, under what was done, with which profile and how many nodes.
+/// The results, by scenario, profile and cluster size.
 pub(crate) struct Report {
     json: bool,
     results: BTreeMap<(Scene, String, u64), BTreeMap<String, Vec<Value>>>,
 }
 
-/// What was done, and beside what.
+/// A scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scene {
     /// All phases.
@@ -21,7 +21,7 @@ pub(crate) enum Scene {
     Busy,
 }
 
-/// A row: what it says, and how it is read from a result.
+/// A row's title, and the function that extracts its figure from a result.
 type Row = (&'static str, fn(&Value) -> Option<f64>);
 
 const JOIN: &[Row] = &[
@@ -77,20 +77,20 @@ impl Report {
     }
 }
 
-/// The middle one; `None`, "not within the limit", counts as the largest.
+/// Returns the median. `None` means a timeout and sorts last.
 fn median(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
     let mut values: Vec<f64> = values.map(|value| value.unwrap_or(f64::INFINITY)).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().filter(|value| value.is_finite())
 }
 
-/// When half of the nodes had seen it. A zero stands for one that never did.
+/// Returns the time until half of the nodes saw the event. An input of zero means that a node never did.
 fn half(times: &Value) -> Option<f64> {
     let times = sorted(times)?;
     times.get(times.len() / 2).copied().filter(|time| time.is_finite())
 }
 
-/// When all had seen it.
+/// Returns the time until all nodes saw the event.
 fn last(times: &Value) -> Option<f64> {
     sorted(times)?.last().copied().filter(|time| time.is_finite())
 }
@@ -102,7 +102,7 @@ fn sorted(times: &Value) -> Option<Vec<f64>> {
     Some(times)
 }
 
-/// Three digits are what such figures are worth.
+/// Formats a figure to about three significant digits.
 fn figure(value: Option<f64>) -> String {
     match value {
         None => "–".to_owned(),

@@ -1,7 +1,7 @@
-//! Starting the processes of both sides, and telling them what to do.
+//! Starts and controls both sides' processes.
 //!
-//! A cluster reads commands from its standard input, one a line: `storm`, `idle SECONDS`, `kill`, `leave`. It answers
-//! each with a line of JSON, and ends with its input.
+//! A cluster reads one command per line from standard input: `storm`, `idle SECONDS`, `kill` or `leave`. It replies
+//! with one line of JSON, and exits at end of input.
 
 use std::env;
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 
 use crate::{ClusterOptions, Options, Threads};
 
-/// Whose nodes.
+/// The implementation under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Annulus,
@@ -33,7 +33,7 @@ impl Runner {
         Ok(Self { go, namespaces: has_namespaces() })
     }
 
-    /// Who takes part, in the order of their turns.
+    /// Returns the sides in the order in which they run.
     pub(crate) fn sides(&self) -> impl Iterator<Item = Side> + use<> {
         let go = self.go.is_some().then_some(Side::Memberlist);
         [Some(Side::Annulus), go].into_iter().flatten()
@@ -58,7 +58,7 @@ impl Runner {
         let input = process.stdin.take().context("no input")?;
         let output = BufReader::new(process.stdout.take().context("no output")?);
         let mut cluster = Cluster { process, input: Some(input), output, nodes, results: Map::new() };
-        // It says who it is when all of its nodes run.
+        // The process prints its first line once all its nodes are running.
         cluster.hear()?;
         Ok(cluster)
     }
@@ -93,7 +93,7 @@ impl Cluster {
         self.hear()
     }
 
-    /// Ends it; everything that it answered.
+    /// Stops the cluster and returns its results.
     pub(crate) fn result(mut self) -> Value {
         Value::Object(std::mem::take(&mut self.results))
     }
@@ -101,7 +101,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The end of its input ends it.
+        // The process exits at end of input.
         self.input = None;
         let _ = self.process.wait();
     }

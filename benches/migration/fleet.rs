@@ -42,7 +42,7 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
             }
             ["mirror"] => {
                 fleet.tell("multi_kv_config: { mirror_enabled: true }\n")?;
-                // There are more instances than members, for most of them are none.
+                // The `members` gate stays closed because most instances have no node.
                 let ready = |gate: &Gate| gate.open || gate.name == "members";
                 fleet.wait(|node| node.preflight().is_some_and(|said| said.gates.iter().all(ready)))?;
                 json!({})
@@ -52,7 +52,7 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
         };
         println!("{answer}");
     }
-    // Nobody needs to say goodbye any more.
+    // The run is over, so skip the graceful leave.
     std::process::exit(0)
 }
 
@@ -187,7 +187,7 @@ fn config(index: usize, options: &FleetOptions, seed: Option<String>) -> Config 
     config.kv.multi.secondary = StoreKind::Memberlist;
     config.kv.consul.host.clone_from(&options.consul);
     config.rings = vec![RingConfig::named(RING).with(|ring| {
-        // What the instance writes, we write, so that it can be timed.
+        // The benchmark writes the heartbeats so that it can time them.
         ring.join = false;
         ring.zone_awareness_enabled = true;
         ring.heartbeat_timeout = Duration::from_secs(3600);
@@ -198,7 +198,7 @@ fn config(index: usize, options: &FleetOptions, seed: Option<String>) -> Config 
     config
 }
 
-/// Writes all instances: those of the nodes, and others that only take up their place.
+/// Registers the nodes' instances, and placeholders that fill the ring.
 async fn fill(node: &Node, instances: usize) -> Result<()> {
     let mut random = SmallRng::seed_from_u64(1);
     let now = Now::read().unix_secs();
@@ -223,7 +223,7 @@ async fn fill(node: &Node, instances: usize) -> Result<()> {
 async fn heartbeats(node: Node, period: Duration, writes: Arc<Mutex<Writes>>) {
     tokio::time::sleep(period.mul_f64(rand::random())).await;
     let mut ticks = tokio::time::interval(period);
-    // A late heartbeat is not made up for. Neither does the other side.
+    // Skip missed heartbeats, as the dskit side does.
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let id: Arc<str> = node.id().into();
     loop {
@@ -249,8 +249,8 @@ async fn heartbeats(node: Node, period: Duration, writes: Arc<Mutex<Writes>>) {
     }
 }
 
-/// Looks up random keys, fifty a millisecond, on one node after the other. How long each took, in nanoseconds, and how
-/// many failed.
+/// Looks up 50 random keys per millisecond, rotating over the nodes. Returns the latencies in nanoseconds and the
+/// number of failures.
 fn look_up(rings: &[RingHandle], stop: &AtomicBool) -> (Vec<f64>, u64) {
     let (mut took, mut failed, mut random) = (Vec::new(), 0, SmallRng::seed_from_u64(2));
     for ring in rings.iter().cycle() {
@@ -275,7 +275,7 @@ fn at(values: &mut [f64], share: f64) -> f64 {
     values.get(index).copied().unwrap_or(0.0)
 }
 
-/// Replaces a file as an operator's tools do: whole, by a rename.
+/// Replaces a file atomically, by renaming.
 pub(crate) fn write_whole(path: &Path, text: &str) -> Result<()> {
     let fresh = path.with_extension("new");
     std::fs::write(&fresh, text).with_context(|| fresh.display().to_string())?;

@@ -1,14 +1,14 @@
-//! A flip under load, and what mirroring costs, beside dskit doing the same: N nodes in one process, a real Consul.
+//! Compares a flip under load and the cost of mirroring with dskit: N nodes in one process, and a real Consul.
 //!
 //! ```sh
 //! cargo bench --bench migration                                   # everything: some six minutes
 //! cargo bench --bench migration -- --sizes 100 --seconds 5        # a look: a minute
 //! ```
 //!
-//! Each side is a process with N nodes, each with a multi store over Consul and gossip, with its own defaults. The ring
-//! has `--sizes`; those that are not nodes only take up their place. The nodes write heartbeats so often that Consul
-//! gets as many as from that many instances with one every `--beat`, and the time of each is taken. One thread
-//! looks up keys all the time, on one node after the other. Consul stands behind a proxy that counts requests.
+//! Each side is a process with N nodes, each with a multi store over Consul and gossip and with default settings.
+//! Placeholder instances fill the ring to `--sizes`. The nodes write timed heartbeats at the rate that a full ring
+//! would, at one per instance every `--beat`. One thread continuously looks up keys, rotating over the nodes. A proxy
+//! counts the requests to Consul.
 //!
 //! 1. `before`: Consul is read and written, the mirror is off;
 //! 2. `mirror`: both are written, Consul is read;
@@ -18,7 +18,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `fleet` | the process with N Annulus nodes; `interop/dskit-mirror` is the other side |
-//! | `proxy` | counts what Consul is asked |
+//! | `proxy` | counts requests to Consul |
 //! | `report` | the tables |
 
 mod fleet;
@@ -40,7 +40,7 @@ use self::report::Report;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::go;
 
-/// How often a node looks at its runtime file. 10 s is the default of both; a bench need not wait that long.
+/// Reload interval of the runtime file. Both sides default to 10 s, which would only slow the benchmark.
 const RELOAD: Duration = Duration::from_secs(1);
 
 /// A flip under load, and what mirroring costs.
@@ -55,7 +55,7 @@ struct Options {
     /// Time between the heartbeats of an instance.
     #[arg(long, default_value = "15s", value_parser = parse_duration)]
     beat: Duration,
-    /// How often everything is done.
+    /// Number of rounds.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
     /// Leave out dskit.
@@ -66,15 +66,15 @@ struct Options {
     json: bool,
     #[command(flatten)]
     fleet: FleetOptions,
-    /// Be the process with the nodes: what this program starts itself as.
+    /// Internal: run as the child process that hosts the nodes.
     #[arg(long, hide = true)]
     be_fleet: bool,
-    /// Cargo says that this is a benchmark.
+    /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-/// What a fleet is told when it starts.
+/// Options of the child process.
 #[derive(Clone, Debug, Args)]
 struct FleetOptions {
     /// How many nodes.
@@ -131,7 +131,7 @@ impl Side {
         let file = files.path().join("runtime.yaml");
         fleet::write_whole(&file, if ours { "multi_kv_config: {}\n" } else { "" })?;
         let nodes = options.fleet.nodes;
-        // The nodes write for the instances that are none.
+        // The nodes also generate the write load of the placeholder instances.
         let heartbeat = options.beat.mul_f64(nodes as f64 / size as f64);
         let mut command = Command::new(program);
         if ours {
@@ -147,7 +147,7 @@ impl Side {
         let input = process.stdin.take();
         let output = BufReader::new(process.stdout.take().context("no output")?);
         let mut side = Self { process, input, output, name: String::new(), size, _files: files };
-        // It says who it is when all of its nodes run and see the ring.
+        // The process prints its name once all its nodes are running and see the ring.
         side.name = side.hear()?["program"].as_str().unwrap_or_default().to_owned();
         Ok(side)
     }
@@ -164,7 +164,7 @@ impl Side {
         self.measure("after", &measure, counts, report)
     }
 
-    /// Has something measured, together with what Consul is asked meanwhile.
+    /// Runs one measurement, and counts the requests to Consul during it.
     fn measure(&mut self, phase: &str, command: &str, counts: &Arc<proxy::Counts>, report: &mut Report) -> Result<()> {
         let asked = counts.since_now();
         let mut line = json!({ "program": self.name, "instances": self.size, "phase": phase });
@@ -191,7 +191,7 @@ impl Side {
 
 impl Drop for Side {
     fn drop(&mut self) {
-        // The end of its input ends it.
+        // The process exits at end of input.
         self.input = None;
         let _ = self.process.wait();
     }

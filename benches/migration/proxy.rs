@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 /// Longest head of a request.
 const MAX_HEAD: usize = 64 * 1024;
 
-/// What went through.
+/// Traffic counters.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     /// Blocking queries of watches.
@@ -31,7 +31,7 @@ impl Counts {
         [&self.watches, &self.reads, &self.writes, &self.bytes].map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// Begins to count anew: call the result for the rates since.
+    /// Starts a measurement. The returned closure gives the rates since this call.
     pub(crate) fn since_now(self: &Arc<Self>) -> impl FnOnce() -> Value + use<> {
         let (counts, before, began) = (self.clone(), self.now(), std::time::Instant::now());
         move || {

@@ -1,4 +1,4 @@
-//! The tables: medians over the rounds of both sides, and theirs as a multiple of ours.
+//! Prints each side's medians over all rounds, and the ratio of dskit to Annulus.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ pub(crate) struct Report {
     results: BTreeMap<u64, BTreeMap<(String, String), Vec<Value>>>,
 }
 
-/// A row: what it says, in which phase, and which figure.
+/// A row's title, phase and JSON field.
 type Row = (&'static str, &'static str, &'static str);
 
 const ROWS: &[Row] = &[
@@ -71,7 +71,7 @@ fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     values.get(values.len() / 2).copied()
 }
 
-/// Three digits are what such figures are worth.
+/// Formats a figure to about three significant digits.
 fn text(value: Option<f64>) -> String {
     match value {
         None => "–".to_owned(),

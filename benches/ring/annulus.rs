@@ -1,4 +1,4 @@
-//! Our side. `interop/dskit-ring-bench` does the same with dskit's ring, figure by figure.
+//! The Annulus side. `interop/dskit-ring-bench` measures the same figures with dskit's ring.
 
 use std::future::ready;
 use std::hint::black_box;
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::workload::{KEYS, LOOKUPS, SHARD, TENANTS, tenants};
 use crate::{Size, partitions};
 
-/// Look-ups of each of two threads: long beside their start.
+/// Lookups per thread, enough to make thread startup negligible.
 const THREAD_LOOKUPS: u32 = 100_000;
 
 /// Keys that are looked up by one call.
@@ -35,7 +35,7 @@ pub(crate) fn measure(size: Size) -> Result<Value> {
     let bytes = bytes(size, now);
     let desc = large_ring::desc(size.instances, size.tokens);
     let (ring, other) = (build(&desc, now), build(&desc, now));
-    // The generator allocates when it is first asked.
+    // The generator allocates on first use.
     fresh_keys();
     let allocations = allocation_counter::measure(|| look_up(&ring, LOOKUPS)).count_total;
     let (middle, date) = (size.instances / 2, now.as_secs() as i64 + 1);
@@ -73,14 +73,14 @@ pub(crate) fn only_look_up(size: Size, count: u32) {
 fn build(desc: &Desc, now: Duration) -> Arc<Snapshot> {
     let options = RingOptions {
         zone_awareness: true,
-        // Nobody turns unhealthy while we measure.
+        // Keep all instances healthy during the measurement.
         heartbeat_timeout: Duration::from_secs(24 * 60 * 60),
         ..RingOptions::default()
     };
     Arc::new(Snapshot::build(desc, &options, now))
 }
 
-/// What a ring keeps in memory when nobody else has the value that it was made of.
+/// Returns the memory that a ring retains when it is the only owner of its value.
 fn bytes(size: Size, now: Duration) -> f64 {
     let mut kept = None;
     let counted =
@@ -89,12 +89,12 @@ fn bytes(size: Size, now: Duration) -> f64 {
     counted.bytes_current as f64
 }
 
-/// Where the keys of a run begin. With the same ones each time, caches would hold all that they need.
+/// Returns a new starting key for each run, because repeated keys would always hit the CPU cache.
 fn fresh_keys() -> u32 {
     KEYS + rand::random_range(0..1 << 30)
 }
 
-/// Keys that the processor can look up side by side.
+/// Looks up independent keys, which the CPU can overlap.
 fn look_up(ring: &Snapshot, count: u32) {
     let first = fresh_keys();
     for key in first..first + count {
@@ -102,7 +102,7 @@ fn look_up(ring: &Snapshot, count: u32) {
     }
 }
 
-/// The same, as many at a time as a small request has.
+/// Looks up keys in batches the size of a small request.
 fn look_up_together(ring: &Snapshot) {
     let first = fresh_keys();
     for first in (first..first + LOOKUPS).step_by(TOGETHER) {
@@ -111,7 +111,7 @@ fn look_up_together(ring: &Snapshot) {
     }
 }
 
-/// The same with answers that keep the ring, as whoever holds them for long needs them.
+/// Looks up keys with owned results, which keep the ring alive.
 fn look_up_owned(ring: &Arc<Snapshot>, count: u32) {
     let first = fresh_keys();
     for key in first..first + count {
@@ -119,7 +119,7 @@ fn look_up_owned(ring: &Arc<Snapshot>, count: u32) {
     }
 }
 
-/// Keys that are known only when the owner of the last one is.
+/// Looks up keys that each depend on the previous result.
 fn look_up_chained(ring: &Snapshot) {
     let mut key = fresh_keys();
     for _ in 0..LOOKUPS {
@@ -129,8 +129,8 @@ fn look_up_chained(ring: &Snapshot) {
     black_box(key);
 }
 
-/// Nanoseconds of a look-up while two threads look up at the same time, in each of two pairs of rings. The pairs take
-/// turns, so that both meet the same machine.
+/// Returns the nanoseconds per lookup with two concurrent threads, for each pair of rings. The pairs alternate so that
+/// both see the same machine load.
 fn two_threads(pairs: [[&Arc<Snapshot>; 2]; 2]) -> [f64; 2] {
     let run = |[one, other]: [&Arc<Snapshot>; 2]| {
         let start = Barrier::new(2);
@@ -150,7 +150,7 @@ fn two_threads(pairs: [[&Arc<Snapshot>; 2]; 2]) -> [f64; 2] {
     [0, 1].map(|pair| median(runs.iter().map(|run| run[pair])))
 }
 
-/// Nanoseconds until the ring has taken over a value that changed, there and back in turn.
+/// Returns the nanoseconds per ring update, alternating between two values.
 fn updates(ring: &Snapshot, desc: &Desc, changed: &Desc, now: Duration) -> f64 {
     let (mut current, mut back) = (ring.with_health(desc, now), false);
     let update = |(): &mut ()| {
@@ -160,7 +160,7 @@ fn updates(ring: &Snapshot, desc: &Desc, changed: &Desc, now: Duration) -> f64 {
     nanos(|| (), update)
 }
 
-/// The shard of another tenant each time: so many that none is known when it comes again.
+/// Times shard selection, with enough tenants that the cache always misses.
 fn shard_chosen(ring: &Arc<Snapshot>) -> f64 {
     let (tenants, mut next) = (tenants(16 * TENANTS), 0);
     let choose = |(): &mut ()| {
@@ -191,14 +191,14 @@ fn shard_get(ring: &Arc<Snapshot>) -> f64 {
     nanos(|| (), look_up)
 }
 
-/// Calls that answer at once to all owners of so many keys.
+/// Times a batch over `count` keys whose calls to the owners return immediately.
 fn batch(ring: &Snapshot, count: u32) -> f64 {
     let keys: Vec<u32> = (KEYS..KEYS + count).map(scramble).collect();
     let call = |_: &RingInstance, _: &[usize]| ready(Ok::<(), ()>(()));
     nanos(|| (), |()| ring.batch(Operation::Write, &keys, call).now_or_never())
 }
 
-/// A sum that is the same only where all tenants have the same instances.
+/// Returns a checksum of all tenants' shards.
 fn shards(ring: &Arc<Snapshot>) -> u64 {
     let index = |id: &str| id.rsplit('-').next().and_then(|index| index.parse::<u32>().ok()).unwrap_or(u32::MAX);
     let mut sum = 0;
@@ -209,7 +209,7 @@ fn shards(ring: &Arc<Snapshot>) -> u64 {
     sum
 }
 
-/// A sum that is the same only where the owners of all sampled keys are.
+/// Returns a checksum of the owners of the sampled keys.
 fn owners(ring: &Arc<Snapshot>) -> Result<u64> {
     let mut sum = 0;
     for key in (KEYS..KEYS + SAMPLE).map(scramble) {

@@ -1,12 +1,12 @@
-//! Who owns a key, and what a change of the ring costs its readers; beside dskit answering the same.
+//! Compares ring lookups and ring updates with dskit.
 //!
 //! ```sh
 //! cargo bench --bench ring                        # all sizes: some ten minutes
 //! cargo bench --bench ring -- --sizes 60x128      # a look
 //! ```
 //!
-//! Both sides have the same ring, token by token, in three zones, with a replication factor of 3; and they have to name
-//! the same owners. Look-ups ask the health of each replica. Allocations are counted by the allocator of this program.
+//! Both sides use identical tokens, three zones and a replication factor of 3, and must return the same owners. Lookups
+//! check the health of each replica. This program's allocator counts allocations.
 //!
 //! | file | subject |
 //! |---|---|
@@ -33,16 +33,16 @@ struct Options {
     /// Rings, as instances x tokens of each.
     #[arg(long, value_delimiter = ',', default_value = "60x128,300x128,1000x128,1000x512")]
     sizes: Vec<Size>,
-    /// Nothing but so many look-ups in each ring, and no figures: for programs that count what the processor does.
+    /// Only run this many lookups in each ring, without timing them. For use with profilers.
     #[arg(long)]
     lookups: Option<u32>,
     /// Leave out dskit.
     #[arg(long)]
     no_go: bool,
-    /// How often both sides measure, in turn. Figures are the least of all rounds, on both sides.
+    /// Number of alternating rounds. Each figure is the minimum over all rounds.
     #[arg(long, default_value_t = 7)]
     rounds: usize,
-    /// Cargo says that this is a benchmark.
+    /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }

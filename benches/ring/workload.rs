@@ -1,4 +1,4 @@
-//! What rings of instances and of partitions are asked.
+//! The workload for instance rings and partition rings.
 
 /// Look-ups that are timed together.
 pub(crate) const LOOKUPS: u32 = 20_000;
