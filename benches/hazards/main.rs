@@ -3,7 +3,7 @@
 //!
 //! ```sh
 //! cargo bench --bench hazards    # everything: some 40 minutes, mostly idle
-//! cargo bench --bench hazards -- --runs 1 --hazard late    # a look: two minutes
+//! cargo bench --bench hazards -- --runs 1 --hazard late    # quick run: two minutes
 //! ```
 //!
 //! dskit's multi store mirrors a write by overwriting the secondary with the whole value. This has two effects.

@@ -3,7 +3,7 @@
 //!
 //! ```sh
 //! cargo bench --bench kv                                      # everything: some four minutes
-//! cargo bench --bench kv -- --instances 100 --seconds 10      # a look: a minute
+//! cargo bench --bench kv -- --instances 100 --seconds 10      # quick run: a minute
 //! ```
 //!
 //! The sides run one after the other, each in its own process and network namespace (needs root). The instances are

@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo bench --bench membership    # everything: some eight minutes
-//! cargo bench --bench membership -- --nodes 20 --profiles lan --no-busy # a look: two minutes
+//! cargo bench --bench membership -- --nodes 20 --profiles lan --no-busy # quick run: two minutes
 //! ```
 //!
 //! The Annulus side runs complete [`annulus::Node`]s, including actors and the gossip store, over loopback UDP and TCP.

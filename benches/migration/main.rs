@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo bench --bench migration                                   # everything: some six minutes
-//! cargo bench --bench migration -- --sizes 100 --seconds 5        # a look: a minute
+//! cargo bench --bench migration -- --sizes 100 --seconds 5        # quick run: a minute
 //! ```
 //!
 //! Each side is a process with N nodes, each with a multi store over Consul and gossip and with default settings.

@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo bench --bench ring                        # all sizes: some ten minutes
-//! cargo bench --bench ring -- --sizes 60x128      # a look
+//! cargo bench --bench ring -- --sizes 60x128      # quick run
 //! ```
 //!
 //! Both sides use identical tokens, three zones and a replication factor of 3, and must return the same owners. Lookups
