@@ -1,9 +1,9 @@
-//! What each fuzz target feeds to the decoders, and what must hold whatever the bytes are.
+//! The bodies of the fuzz targets, and the properties that must hold for any input.
 //!
-//! The targets in `fuzz_targets/` only name these functions, and `tests/fuzz_corpus.rs` runs the same ones over the
-//! seeds and over everything that was ever found. A property that fails panics. `docs/testing.md` says how to run them.
+//! The targets in `fuzz_targets/` only call these functions. `tests/fuzz_corpus.rs` runs them on the seeds and on all
+//! past findings. A violated property panics. See `docs/testing.md` for how to run them.
 //!
-//! Everything goes through the public API: what cannot be reached through it cannot be reached by a stranger either.
+//! The targets use only the public API, because remote input cannot reach any other code.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-/// Most bytes that all layers of one packet may make: half a MiB, by documentation.
+/// The documented limit on the bytes that all layers of one packet may produce: 512 KiB.
 const PACKET_BYTES: usize = 512 << 10;
 
 /// The lengths of the keys of every target that has some. Their bytes count up from 0, as in the golden bytes.
@@ -65,7 +65,7 @@ pub fn packet(data: &[u8]) {
     let _ = check_packet(&Bytes::copy_from_slice(rest), &options(*choice));
 }
 
-/// A stream with any layers, cut anyhow. The first byte chooses the options, the second the side and the pieces.
+/// A stream with any layers. The first byte selects the options, and the second the side and chunk size.
 pub fn stream(data: &[u8]) {
     let [choice, cut, rest @ ..] = data else { return };
     let side = if cut & 1 == 0 { StreamSide::Accepted } else { StreamSide::Dialed };
@@ -95,19 +95,18 @@ pub fn label(data: &[u8]) {
     }
 }
 
-/// What lies behind a key. The first byte chooses version, key and label; the rest is what a holder of the key
-/// encrypts.
+/// Encrypted payloads. The first byte selects the version, key and label. The rest is the plaintext.
 pub fn encryption(data: &[u8]) {
     let Some((&choice, plain)) = data.split_first() else { return };
     let ours = options(choice & !0b0110_1010 | 4);
     let plain = Bytes::copy_from_slice(plain);
-    // A stranger's bytes never open.
+    // Input that was not encrypted with the key must not decrypt.
     let _ = check_packet(&plain, &ours);
     assert!(decode_packet(&plain, &ours).is_err(), "a forgery was accepted");
     assert!(
         decode_stream(&plain, &PacketOptions { label: Label::NONE, ..ours.clone() }, StreamSide::Dialed, 0).is_err()
     );
-    // What a member encrypts says what it says in the clear.
+    // An encrypted packet decodes to the same messages as its plaintext.
     let theirs = match choice & 128 {
         0 => ours.clone(),
         _ => PacketOptions { keyring: Keyring::new([key(KEYS[2])]).expect("one key"), ..ours.clone() },
@@ -119,11 +118,11 @@ pub fn encryption(data: &[u8]) {
         let clear = clear.map(|packet| Packet { label: ours.label.clone(), ..packet });
         assert_eq!(decode_packet(&sealed, &ours), clear);
     }
-    // The version byte is not authenticated: read as padded, the text must be in order by itself.
+    // The version byte is not authenticated, so a swapped version is accepted only if the padding is valid.
     let mut swapped = sealed.to_vec();
     swapped[ours.label.header_len()] ^= 1;
     let _ = check_packet(&swapped.into(), &ours);
-    // For another cluster, it is noise.
+    // A cluster with another key cannot decode the packet.
     let other = PacketOptions { keyring: Keyring::new([Key::new(&[7; 24]).expect("a key")]).expect("one key"), ..ours };
     assert_eq!(decode_packet(&sealed, &other), Err(WireError::NotDecrypted));
 }
@@ -176,7 +175,7 @@ pub fn body(data: &[u8]) {
     let _ = check_stream(&bytes, &PacketOptions::default(), StreamSide::Dialed, 0);
 }
 
-/// A push/pull: the first byte says how it is cut, the rest is what follows the type byte.
+/// A push/pull. The first byte selects the chunk size, and the rest is the data after the type byte.
 pub fn push_pull(data: &[u8]) {
     let Some((&cut, rest)) = data.split_first() else { return };
     let bytes = [&[6], rest].concat();
@@ -186,7 +185,7 @@ pub fn push_pull(data: &[u8]) {
     }
 }
 
-/// A connection of dskit's transport. The first byte says how it is cut.
+/// A connection of dskit's transport. The first byte selects the chunk size.
 pub fn grafana_frame(data: &[u8]) {
     let Some((&cut, bytes)) = data.split_first() else { return };
     const MAX: usize = 4 << 10;
@@ -199,7 +198,7 @@ pub fn grafana_frame(data: &[u8]) {
     };
     let frame = decode(usize::MAX);
     let cut = decode(usize::from(cut));
-    // Cut, too long is found before the end and not by how much.
+    // Chunked input hits the size limit early, so the reported length may differ.
     assert!(frame == cut || matches!((&frame, &cut), (Err(WireError::TooLong { .. }), Err(WireError::TooLong { .. }))));
     let options = PacketOptions { verify_label: false, ..PacketOptions::default() };
     check_inspection(&inspect::grafana(bytes, &options), bytes.len());
@@ -230,8 +229,7 @@ fn raw(bytes: &[u8]) -> Vec<u8> {
     [&[0xdb][..], &(bytes.len() as u32).to_be_bytes()].concat()
 }
 
-/// Whatever a packet is: it decodes to the same twice and says the same when written again, makes no more than it may,
-/// and its explanation agrees.
+/// Checks that decoding is deterministic, survives a round trip, respects the size limit and agrees with the inspector.
 fn check_packet(bytes: &Bytes, options: &PacketOptions) -> Result<annulus_core::wire::Packet, WireError> {
     let decoded = decode_packet(bytes, options);
     let seen = inspect::packet(bytes, options);
@@ -246,7 +244,7 @@ fn check_packet(bytes: &Bytes, options: &PacketOptions) -> Result<annulus_core::
             });
             assert!(payloads.sum::<usize>() <= PACKET_BYTES + bytes.len(), "more than a packet may make");
             let inspected: Vec<Inspected> = packet.messages.iter().cloned().map(Inspected::Packet).collect();
-            // Only the explanation guesses that a ping which says nothing is an encrypted packet.
+            // Only the inspector guesses that an empty ping is an encrypted packet.
             let guess = seen.error.as_ref().is_some_and(|stop| stop.stage == Stage::Encryption);
             let agree = inspected == seen.messages && seen.is_ok() == packet.refused.is_empty();
             assert!(agree || guess && packet.messages.len() == 1, "the explanation differs");
@@ -259,14 +257,14 @@ fn check_packet(bytes: &Bytes, options: &PacketOptions) -> Result<annulus_core::
         }
         Err(error) => {
             let stop = seen.error.expect("refused, and the explanation says it is in order");
-            // Only the explanation guesses that an encrypted packet is one.
+            // Only the inspector guesses that an undecodable packet is encrypted.
             assert!(stop.error == *error || stop.error == WireError::NoKey || *error == WireError::NotDecrypted);
         }
     }
     decoded
 }
 
-/// The same for streams, however they are cut.
+/// Checks the same properties for a stream, with any chunk size.
 fn check_stream(
     bytes: &[u8],
     options: &PacketOptions,
@@ -306,7 +304,7 @@ fn decode_stream(
 ) -> Result<StreamMessage, WireError> {
     let mut decoder = StreamDecoder::new(options, side);
     let mut message = None;
-    // Nothing says the same as never a byte.
+    // A chunk size of 0 means a single chunk.
     for piece in bytes.chunks(if piece == 0 { usize::MAX } else { piece }) {
         decoder.feed(piece)?;
         message = message.or(decoder.poll()?);
@@ -315,7 +313,8 @@ fn decode_stream(
     message.ok_or(WireError::Truncated)
 }
 
-/// An explanation points into the bytes, or into what a layer made of them, and is JSON without control characters.
+/// Checks that an inspection's offsets lie within the input or a decoded layer, and that its JSON has no control
+/// characters.
 fn check_inspection(seen: &Inspection, len: usize) {
     let inside = seen.layers.iter().map(|layer| match layer {
         Layer::Encryption { plain, .. } | Layer::Compression { plain, .. } => *plain,
@@ -336,8 +335,7 @@ fn check_inspection(seen: &Inspection, len: usize) {
     assert_eq!(json["error"].is_null(), seen.is_ok());
 }
 
-/// What nodes of ours say in few bytes: what is read and written again means the same, and a store takes whatever it
-/// is.
+/// The compact encoding: messages survive a round trip, and a store handles any input.
 pub fn compact(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(message) = Compact::decode(bytes.clone()) {
