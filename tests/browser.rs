@@ -1,8 +1,8 @@
-//! The promise: the pages do in a real browser what they say, without an error, and for everybody.
+//! Checks in a real browser that the web pages work, raise no errors and are accessible.
 //!
-//! Longer than ten seconds: a browser is started, and looks at each page in light and in dark.
+//! Takes over ten seconds, because it starts a browser and loads each page in light and dark mode.
 //!
-//! `ANNULUS_WRITE_DOCS=1 cargo test --test library browser::` takes the pictures in `docs/pages`.
+//! `ANNULUS_WRITE_DOCS=1 cargo test --test library browser::` regenerates the screenshots in `docs/pages`.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-/// A server in front of a node, for as long as that runs: its URL.
+/// Serves the node over HTTP while it runs, and returns the URL.
 async fn serve(node: &Node) -> String {
     let server = http::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let url = format!("http://{}", server.local_addr());

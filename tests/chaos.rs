@@ -1,4 +1,4 @@
-//! Every actor is killed at work, in every way, under load: nothing may be lost and nobody may notice.
+//! Kills every actor in every way under load. No write may be lost, and callers must not notice the failures.
 
 use annulus::kv::StoreKind;
 use annulus::node::ActorState;
@@ -11,7 +11,7 @@ use annulus_testkit::fleet::{
 };
 use futures_util::StreamExt as _;
 
-/// The actors that a node with everything has.
+/// The actors of a node with all features enabled.
 const ALL_ACTORS: [&str; 8] = [
     "supervisor",
     "transport",
@@ -27,7 +27,7 @@ fn actors(node: &Node) -> Vec<String> {
     node.actors().into_iter().map(|actor| actor.name).collect()
 }
 
-/// Three nodes that write both stores, and the file that they follow.
+/// Starts three nodes that write to both stores, and returns them with their runtime file.
 async fn mirroring_fleet() -> (RuntimeFile, Fleet) {
     let runtime = RuntimeFile::new(MIRROR);
     let path = runtime.path();
@@ -38,7 +38,7 @@ async fn mirroring_fleet() -> (RuntimeFile, Fleet) {
     (runtime, Fleet::start(3, customise).await)
 }
 
-/// Makes an actor fail and waits until it is at work again.
+/// Injects a fault into an actor and waits for it to restart.
 async fn kill(node: &Node, actor: &str, fault: Fault) {
     let before = restarts(node, actor);
     node.drill(actor, fault).unwrap();
@@ -52,7 +52,7 @@ fn is_running(node: &Node, actor: &str) -> bool {
     node.actors().iter().any(|status| status.name == actor && status.state == ActorState::Running)
 }
 
-/// Kills every actor of every node, by stop and by panic, twice, one after the other, then all of one node at once.
+/// Kills each actor of each node in turn, twice, by stop and by panic. Then kills all actors of one node at once.
 async fn kill_everything(fleet: &Fleet, workload: &Workload) {
     for _ in 0..2 {
         for fault in [Fault::Stop, Fault::Panic] {
@@ -77,7 +77,7 @@ async fn kill_everything(fleet: &Fleet, workload: &Workload) {
     }
 }
 
-/// The whole exercise. Whatever store is primary, at the end each acknowledged write is on each node.
+/// Runs the whole scenario. Every acknowledged write must end up on every node, whichever store is primary.
 async fn chaos(fleet: &Fleet) -> checker::Report {
     let before = all_identities(fleet);
     let workload = Workload::start(&fleet.nodes);
@@ -104,7 +104,7 @@ async fn every_actor_of_nodes_that_mirror_into_gossip_may_die_under_load_and_not
         assert_eq!(actors(node), ALL_ACTORS);
     }
     let report = chaos(&fleet).await;
-    // What was written while actors died is in the other store too: read it from there.
+    // Writes made during the failures must also have reached the secondary store, so read them from there.
     fleet.mirrored().await;
     let before = all_identities(&fleet);
     runtime.write(FLIPPED);
@@ -153,7 +153,7 @@ async fn actors_may_die_while_the_primary_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_actor_cannot_be_kept_alive_gives_up_with_the_cause_and_only_that_node() {
     let mut fleet = Fleet::start(3, |_, _| {}).await;
-    // A fleet of its own in the same process.
+    // A separate fleet in the same process.
     let neighbours = Fleet::start(2, |_, _| {}).await;
     let workload = Workload::start(&neighbours.nodes);
 
@@ -162,7 +162,7 @@ async fn a_node_whose_actor_cannot_be_kept_alive_gives_up_with_the_cause_and_onl
     let Exit::Failed { actor, cause } = exit else { panic!("{exit:?}") };
     assert_eq!(actor, "gossip");
     assert!(cause.contains("panic injected by a drill"), "{cause}");
-    // Whoever asks later is told the same, and nothing hangs on a node that is gone.
+    // Later callers get the same exit reason, and no call hangs on a stopped node.
     assert!(matches!(doomed.closed().await, Exit::Failed { .. }));
     doomed.stop().await;
     doomed.leave().await;
@@ -218,7 +218,7 @@ async fn a_supervisor_that_cannot_be_kept_alive_ends_its_node_too() {
     assert_eq!(actor, "supervisor");
 }
 
-/// Makes an actor panic again and again until its node gives up.
+/// Panics an actor repeatedly until its node fails.
 async fn drilled_to_death(doomed: &annulus::Node, actor: &str) -> Exit {
     let dying = async {
         loop {

@@ -1,5 +1,5 @@
-//! The promise: a wrong configuration is refused at start, with the place, the key and what to do; a right one is
-//! loaded from file, environment and `--set`, each over the one before; and no secret is ever printed.
+//! Tests configuration loading. An invalid configuration is rejected at startup with the location, the key and a fix.
+//! The environment overrides the file, and `--set` overrides both. Secrets are never printed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 const MINIMAL: &str = "node: { id: n1, address: '10.0.0.5:9095' }\n";
 
-/// The block of the interface contract, key for key. (There, several keys stand on a line.)
+/// The configuration block of the interface contract, with one key per line.
 const ALL_KEYS: &str = r#"
 node: { id: ingester-1, zone: zone-a, address: 10.0.0.5:9095 }
 memberlist:
@@ -68,7 +68,7 @@ migration: { enabled: false, teardown: false }
 http: { listen: 127.0.0.1:8080, admin_token_file: "" }
 "#;
 
-/// A directory with one file in it.
+/// Creates a temporary directory that contains one file.
 fn written(name: &str, text: &str) -> (TempDir, PathBuf) {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join(name);
@@ -86,7 +86,7 @@ fn sets(assignments: &[&str]) -> Result<Loaded, ConfigError> {
     assignments.iter().fold(start, |loader: Loader, set| loader.set(*set)).load()
 }
 
-/// The keys of all problems that loading with these `--set`s finds.
+/// Loads with these `--set` assignments and returns the keys of the reported problems.
 fn problems(assignments: &[&str]) -> Vec<String> {
     match sets(assignments) {
         Err(ConfigError::Invalid(problems)) => problems.into_iter().map(|problem| problem.key).collect(),
@@ -111,7 +111,7 @@ fn every_key_of_the_contract_loads() {
     expected.rings = vec![RingConfig::named("ingester").with(|ring| ring.zone_awareness_enabled = true)];
     expected.runtime_config.file = vec!["runtime.yaml".to_owned()];
     expected.http.listen = "127.0.0.1:8080".to_owned();
-    // All other values of the contract are the defaults.
+    // All other values in `ALL_KEYS` are the defaults.
     assert_eq!(config, expected);
 }
 
@@ -358,7 +358,7 @@ fn a_value_of_the_wrong_kind_is_refused_with_what_was_expected() {
             Err(ConfigError::WrongType { key: k, got: g, origin: Origin::File(_), .. }) => {
                 assert_eq!((k.as_str(), g.as_str()), (key, got));
             }
-            // The YAML parser does not read special numbers; refused either way.
+            // The YAML parser does not accept special numbers. The value is rejected either way.
             Err(ConfigError::Syntax { .. }) if got.is_empty() => {}
             other => panic!("{text}: {other:?}"),
         }
@@ -377,7 +377,7 @@ fn combinations_that_cannot_work_are_refused() {
     for (assignments, key) in [
         (vec!["kv.store=multi", "kv.multi.secondary=consul"], "kv.multi.secondary"),
         (vec!["kv.store=multi", "kv.multi.primary=multi"], "kv.multi.primary"),
-        // Without the feature the store itself is refused, with it the servers are missing.
+        // Without the feature, the store is rejected. With it, the missing endpoints are.
         (vec!["kv.store=multi", "kv.multi.primary=etcd"], "kv.etcd.endpoints"),
         (vec!["kv.store=etcd"], "kv.etcd.endpoints"),
         (vec!["kv.store=etcd", "kv.etcd.endpoints=host"], "kv.etcd.endpoints[0]"),
@@ -385,7 +385,7 @@ fn combinations_that_cannot_work_are_refused() {
         (vec!["kv.store=etcd", "kv.etcd.tls_key_path=x"], "kv.etcd.tls_key_path"),
         (vec!["kv.store=etcd", "kv.etcd.endpoints=h:1", "kv.etcd.tls_ca_path=x"], "kv.etcd.tls_enabled"),
         (vec!["kv.store=consul", "kv.consul.host=consul"], "kv.consul.host"),
-        // Without the feature TLS itself is refused, with it a key without its certificate.
+        // Without the feature, TLS is rejected. With it, the key that lacks a certificate is.
         (vec!["kv.store=consul", "kv.consul.host=https://c:1", "kv.consul.tls_key_path=x"], "kv.consul.tls_key_path"),
         (vec!["kv.store=consul", "kv.consul.host=http://c:1", "kv.consul.tls_enabled=true"], "kv.consul.host"),
         (vec!["kv.store=consul", "kv.consul.tls_ca_path=x"], "kv.consul.tls_enabled"),
@@ -546,7 +546,7 @@ fn a_profile_gives_what_is_not_set() {
         (grafana.probe_timeout.as_secs(), grafana.stream_timeout.as_secs(), grafana.disable_tcp_pings),
         (2, 2, true)
     );
-    // Its packets of 10 MiB are for TCP.
+    // The profile's 10 MiB packet size applies only to TCP.
     assert_eq!(sets(&["memberlist.profile=grafana"]).unwrap().config.memberlist.settings().packet_budget, 1400);
     assert_eq!(Profile::Local.settings().retransmit_mult, 2);
 }
@@ -581,7 +581,7 @@ fn secrets_are_never_printed() {
     let printed =
         [format!("{loaded:?}"), loaded.to_yaml(), rows, serde_json::to_string(&loaded.config).unwrap()].join("\n");
     assert!(printed.contains("********") && !printed.contains("hunter2"));
-    // Nor in errors, where the value is the very subject.
+    // Secrets stay out of errors too, even when the error is about the secret.
     let wrong = load_yaml(&format!("{MINIMAL}memberlist: {{encryption_keys: [hunter2, 5]}}\n")).unwrap_err();
     let refused = load_yaml(&format!("{MINIMAL}memberlist: {{encryption_keys: [hunter2]}}\n")).unwrap_err();
     let misspelt = sets(&["kv.consul.acl_tokn=hunter2"]).unwrap_err();
@@ -665,7 +665,7 @@ fn the_checked_in_reference_is_the_generated_one() {
     assert_eq!(found, expected, "run this test with ANNULUS_WRITE_DOCS=1 to write {}", path.display());
 }
 
-/// Texts that look like configuration, so that they get further than noise does.
+/// Generates text that resembles configuration, which gets further into the loader than random bytes.
 fn fragments() -> impl Strategy<Value = String> {
     let words = prop::sample::select(vec![
         "memberlist",
@@ -734,7 +734,7 @@ proptest! {
     }
 }
 
-/// The file that is reloaded.
+/// Parses a runtime file.
 fn runtime(text: &[u8]) -> Result<RuntimeConfig, RuntimeError> {
     RuntimeConfig::parse(text, Path::new("r.yaml"))
 }

@@ -1,4 +1,5 @@
-//! The promise: a write is confirmed by those who have it, and who does not is named; the write stands either way.
+//! Tests write confirmation. The result lists which nodes have the write and which do not. The write is kept either
+//! way.
 
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ async fn a_write_is_confirmed_by_those_who_have_it() {
         }
     }
 
-    // Over HTTP, and for scripts.
+    // The same over HTTP, as a script would use it.
     let put = annulus::http::in_process(
         annulus::http::Method::PUT,
         &format!("/api/v1/kv/{key}?confirm=majority"),
@@ -55,7 +56,7 @@ async fn a_write_is_confirmed_by_those_who_have_it() {
     let answer = annulus::http::Api::new(writer.clone()).handle(put.unwrap()).await;
     assert_eq!(answer.status(), 200);
 
-    // More than there are: the write stands, and those who have it are named.
+    // Require more confirmations than there are nodes. The write is kept, and the nodes that have it are listed.
     let written = write(&writer, "too many").await;
     let short = Duration::from_millis(600);
     let error = writer.confirm(&key, &written, Concern::Nodes(6), short).await.unwrap_err();

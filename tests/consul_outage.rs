@@ -1,4 +1,4 @@
-//! A Consul that goes away, comes back, refuses, or holds nonsense: the ring goes on from what was known last.
+//! Checks that nodes keep using the last known ring while Consul is down, rejects requests or holds invalid data.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use annulus_testkit::fleet::{Fleet, Identities, RING, RING_KEY, all_identities, 
 use annulus_testkit::proxy::{Fault, FaultProxy};
 use serde_json::Value;
 
-/// Several heartbeat timeouts, and more periods than it takes to forget an instance.
+/// Lasts several heartbeat timeouts, and longer than it takes to auto-forget an instance.
 const OUTAGE: Duration = Duration::from_secs(20);
 
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Three nodes with their ring in Consul alone, that forget each other after one heartbeat timeout.
+/// Configures nodes to keep their ring only in Consul and to auto-forget instances after one heartbeat timeout.
 fn customise(host: String) -> impl Fn(usize, &mut annulus::Config) + Send + Sync + 'static {
     move |_, config| {
         config.kv.store = StoreKind::Consul;
@@ -36,13 +36,13 @@ async fn recovered(fleet: &Fleet) {
     fleet.complete().await;
 }
 
-/// The instances that Consul holds, read by a node's store.
+/// Returns the number of instances in Consul, read through the node's store.
 async fn stored(node: &Node) -> usize {
     let entry = node.store().get(RING_KEY).await.unwrap().expect("the ring is in Consul");
     entry.value.downcast_ref::<annulus::ring::Desc>().expect("a ring").live().count()
 }
 
-/// Three nodes whose ring is in this Consul alone, with lookups on all of them.
+/// Three nodes that keep their ring only in this Consul, each under lookup load.
 struct Patient {
     fleet: Fleet,
     workload: Workload,
@@ -58,7 +58,7 @@ impl Patient {
         Self { fleet, workload, before }
     }
 
-    /// Nobody was removed for the store's fault, and no lookup has failed.
+    /// Asserts that the outage removed no instance and failed no lookup.
     async fn assert_as_before(self) {
         self.workload.stop().await.assert_lookups();
         assert_eq!(stored(&self.fleet.nodes[0]).await, 3);
@@ -96,7 +96,7 @@ async fn while_consul_hangs_lookups_go_on_and_nobody_is_removed() {
     let patient = Patient::start(consul.host()).await;
     let (fleet, workload) = (&patient.fleet, &patient.workload);
 
-    // Connections stay open and nothing answers: only our own deadlines notice.
+    // Connections stay open without responses, so only client-side deadlines detect the outage.
     consul.pause();
     let look = |node: &Node| {
         assert!(node.ring(RING).unwrap().get(key_hash("any"), Operation::Write).is_ok());
@@ -164,7 +164,7 @@ async fn a_value_that_does_not_decode_is_left_alone_and_the_last_ring_serves_on(
     workload.goes_on().await;
     assert_eq!(raw(&consul), b"this is not a ring", "nobody may overwrite what he does not understand");
 
-    // An operator repairs it.
+    // An operator restores the value.
     assert!(consul.request("PUT", &path, &good).trim_end().ends_with("true"));
     recovered(&fleet).await;
     let report = workload.stop().await;
@@ -172,7 +172,7 @@ async fn a_value_that_does_not_decode_is_left_alone_and_the_last_ring_serves_on(
     fleet.stop().await;
 }
 
-/// The bytes under the ring's key.
+/// Returns the raw value of the ring's key.
 fn raw(consul: &Consul) -> Vec<u8> {
     let json = consul.request("GET", &format!("/v1/kv/{RING_KEY}"), b"");
     let (_, body) = json.split_once("\r\n\r\n").unwrap();

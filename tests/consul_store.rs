@@ -1,4 +1,4 @@
-//! The Consul store against a real Consul, directly and through a proxy that breaks things.
+//! Tests the Consul store against a real Consul, directly and through a fault-injecting proxy.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::{Arc, Mutex};
@@ -31,7 +31,7 @@ fn open(config: ConsulOptions) -> Arc<ConsulStore> {
     ConsulStore::new(config, codecs()).unwrap()
 }
 
-/// Consul's answer for one key, as the proxy would invent it.
+/// Returns a fault that makes the proxy send a fabricated Consul response for one key.
 fn invented(index: u64, key: &str, notes: &Notes) -> Fault {
     let value = base64::prelude::BASE64_STANDARD.encode(serde_json::to_vec(notes).unwrap());
     let body = serde_json::json!([{"Key": key, "Value": value, "ModifyIndex": index}]).to_string();
@@ -94,7 +94,7 @@ async fn a_writer_that_loses_each_time_is_told_so() {
     let store = open(ConsulOptions { max_cas_retries: 3, cas_retry_delay: Duration::ZERO, ..config(consul.host()) });
     let (server, mut calls) = (consul.clone(), 0);
     let interfered = move |current: Option<&Value>| {
-        // Consul does not count a write that changes nothing, so each of these differs.
+        // Consul ignores a write that changes nothing, so each value must differ.
         calls += 1;
         let other = serde_json::to_vec(&Notes::dated("other", "y", calls)).unwrap();
         assert!(server.request("PUT", "/v1/kv/key", &other).trim_end().ends_with("true"));
@@ -163,7 +163,7 @@ async fn tombstones_are_left_out_or_kept_for_their_time() {
     forget(&plain, "plain", "a").await;
     assert!(consul.request("GET", "/v1/kv/plain?raw", b"").contains("\"b\""));
     assert!(!consul.request("GET", "/v1/kv/plain?raw", b"").contains("\"a\""));
-    // A tombstone of what is not there changes nothing, and so wakes nobody.
+    // A tombstone for an absent entry changes nothing, so it wakes no watcher.
     let before = plain.get("plain").await.unwrap().unwrap().version;
     let joined = plain.join("plain", Value::new(Notes::removed("a", i64::MAX - 1))).await.unwrap();
     assert!(matches!(joined, CasOutcome::Unchanged));
@@ -298,7 +298,7 @@ async fn a_late_answer_is_a_timeout_and_the_write_may_have_happened() {
     assert!(matches!(late, Err(StoreError::Timeout { after, .. }) if after == short), "{late:?}");
     let direct = open(config(consul.host()));
     assert!(wait_until(PATIENCE, async || read(&direct, "key").await.get("a") == Some("x")).await);
-    // Trying again is safe: the value is there already.
+    // Retrying is safe because the value is already stored.
     proxy.set(Fault::None);
     assert!(
         wait_until(PATIENCE, async || matches!(set(&store, "key", "a", "x").await, Ok(CasOutcome::Unchanged))).await
@@ -325,7 +325,7 @@ async fn a_watch_that_gets_no_answer_grows_old_and_one_that_gets_no_news_does_no
     let mut watch = store.watch_key("key");
     assert_eq!(store.watch_age(Now::read()), None, "nobody has read a watch yet");
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("x"));
-    // Consul answers each time that its patience is over, with nothing new.
+    // Each blocking query times out and returns the unchanged value.
     for _ in 0..3 {
         let earlier = Now::read();
         let answered = async || {
@@ -353,7 +353,7 @@ async fn a_value_that_does_not_decode_stays_as_it_is() {
     assert!(matches!(store.join("key", Value::new(Notes::dated("a", "x", 1))).await, Err(StoreError::Decode { .. })));
     assert!(consul.request("GET", "/v1/kv/key?raw", b"").ends_with("not notes"));
 
-    // A watch goes on as if nothing had been written, and shows the repaired value.
+    // A watch skips the invalid value and yields the repaired one.
     let mut watch = store.watch_key("key");
     let mut prefix = store.watch_prefix("");
     set(&store, "other", "a", "x").await.unwrap();
@@ -481,7 +481,7 @@ async fn an_outage_in_the_middle_of_a_watch_is_reported_and_loses_nothing() {
         let forbidden = matches!(fault, Fault::Answer { .. });
         proxy.set(fault);
         if forbidden {
-            // Requests that are being answered are not broken by this fault: end them.
+            // This fault does not affect requests in flight, so complete them with a write.
             set(&direct, "key", "b", "wake").await.unwrap();
             set(&direct, "quiet", "b", "wake").await.unwrap();
             for watch in [&mut watch, &mut quiet] {
@@ -589,7 +589,7 @@ async fn the_acl_token_is_sent_and_never_logged() {
         .with_writer(move || writer.clone())
         .with_ansi(false)
         .finish();
-    // For the whole process: what a subscriber of one thread hears depends on the tests of other threads.
+    // Use a global subscriber. The events that a thread-local one receives depend on tests in other threads.
     tracing::subscriber::set_global_default(subscriber).unwrap();
     let token = "d0c5f6ab-secret";
     let proxy = FaultProxy::start(consul.addr()).await;
@@ -640,7 +640,7 @@ async fn a_socket_takes_the_place_of_an_address_and_data_centre_and_namespace_ar
     set(&here, "key", "b", "y").await.unwrap();
     let mut watch = at_socket.watch_key("key");
     next_where(&mut watch, |change| notes(change).get("b") == Some("y")).await;
-    // Servers that have no such thing say so, which shows that they were asked for it.
+    // The server rejects unknown names, which proves that the option was sent.
     let elsewhere = ConsulOptions { datacenter: "the moon".to_owned(), ..config(consul.host()) };
     let namespace = ConsulOptions { namespace: "team-a".to_owned(), ..config(consul.host()) };
     for (options, said) in [(elsewhere, "No path to datacenter"), (namespace, "Enterprise")] {
@@ -654,7 +654,7 @@ async fn a_socket_takes_the_place_of_an_address_and_data_centre_and_namespace_ar
     assert_eq!(read(&at_socket, "key").await.get("a"), Some("x"));
 }
 
-/// Only Consul Enterprise has partitions, and others pass over the question.
+/// Only Consul Enterprise has partitions. Other editions ignore the parameter.
 #[tokio::test]
 async fn a_partition_is_asked_for() {
     use tokio::io::{AsyncBufReadExt as _, BufReader};

@@ -1,5 +1,5 @@
-//! TLS to a real Consul: it is proven both ways, what is wrong is said with what to do about it, and certificates can
-//! be replaced under a running node.
+//! Tests TLS against a real Consul: mutual authentication, errors that suggest a fix, and certificate replacement on a
+//! running node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ fn open(host: String, tls: ConsulTls) -> Result<Arc<ConsulStore>, StoreError> {
     ConsulStore::new(config, codecs())
 }
 
-/// Who knows the authority of these certificates.
+/// Returns TLS options that trust the CA in this directory.
 fn knows(certificates: &Path) -> ConsulTls {
     ConsulTls { ca_path: Some(certificates.join("consul-agent-ca.pem")), ..ConsulTls::default() }
 }
 
-/// Who also has a client's certificate of them.
+/// Returns TLS options that trust the CA and present a client certificate from it.
 fn client(certificates: &Path) -> ConsulTls {
     let file = |name: &str| Some(certificates.join(name));
     ConsulTls {
@@ -38,7 +38,7 @@ fn client(certificates: &Path) -> ConsulTls {
     }
 }
 
-/// Why Consul cannot be used.
+/// Returns the error from using Consul with these options.
 async fn reason(host: String, tls: ConsulTls) -> String {
     match open(host, tls).unwrap().get("key").await {
         Err(StoreError::Unavailable { reason, .. }) => reason,
@@ -57,7 +57,7 @@ async fn a_ring_can_be_kept_in_a_consul_behind_tls() {
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("1"));
     assert!(consul.request("GET", "/v1/kv/key?raw", b"").contains('1'), "it is in that Consul");
 
-    // The scheme alone asks for TLS, and by the name in the certificate it is the same server.
+    // The scheme alone enables TLS. The server also verifies under the name in its certificate.
     let named = ConsulTls { server_name: Some("server.dc1.consul".to_owned()), ..knows(ours.path()) };
     let store = open(format!("https://{}", consul.https_host()), named).unwrap();
     set(&store, "key", "a", "2").await.unwrap();
@@ -87,7 +87,7 @@ async fn what_is_wrong_is_said_with_what_to_do() {
     let text = reason(consul.host(), client(ours.path())).await;
     assert!(text.contains("does not use TLS on this port"), "{text}");
 
-    // No TLS where it is wanted.
+    // A plaintext client against a TLS port.
     let plain = ConsulOptions { host: host(), ..ConsulOptions::default() };
     let refused = ConsulStore::new(plain, codecs()).unwrap().get("key").await.unwrap_err().to_string();
     assert!(refused.contains("HTTPS"), "{refused}");
@@ -110,7 +110,7 @@ async fn replaced_certificates_are_used_for_the_next_connection() {
     store.get("key").await.unwrap_err();
     ca(&ours);
     store.get("key").await.unwrap();
-    // Half a file changes nothing.
+    // A partly written file is ignored.
     std::fs::write(&path, "-----BEGIN CERTIFICATE-----\n").unwrap();
     let mut others = (0..4).map(|_| store.get("key")).collect::<futures_util::stream::FuturesUnordered<_>>();
     while let Some(read) = others.next().await {

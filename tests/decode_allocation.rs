@@ -1,9 +1,9 @@
-//! What decoding makes in memory is bounded by what arrived, and never by what was claimed: measured, at the peak.
+//! Checks that the decoder's peak allocation is bounded by the bytes received, never by a length that a header claims.
 //!
-//! The bounds, beyond the bytes that arrived: a **packet** makes at most [`PACKET`], whatever layers it has; a
-//! **stream** whose header lies makes next to nothing ([`CLAIM`]), decompression at most [`DECOMPRESSED`], and the
-//! members of a push/pull at most [`MEMBERS`]. And what is in order makes no more than the message itself: see the last
-//! test, and `benches/decode.rs`.
+//! The limits are in addition to the bytes received. A packet allocates at most [`PACKET`], whatever its layers. On a
+//! stream, a header with a false length allocates at most [`CLAIM`], decompression at most [`DECOMPRESSED`], and the
+//! member list of a push/pull at most [`MEMBERS`]. Valid input allocates only the decoded message: see the last test
+//! and `benches/decode.rs`.
 
 use annulus_core::wire::message::{Alive, Message, Nack, NodeName, Suspect, WireIp};
 use annulus_core::wire::{
@@ -17,22 +17,22 @@ use rand::rngs::StdRng;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// Half a MiB of data, the buffer that it outgrew, and the tables of LZW.
+/// Half a MiB of data, the previous buffer during reallocation, and the LZW tables.
 const PACKET: u64 = 512 * KIB + 256 * KIB + 64 * KIB;
-/// What a stream takes before anything but a header has arrived.
+/// The limit for a stream that has delivered only a header.
 const CLAIM: u64 = 4 * KIB;
-/// 40 MiB of data, the buffer that it outgrew, and the tables of LZW.
+/// 40 MiB of data, the previous buffer during reallocation, and the LZW tables.
 const DECOMPRESSED: u64 = 40 * MIB + 32 * MIB + MIB;
-/// 65 536 members without a name or anything else, and the list that they outgrew.
+/// 65,536 empty members, and the previous list during reallocation.
 const MEMBERS: u64 = 16 * MIB;
 
-/// The most that was allocated at once, and how often, while this ran.
+/// Returns the peak bytes allocated and the number of allocations during `run`.
 fn measured(run: impl FnOnce()) -> (u64, u64) {
     let info = allocation_counter::measure(run);
     (info.bytes_max, info.count_total)
 }
 
-/// The peak of a packet. Whether it is refused is another test's business.
+/// Returns the peak allocation for decoding a packet. Other tests check whether the packet is rejected.
 fn packet(name: &str, bytes: Vec<u8>) -> u64 {
     let bytes = Bytes::from(bytes);
     let options = PacketOptions::default();
@@ -41,7 +41,7 @@ fn packet(name: &str, bytes: Vec<u8>) -> u64 {
     peak
 }
 
-/// The peak of a stream that comes in pieces, beyond what arrived.
+/// Returns the peak allocation for decoding a stream in chunks, excluding the bytes received.
 fn stream(name: &str, bytes: &[u8], options: &PacketOptions) -> u64 {
     let (peak, _) = measured(|| {
         let mut decoder = StreamDecoder::new(options, StreamSide::Dialed);
@@ -56,7 +56,7 @@ fn stream(name: &str, bytes: &[u8], options: &PacketOptions) -> u64 {
     peak
 }
 
-/// A compressed message of this data.
+/// Wraps the data in a compressed message.
 fn packed(algorithm: u8, data: &[u8]) -> Vec<u8> {
     let head = [&[0xdb][..], &(data.len() as u32).to_be_bytes()].concat();
     [&[9, 0x82, 0xa4][..], b"Algo", &[algorithm, 0xa3], b"Buf", &head, data].concat()
@@ -93,7 +93,7 @@ fn no_packet_makes_more_than_the_budget() {
         let peak = packet(name, bytes);
         assert!(peak <= CLAIM, "{name}: {peak}");
     }
-    // Each empty part is noted as refused, and no more.
+    // Each empty part allocates only a record of its rejection.
     let empty = packet("255 empty parts", [&[7, 255][..], &[0; 510]].concat());
     assert!(empty <= 64 * KIB, "{empty}");
 }
@@ -149,7 +149,7 @@ fn a_packet_in_order_makes_its_message_and_nothing_else() {
     let nack = Message::Nack(Nack { seq_no: 300 });
     let labelled = PacketOptions { label: "lab".parse().unwrap_or_default(), ..PacketOptions::default() };
     for (name, messages, options, expected) in [
-        // The list of messages is one allocation, each name one, each meta one.
+        // The message list, each name and each metadata field take one allocation.
         ("nack", vec![nack.clone()], PacketOptions::default(), 1),
         ("alive", vec![alive(b"")], PacketOptions::default(), 1 + 1),
         ("alive with a meta", vec![alive(b"zone-a")], PacketOptions::default(), 1 + 2),
@@ -159,7 +159,7 @@ fn a_packet_in_order_makes_its_message_and_nothing_else() {
     ] {
         let parts: Vec<Bytes> = messages.iter().map(encode_message).collect();
         let packet = encode_packets(&parts, &options, true, &mut StdRng::seed_from_u64(1)).remove(0);
-        // A slice of a buffer that is shared for the first time makes the counter that shares it.
+        // The first time a buffer is shared, it allocates its reference count.
         let packet = Bytes::clone(&packet);
         let _label = options.label.clone();
         let (_, count) = measured(|| {

@@ -1,5 +1,5 @@
-//! The promise: the servers to begin from do what they say, together as well, and the pages of their nodes work below a
-//! path and behind a proxy.
+//! Checks that the example servers work as documented, alone and together, and that their nodes' pages work under a
+//! path prefix and behind a proxy.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -19,7 +19,7 @@ fn start(program: &Path, arguments: &[&str]) -> Running {
     unconfigured(program.to_str().unwrap()).args(arguments).spawn().unwrap().into()
 }
 
-/// Hands everything below `/team` on to what is below `/annulus` of a server, as an ingress does.
+/// Forwards requests under `/team` to the server's `/annulus`, like an ingress.
 async fn proxy(to: SocketAddr) -> SocketAddr {
     async fn hand_on(State((client, to)): State<(Client, SocketAddr)>, request: Request) -> impl IntoResponse {
         let target = request.uri().path_and_query().unwrap().as_str().strip_prefix("/team").unwrap().to_owned();
@@ -88,13 +88,13 @@ async fn servers_to_begin_from_share_a_ring_and_show_it() {
             (found.status().as_u16(), &found.headers()[CONTENT_TYPE]),
             (200, &"text/css; charset=utf-8".parse().unwrap())
         );
-        // Without a token nobody changes anything from behind a proxy.
+        // Changes through a proxy require a token.
         let forget = client.post(format!("{root}/ring/items")).body("forget=a").send().await.unwrap();
         assert_eq!(forget.status(), 403);
     }
 }
 
-/// What an example promises at its top: the lines behind its command.
+/// Returns the expected output that follows the command in an example's header comment.
 fn promised(name: &str) -> String {
     let text = std::fs::read_to_string(annulus_testkit::root().join(format!("examples/{name}.rs"))).unwrap();
     let lines = text.lines().skip_while(|line| !line.contains("--example")).skip(1);

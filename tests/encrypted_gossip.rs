@@ -1,4 +1,4 @@
-//! Nodes that encrypt their gossip, over real sockets: who is let in, and how a running cluster moves to encryption.
+//! Tests encrypted gossip over real sockets: which nodes may join, and how a running cluster enables encryption.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ fn with_key(config: &mut Config, key: &str) {
     config.memberlist.compression = Compression::Lzw;
 }
 
-/// A node beside the fleet that must not become part of it.
+/// Starts a node that the fleet must reject.
 async fn stranger(fleet: &Fleet, number: usize, customise: impl Fn(&mut Config)) -> Node {
     let mut config = fleet.config(number);
     config.memberlist.join_members.clear();
@@ -49,7 +49,7 @@ async fn nodes_with_the_same_key_share_a_ring_and_strangers_stay_outside() {
             assert_eq!(member_state(node, &id(stranger)), None);
         }
     }
-    // A fourth with the key is let in.
+    // A fourth node with the key can join.
     let mut fleet = fleet;
     fleet.add(6).await;
     fleet.complete().await;
@@ -88,7 +88,7 @@ async fn a_running_cluster_moves_to_encryption_node_by_node_and_loses_nobody() {
             for (node, events) in fleet.nodes.iter().zip(&mut events) {
                 assert_eq!(live_members(node).len(), 3, "step {next}, node {number} restarted");
                 assert_eq!(member_state(node, &id(number)), Some(MemberState::Alive));
-                // Those who stayed never lost each other; whoever left said so.
+                // No running node was declared dead, and each departing node sent a leave message.
                 while let Some(event) = futures_util::FutureExt::now_or_never(events.next()).flatten() {
                     assert!(!matches!(event, NodeEvent::MemberFailed { .. }), "step {next}: {event:?}");
                 }
@@ -117,7 +117,7 @@ async fn a_running_cluster_changes_its_key_under_load_though_actors_die_over_it(
     const NEW_KEY: &str = OTHER_KEY;
     let mut fleet = Fleet::start(4, |_, config| {
         with_key(config, KEY);
-        // Nobody may be taken for dead here, on a busy machine either.
+        // No node may be declared dead, even on a busy machine.
         config.memberlist.suspicion_mult = Some(12);
     })
     .await;
@@ -133,7 +133,7 @@ async fn a_running_cluster_changes_its_key_under_load_though_actors_die_over_it(
         node.install_key(new.clone()).await.unwrap();
         work.goes_on().await;
     }
-    // Who reads and who writes gossip comes back with the keys of now, not with those of the configuration.
+    // The restarted actors use the current keys, not the configured ones.
     for (node, actor) in fleet.nodes.iter().zip(["membership", "transport"]) {
         node.drill(actor, Fault::Panic).unwrap();
         until("the actor is back", async || restarts(node, actor) == 1).await;
@@ -159,7 +159,7 @@ async fn a_running_cluster_changes_its_key_under_load_though_actors_die_over_it(
     report.assert_flawless();
     report.assert_nothing_lost(&fleet.nodes).await;
 
-    // The old key opens nothing any more; the new one does.
+    // The old key is now rejected, and the new one is accepted.
     let late = stranger(&fleet, 5, |config| with_key(config, KEY)).await;
     let members: Vec<_> = fleet.nodes.iter().filter_map(Node::gossip_addr).collect();
     assert!(late.join(members.clone()).await.is_err());

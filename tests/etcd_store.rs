@@ -1,4 +1,4 @@
-//! The etcd store against a real etcd, directly and through a relay that breaks connections.
+//! Tests the etcd store against a real etcd, directly and through a relay that breaks connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +80,7 @@ async fn a_key_that_was_deleted_and_created_in_between_is_not_the_key_that_was_r
         if calls == 1 {
             server.delete("key");
             server.put("key", &text("other", "y", 1));
-            // What etcd calls version is the same as before: a write that compared it would overwrite `other`.
+            // etcd's `version` field is unchanged, so a write conditional on it would overwrite `other`.
             assert_eq!(server.bytes("key").unwrap().1, before);
         }
         with_note(current, "mine", "z")
@@ -136,7 +136,7 @@ async fn a_value_that_is_too_large_is_told_before_and_by_the_server() {
     let refused = set(&store, "key", "a", &"x".repeat(REQUEST_LIMIT)).await;
     let Err(StoreError::TooLarge { size, limit, .. }) = refused else { panic!("{refused:?}") };
     assert!(size > REQUEST_LIMIT && limit < REQUEST_LIMIT);
-    // The limit that was told is one that etcd keeps: a value of just that size is stored.
+    // The reported limit is accurate: etcd stores a value of exactly that size.
     let overhead = text("a", "", 1_000_000_000_000).len();
     set(&store, "key", "a", &"x".repeat(limit - overhead)).await.unwrap();
     assert_eq!(etcd.bytes("key").unwrap().0.len(), limit);
@@ -216,7 +216,7 @@ async fn a_watch_begins_with_what_is_there_and_follows_changes_and_deletion() {
 async fn a_watch_whose_history_was_compacted_reads_again_and_goes_on() {
     let Some(etcd) = Etcd::start() else { return };
     etcd.put("watched-key", &text("a", "1", 1));
-    // The first time that the key is sent is the read, the second time is the watch: it is held up in between.
+    // The key is sent first in the read and then in the watch. The relay delays the watch.
     let relay = Relay::holding(etcd.addr(), "watched-key", 2).await;
     let store = open(EtcdOptions { request_timeout: PATIENCE, ..config(relay.host()) });
     let mut watch = store.watch_key("watched-key");
@@ -265,7 +265,7 @@ async fn a_watch_whose_connection_is_cut_again_and_again_loses_nothing() {
         last = round;
     }
     assert!(relay.connections() > 8, "the relay did not cut");
-    // The other key's last word was its deletion.
+    // The last change to the other key was its deletion.
     assert_eq!(store.list("ring/").await.unwrap(), ["ring/key"]);
     let mut fresh = store.watch_prefix("ring/");
     assert_eq!(&*next(&mut fresh).await.key, "ring/key");
@@ -359,7 +359,7 @@ async fn the_next_server_is_asked_when_one_fails() {
 #[tokio::test]
 async fn an_account_logs_in_and_again_when_its_token_is_gone() {
     for version in annulus_testkit::etcd::VERSIONS {
-        // Tokens are in the server's memory, and are forgotten by a restart.
+        // etcd keeps auth tokens in memory, so a restart invalidates them.
         let Some(mut etcd) = Etcd::start_version(version) else { continue };
         let account = |password: &str| EtcdOptions {
             username: "ring".to_owned(),
@@ -371,7 +371,7 @@ async fn an_account_logs_in_and_again_when_its_token_is_gone() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "of before\n").unwrap();
         let filed = open(EtcdOptions { password_file: Some(file.path().into()), ..account("") });
-        // As long as there are no accounts, any is good.
+        // Any credentials work until accounts exist.
         set(&early, "ring/key", "a", "0").await.unwrap();
         let mut watch = early.watch_prefix("ring/");
         next(&mut watch).await;
@@ -388,7 +388,7 @@ async fn an_account_logs_in_and_again_when_its_token_is_gone() {
         ] {
             assert!(matches!(refused, Err(StoreError::Refused { .. })), "{version}: {refused:?}");
         }
-        // A password that is replaced in its file is used without a restart.
+        // A new password in the password file takes effect without a restart.
         assert!(filed.get("ring/key").await.is_err());
         std::fs::write(&file, "secret\n").unwrap();
         assert!(wait_until(PATIENCE, async || filed.get("ring/key").await.is_ok()).await, "{version}");
@@ -464,7 +464,7 @@ async fn the_size_that_is_told_is_the_size_that_is_taken() {
         notes.set("a", &"x".repeat(length));
         Value::new(notes)
     };
-    // Both the usual limit of another server and the lower one of this, each told to the client.
+    // Test another server's usual limit and this server's lower one, each configured in the client.
     for (limit, room) in [(600_000, 590_000), (300_000, 290_000)] {
         let store = open(EtcdOptions { max_request_bytes: limit, ..config(etcd.host()) });
         assert!(store.kind().limits_values());

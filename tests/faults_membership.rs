@@ -1,8 +1,7 @@
-//! Faults of membership that must not look healthy: a node that stands alone beside its cluster, members whose packets
-//! do not get through, addresses that nobody can dial.
+//! Checks that nodes report membership faults: isolation from the cluster, blocked packets and unreachable addresses.
 //!
-//! Real nodes on a network in memory, so that every address and every fault is chosen. The tests wait for probes and
-//! for attempts to join, which takes a few seconds each.
+//! The tests run real nodes on an in-memory network, so they control every address and fault. Each takes a few seconds,
+//! waiting for probes and join attempts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ fn addr(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 7946))
 }
 
-/// A node at an address of the network, with seeds and whatever a test changes.
+/// Starts a node on the network with these seeds and configuration changes.
 async fn start(
     network: &MemoryNetwork,
     number: u8,
@@ -51,13 +50,13 @@ fn problem(node: &Node, code: &str, subject: &str) -> Option<Problem> {
     node.problems().into_iter().find(|problem| problem.code == code && problem.subject == subject)
 }
 
-/// All problems but what is said of the configuration: it has addresses of this machine, which mean nothing on a
-/// network in memory.
+/// Returns all problems except `configuration`, which concerns this machine's addresses and does not apply to an
+/// in-memory network.
 fn problems(node: &Node) -> Vec<Problem> {
     node.problems().into_iter().filter(|problem| problem.code != "configuration").collect()
 }
 
-/// Waits until a node shows how it reaches another one.
+/// Waits until a node reports that it reaches a member by this path.
 async fn until_reached(node: &Node, member: &str, way: &str) {
     until(&format!("{} reaches {member} by {way}", node.id()), async || {
         let shown = json(node, "/api/v1/members").await;
@@ -96,7 +95,7 @@ async fn a_node_with_a_mistyped_label_says_that_it_is_alone_and_its_cluster_says
     })
     .await;
 
-    // While it tries, it is not ready, and says why.
+    // While it retries the join, the node is not ready and reports why.
     until("it is alone", async || {
         problem(&lost, "alone", &id(3)).is_some_and(|alone| alone.severity == Severity::NotReady)
     })
@@ -108,7 +107,7 @@ async fn a_node_with_a_mistyped_label_says_that_it_is_alone_and_its_cluster_says
     {
         assert!(text.contains(part), "{part} in {text}");
     }
-    // When its attempts are used up it is ready, as pods that start one after the other need it, and goes on saying so.
+    // After the last attempt it becomes ready, which pods that start in sequence require. It still reports the problem.
     until_seen("it is ready", || lost.ready(), async || lost.ready().is_ok()).await;
     let (status, text) = page(&lost, "/ready").await;
     assert_eq!(status, 200, "{text}");
@@ -129,14 +128,14 @@ async fn a_node_with_a_mistyped_label_says_that_it_is_alone_and_its_cluster_says
         "the address stands there once"
     );
 
-    // Those who refuse it say who it is, and are themselves well.
+    // The nodes that reject it identify it, and stay healthy themselves.
     for node in [&one, &two] {
         let foreign = until_problem(node, "foreign_label", "10.0.0.3").await;
         assert!(foreign.text.contains("\"prdo\"") && foreign.text.contains("\"prod\""), "{foreign}");
         assert!(node.ready().is_ok() && problem(node, "alone", node.id()).is_none(), "{:?}", node.problems());
     }
 
-    // With the right label it is one of them, and nothing is left of that.
+    // With the right label it joins, and the problems clear.
     lost.stop().await;
     let found = start(&network, 3, &[addr(1), addr(2)], prod).await;
     until_seen("all three are one", || ring_text(&found), async || is_complete(&found, 3) && is_complete(&one, 3))
@@ -157,7 +156,7 @@ async fn a_node_whose_cluster_went_on_under_another_label_knows_which_one_its_se
     let one = start_as(1, &[], "prod").await;
     let two = start_as(2, &[addr(1)], "prod").await;
     until("the cluster is complete", async || is_complete(&one, 2) && is_complete(&two, 2)).await;
-    // It comes back with another label, and the other still knows it, and probes it.
+    // It restarts with another label, while the other node still lists and probes it.
     two.stop().await;
     let two = start_as(2, &[addr(1)], "prdo").await;
     until_seen("it knows their label", || two.seeds(), async || two.seeds().iter().all(|seed| seed.outcome == "label"))
@@ -193,7 +192,7 @@ async fn a_node_that_must_have_seeds_is_not_ready_without_them_at_the_start_and_
     until_over(&node, "seed_unreachable", "10.0.0.1:7946").await;
     assert_eq!(node.seeds()[0].outcome, "member");
 
-    // A split after that is the same.
+    // A later partition is reported in the same way.
     seed.stop().await;
     until("it is alone again", async || problem(&node, "alone", &id(2)).is_some()).await;
     assert!(node.ready().is_err_and(|reasons| format!("{reasons:?}").contains("no other member is known any more")));
@@ -206,7 +205,7 @@ async fn a_node_that_must_have_seeds_is_not_ready_without_them_at_the_start_and_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_seed_beside_one_that_answers_and_a_name_that_means_nothing_are_told_of() {
     let network = MemoryNetwork::new();
-    // Too long a label: the system says so without asking anybody.
+    // The DNS label is too long, so the resolver fails without sending a query.
     let nowhere = format!("dns+{}.invalid:7946", "n".repeat(64));
     let one = start(&network, 1, &[], |_| {}).await;
     let two = start(&network, 2, &[addr(1), addr(9)], |memberlist| memberlist.join_members.push(nowhere.clone())).await;
@@ -227,8 +226,8 @@ async fn a_dead_seed_beside_one_that_answers_and_a_name_that_means_nothing_are_t
     two.stop().await;
 }
 
-/// An endpoint whose port lets streams through, and no packet larger than this, as a firewall does that knows TCP only,
-/// or only small packets.
+/// Wraps a transport to pass streams but drop packets above `largest`, like a firewall that allows only TCP or only
+/// small packets.
 fn firewalled(inner: MemoryTransport, largest: &Arc<AtomicUsize>) -> Arc<Lossy> {
     let largest = largest.clone();
     Arc::new(Lossy::new(inner).letting_in(move |packet| packet.len() <= largest.load(Ordering::SeqCst)))
@@ -253,7 +252,7 @@ async fn a_member_whose_port_takes_no_packets_is_named_and_finds_out_itself() {
         let of_itself = shown["members"].as_array().unwrap().iter().find(|one| one["name"] == node.id()).unwrap();
         assert!(of_itself["reached_by"].is_null(), "of itself there is nothing to tell: {shown}");
     }
-    // To the member itself all others look like that, and it says that this is its own fault.
+    // The blocked member sees the same symptom for all peers, so it reports itself as the cause.
     let own = until_problem(&deaf, "udp_blocked", &id(3)).await;
     assert!(
         own.text.contains("2 of 2 members") && own.text.contains("UDP packets probably do not reach this node"),
@@ -274,7 +273,7 @@ async fn a_node_to_which_only_small_packets_come_finds_that_broadcasts_are_lost(
     let network = MemoryNetwork::new();
     let often = |memberlist: &mut MemberlistConfig| {
         memberlist.pull_push_interval = Some(Duration::from_millis(700));
-        // Every heartbeat is more than the firewall lets through: it names all tokens.
+        // Each heartbeat lists all tokens, so it exceeds the firewall's packet limit.
         memberlist.compression = annulus::config::Compression::None;
         memberlist.compact_gossip = false;
     };
@@ -372,7 +371,7 @@ async fn a_node_that_tells_others_a_loopback_address_is_warned_when_its_seeds_ar
     let node = start_on(with(2, &[addr(1)], |_| {}), Arc::new(network.endpoint(here))).await;
     let own = until_problem(&node, "advertises_loopback", &id(2)).await;
     assert!(own.text.contains("127.0.0.1:7946") && own.text.contains("10.0.0.1:7946"), "{own}");
-    // Those who take it in are told who it is.
+    // The nodes that accept it report which member it is.
     let seed = start(&network, 1, &[], |_| {}).await;
     until_problem(&seed, "advertises_loopback", &id(2)).await;
     node.stop().await;
@@ -395,14 +394,14 @@ async fn a_node_whose_ring_has_a_mistyped_key_says_so_and_names_that_of_the_othe
     for part in [r#""colectors/ring""#, r#""collectors/ring""#, "2 other members", "kv.prefix"] {
         assert!(apart.text.contains(part), "{part} in {apart}");
     }
-    // Nor does a look-up find anybody there.
+    // Lookups find no instances there either.
     let few = until_problem(&lost, "too_few_instances", RING).await;
     assert!(few.text.starts_with("1 of 1 instances are healthy, and a lookup needs 2"), "{few}");
-    // Those that know their ring and hear of another one are well.
+    // Nodes that have their own ring stay healthy when they learn of another.
     for node in [&one, &two] {
         assert!(problems(node).is_empty(), "{:?}", problems(node));
     }
-    // With company it is a ring like any other.
+    // With a second instance, it is an ordinary ring.
     let fellow = elsewhere(4).await;
     until_over(&lost, "unknown_ring", RING).await;
     until_over(&lost, "too_few_instances", RING).await;

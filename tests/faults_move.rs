@@ -1,7 +1,7 @@
-//! Faults of a move that used to look healthy: a store that takes no writes, a fleet that crashes as a whole, a
-//! difference that stays, a node that the others do not see.
+//! Checks that nodes report migration faults: a store that rejects writes, a crash of the whole fleet, a persistent
+//! difference between the stores, and a node that its peers do not see.
 //!
-//! Longer than ten seconds in all, because what must not happen is looked for over several heartbeat timeouts.
+//! Takes over ten seconds, because the tests watch for unwanted behaviour over several heartbeat timeouts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use annulus_testkit::problems::{over, problem, told};
 use annulus_testkit::proxy::{Fault, FaultProxy};
 use serde_json::{Value, json};
 
-/// Of every ring here: see `fleet::config`.
+/// The heartbeat timeout of every ring in these tests. See `fleet::config`.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn gate(node: &Node, name: &str) -> annulus::migration::Gate {
@@ -50,7 +50,7 @@ async fn a_primary_that_reads_and_takes_no_writes_makes_nobody_look_dead_and_is_
         .await;
     }
 
-    // The policy was made read-only.
+    // The ACL policy becomes read-only.
     proxy.set(Fault::answer("PUT", "403 Forbidden", "Permission denied"));
     fleet.endure(HEARTBEAT_TIMEOUT * 2).await;
     for node in &fleet.nodes {
@@ -63,7 +63,7 @@ async fn a_primary_that_reads_and_takes_no_writes_makes_nobody_look_dead_and_is_
         assert!(matches!(node.migration().unwrap().rollback, Rollback::Stale { .. }), "no way back into it");
         node.ready().unwrap();
     }
-    // It has no leader, or no space.
+    // Consul has no leader or no disk space.
     proxy.set(Fault::answer("PUT", "500 Internal Server Error", "No space left on device"));
     for node in &fleet.nodes {
         until("the new answer is told", async || {
@@ -71,7 +71,7 @@ async fn a_primary_that_reads_and_takes_no_writes_makes_nobody_look_dead_and_is_
         })
         .await;
     }
-    // The flip leads out of it, although nodes flip here only when they are sure.
+    // Flipping resolves the fault, even though these nodes flip only when it is safe.
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     fleet.endure(HEARTBEAT_TIMEOUT).await;
@@ -144,12 +144,12 @@ async fn has(node: &Node, key: &str) -> bool {
     node.kv::<Map>(JSON_PREFIX).get(key).await.unwrap().is_some()
 }
 
-/// Whether Consul has a value under a key, asked without anything of Annulus.
+/// Returns whether Consul has the key, bypassing Annulus.
 fn in_consul(consul: &Consul, key: &str) -> bool {
     consul.request("GET", &format!("/v1/kv/{JSON_PREFIX}{key}"), b"").starts_with("HTTP/1.0 200")
 }
 
-/// Three nodes that have flipped to gossip and mirror into Consul, through a proxy, and keys that are written once.
+/// Starts three nodes that have flipped to gossip and mirror into Consul through a proxy, with keys written only once.
 async fn flipped(consul: &Consul, proxy: &FaultProxy, runtime: &RuntimeFile) -> Fleet {
     let (host, path) = (proxy.host(), runtime.path());
     let fleet = Fleet::start(3, move |_, config| {
@@ -168,7 +168,7 @@ async fn flipped(consul: &Consul, proxy: &FaultProxy, runtime: &RuntimeFile) -> 
     fleet
 }
 
-/// All nodes are gone at once, without a goodbye, and with them their gossip.
+/// Stops all nodes at once without leave messages, which loses the gossip state.
 async fn crash(fleet: &mut Fleet) {
     for node in std::mem::take(&mut fleet.nodes) {
         node.stop().await;
@@ -185,7 +185,7 @@ async fn a_fleet_that_was_killed_at_once_gets_back_what_consul_has_before_its_fi
     crash(&mut fleet).await;
 
     let first = fleet.add(1).await;
-    // Not a moment later: who reads waits for it.
+    // No polling is needed, because reads wait for the data.
     assert!(has(&first, "before").await && has(&first, "after").await);
     for number in [2, 3] {
         fleet.add(number).await;
@@ -240,7 +240,7 @@ async fn what_only_gossip_has_of_a_joiner_closes_the_gate_although_its_heartbeat
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
     let (all, joiners, path) = (consul.host(), proxy.host(), runtime.path());
-    // Seconds for the fault to come before it takes tokens.
+    // Allow a few seconds for the fault to start before the instance takes tokens.
     let time = Arc::new(AtomicU64::new(6));
     let join_after = time.clone();
     let mut fleet = Fleet::start(2, move |number, config| {
@@ -260,7 +260,7 @@ async fn what_only_gossip_has_of_a_joiner_closes_the_gate_although_its_heartbeat
         if joiner.ring(RING).unwrap().own().unwrap().state == InstanceState::Pending {
             break;
         }
-        // The machine is busy with something else.
+        // Simulate a busy machine.
         proxy.set(Fault::None);
         fleet.take("node-3").leave().await;
         time.fetch_add(20, Ordering::Relaxed);
@@ -351,9 +351,9 @@ async fn a_mirror_that_does_not_take_what_is_written_is_a_problem_until_it_does(
     for node in &fleet.nodes {
         over(node, "mirror_behind").await;
     }
-    // One that Consul never takes.
+    // A value that is too large for Consul.
     put(&fleet.nodes[0], "large", json!("x".repeat(600 << 10))).await;
-    // On a busy machine it has waited long enough to be told before anybody knows that it is too large.
+    // On a busy machine, the write may be reported as delayed before it is known to be too large.
     let names_it = |text: &str| text.contains("large") && text.contains("bytes (limit ");
     let tells = async || problem(&fleet.nodes[0], "mirror_behind").is_some_and(|problem| names_it(&problem.text));
     until_seen("the key is named, with its size", || fleet.nodes[0].problems(), tells).await;

@@ -1,5 +1,5 @@
-//! The promise: a move between two stores takes keys for what they are. A name that begins like a ring's is no ring, a
-//! key that Consul can never hold is known before anything waits for it, and what was refused appears nowhere.
+//! Tests key handling during a migration. A key that only shares a ring's prefix is not treated as a ring. A key that
+//! Consul cannot store is detected before anything waits for it. A rejected write appears in neither store.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 type Map = LwwMap<Value>;
 
-/// A node with a ring, on loopback, whose mirror is on where it has two stores.
+/// Configures a loopback node with a ring. Mirroring is on if it has two stores.
 fn config(id: &str, seeds: &[String], more: impl FnOnce(&mut Config)) -> Config {
     let ring = RingConfig::named("ring").with(|ring| {
         ring.replication_factor = 1;
@@ -50,13 +50,13 @@ async fn set(store: &Kv<Map>, key: &str, entry: &str, value: Value) -> Result<()
     store.cas(key, write).await.map(drop)
 }
 
-/// The gates that are closed, with their reasons.
+/// Returns the closed gates and their reasons.
 fn closed(node: &Node) -> Vec<(String, String)> {
     let gates = node.preflight().unwrap().gates;
     gates.into_iter().filter(|gate| !gate.open).map(|gate| (gate.name.to_string(), gate.reason)).collect()
 }
 
-/// Where a node is found by others.
+/// Returns the node's address as a seed list.
 fn seeds(node: &Node) -> Vec<String> {
     let members = node.members();
     let own = members.list.iter().find(|member| member.name.to_string() == node.id());
@@ -71,7 +71,7 @@ async fn a_key_beside_a_ring_is_no_ring() {
         config.kv.multi.primary = StoreKind::InMemory;
         config.kv.multi.secondary = StoreKind::Memberlist;
     });
-    // A copy of the ring beside it, as an operator makes one, and things whose names begin so by chance.
+    // Add an operator's backup of the ring, and unrelated keys with the same prefix.
     let node = Node::builder(config).memory_store(memory.clone()).start().await.unwrap();
     tokio::time::timeout(DEADLINE, node.ring("ring").unwrap().wait_for_instances(1)).await.unwrap().unwrap();
     let copy = memory.bytes("collectors/ring").unwrap();
@@ -99,7 +99,7 @@ async fn a_key_beside_a_ring_is_no_ring() {
 async fn keys_that_consul_can_never_hold_are_refused_named_and_cleared() {
     let Some(consul) = Consul::start() else { return };
     let bad = ["a//b", "x/../y", "no\u{a0}print"];
-    // Before the move, when gossip is all that there is, anything goes.
+    // Before the migration, gossip is the only store and accepts any key.
     let first = Node::builder(config("n1", &[], |_| {})).start().await.unwrap();
     tokio::time::timeout(DEADLINE, first.ring("ring").unwrap().wait_for_instances(1)).await.unwrap().unwrap();
     for key in bad {
@@ -126,7 +126,7 @@ async fn keys_that_consul_can_never_hold_are_refused_named_and_cleared() {
     let wrong = ["outbox", "lag"];
     assert!(closed(&second).iter().all(|(name, _)| !wrong.contains(&name.as_str())), "{:?}", closed(&second));
 
-    // Nothing more of the kind is taken in, and Consul itself would not have taken it.
+    // New keys of this kind are rejected, as Consul itself would reject them.
     for key in ["c//d", "z/./z", "again\u{a0}"] {
         let refused = set(&values(&second), key, "e", json!(1)).await.unwrap_err();
         assert!(matches!(refused, StoreError::Refused { .. }), "{key:?}: {refused}");
@@ -135,7 +135,7 @@ async fn keys_that_consul_can_never_hold_are_refused_named_and_cleared() {
     assert!(answer.lines().next().is_some_and(|status| status.contains(" 400 ")), "{answer}");
     set(&values(&second), "good", "f", json!(2)).await.unwrap();
 
-    // Deleting them clears the gate; the last one stays, and leaving does not wait for it.
+    // Deleting the keys opens the gate. One key remains, and leaving does not wait for it.
     for key in &bad[1..] {
         values(&second).delete(key).await.unwrap();
     }
@@ -180,7 +180,7 @@ async fn what_was_refused_as_too_large_appears_nowhere() {
     assert!(wait_until(DEADLINE, flipped).await, "{:?}", node.migration());
     let map = values.get("k").await.unwrap().unwrap();
     assert_eq!((map.get("small"), map.get("later"), map.get("large")), (Some(&json!(1)), Some(&json!(2)), None));
-    // The way back is open.
+    // Rollback is possible.
     assert!(wait_until(DEADLINE, async || closed(&node).is_empty()).await, "{:?}", closed(&node));
     node.leave().await;
 }

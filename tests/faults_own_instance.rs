@@ -1,7 +1,7 @@
-//! What goes wrong with a node's own instance and its durable state, and must not look healthy: tokens that others
-//! have, an id that another process uses, dead instances that nobody forgets, files that cannot be written.
+//! Checks that a node reports faults in its own instance and durable state: token conflicts, a duplicate id, dead
+//! instances that are never forgotten, and unwritable files.
 //!
-//! Together about half a minute: heartbeats count in whole seconds, and some of this takes a few.
+//! Takes about half a minute, because heartbeats have one-second resolution and some tests need several.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -24,7 +24,7 @@ fn in_memory(config: &mut Config) {
     config.memberlist.join_members.clear();
 }
 
-/// Files with these tokens, one for each node, as from an image or a snapshot of a volume.
+/// Writes an identical tokens file for each node, as a shared image or volume snapshot would.
 fn copies(directory: &Path, count: usize) -> Vec<String> {
     let tokens: Vec<u32> = (1..=64).map(|number| number * 60_000_000).collect();
     let path = |number| directory.join(format!("tokens-{number}")).display().to_string();
@@ -43,7 +43,7 @@ fn saved_tokens(path: &str) -> Vec<u32> {
     tokens
 }
 
-/// All nodes see that each of them owns something, all have different tokens, and those are in their files.
+/// Checks that every node owns part of the ring, with distinct tokens that are saved in its file.
 async fn share_the_ring(nodes: &[Node], files: &[String]) {
     for node in nodes {
         until_seen(
@@ -78,7 +78,7 @@ async fn nodes_that_start_with_copies_of_one_tokens_file_draw_tokens_of_their_ow
         config.rings[0].tokens_file_path.clone_from(&paths[number - 1]);
         config.memberlist.join_members.clear();
     });
-    // Each is alone at first, as on its side of a cut, and all serve with the same tokens.
+    // Each node starts alone, as in a partition, and serves with the same tokens.
     for number in 1..=3 {
         let node = fleet.add(number).await;
         until_seen("it is alone and ACTIVE", || ring_text(&node), async || fleet::is_complete(&node, 1)).await;
@@ -89,7 +89,7 @@ async fn nodes_that_start_with_copies_of_one_tokens_file_draw_tokens_of_their_ow
         node.join(seeds.clone()).await.unwrap();
     }
     share_the_ring(&fleet.nodes, &files).await;
-    // The smallest id keeps what it had, so not everybody moves.
+    // The smallest id keeps its tokens, so not every instance moves.
     assert!(problem(&fleet.nodes[0], "tokens_redrawn").is_none());
     let text = told(&fleet.nodes[2], "tokens_redrawn").await.text;
     assert!(text.contains("node-3") && text.contains("node-1") && text.contains("tokens-3"), "{text}");
@@ -128,7 +128,7 @@ async fn a_living_instance_that_owns_nothing_is_told_of_everywhere_and_is_not_re
         }
     });
     let reader = fleet.add(2).await;
-    // The one that has the tokens is dead, so nobody gives way to it; and its id is the smaller one.
+    // The tokens belong to a dead instance, so the node keeps them even though the dead instance has the smaller id.
     let dead = Instance {
         addr: "127.0.0.1:1".into(),
         timestamp: Now::read().unix_secs() - 3600,
@@ -160,7 +160,7 @@ async fn a_living_instance_that_owns_nothing_is_told_of_everywhere_and_is_not_re
     fleet.stop().await;
 }
 
-/// Forgets after four seconds.
+/// Sets auto-forget to four seconds.
 fn forgetful(config: &mut Config) {
     config.rings[0].heartbeat_timeout = Duration::from_secs(2);
     config.rings[0].auto_forget_unhealthy_periods = 2;
@@ -171,7 +171,7 @@ async fn the_one_of_three_that_is_killed_is_forgotten_and_so_are_all_three_that_
     let mut fleet = Fleet::start(3, |_, config| forgetful(config)).await;
     fleet.take("node-3").stop().await;
     fleet.complete().await;
-    // All under new names, faster than anybody is forgotten.
+    // Replace all nodes under new ids, faster than auto-forget removes the old ones.
     fleet.add(4).await;
     fleet.add(5).await;
     fleet.add(6).await;
@@ -196,12 +196,12 @@ async fn without_a_majority_and_without_gossip_nobody_is_forgotten_at_once_and_w
     let node = fleet.nodes[0].clone();
     let mut events = node.events();
     let (two, three, four) = (fleet.take("node-2"), fleet.take("node-3"), fleet.take("node-4"));
-    // The writes of a start are dated one after the other, ahead of the clock by seconds.
+    // Startup writes get consecutive timestamps, which run seconds ahead of the clock.
     for other in [&two, &three, &four] {
         until("it beats", async || other.ring(RING).unwrap().own().unwrap().heartbeats >= 8).await;
     }
     tokio::join!(two.stop(), three.stop(), four.stop());
-    // As an event: on a busy machine it may be over before anybody looks.
+    // Wait for the event, because on a busy machine the problem may clear between polls.
     let told = async {
         loop {
             match events.next().await {
@@ -213,13 +213,13 @@ async fn without_a_majority_and_without_gossip_nobody_is_forgotten_at_once_and_w
     };
     let text = tokio::time::timeout(fleet::PATIENCE, told).await.expect("nobody is told");
     assert!(text.contains("node-") && text.contains("ring forget"), "{text}");
-    // Until it has watched for long enough that nothing came.
+    // The problem lasts until the node has seen no such write for long enough.
     fleet.complete().await;
     over(&node, "auto_forget_held_back").await;
     fleet.stop().await;
 }
 
-/// Two processes with one id; a third node looks on.
+/// Runs two processes with the same id, and a third node as an observer.
 async fn two_with_one_id(customise: impl Fn(usize, &mut Config) + Clone + Send + Sync + 'static) {
     let address = |number: usize| format!("127.0.0.1:{}", 20_000 + number);
     let mut fleet = Fleet::empty(move |number, config| {
@@ -250,7 +250,7 @@ async fn two_with_one_id(customise: impl Fn(usize, &mut Config) + Clone + Send +
     }
     assert!(problem(&witness, "entry_overwritten").is_none() && problem(&witness, "id_taken").is_none());
 
-    // The other one goes, and a restart at another address is nothing to speak of.
+    // The duplicate stops. A restart at another address is not reported.
     fleet.nodes.pop();
     second.stop().await;
     over(&first, "entry_overwritten").await;
@@ -303,7 +303,7 @@ async fn two_processes_with_one_id_are_told_of_in_consul() {
     .await;
 }
 
-/// Something in the way of every new file: as on a full disk, old ones can be renamed and removed.
+/// Blocks the creation of new files. As on a full disk, existing files can still be renamed and removed.
 fn obstruct(file: &Path) -> std::path::PathBuf {
     let mut temporary = file.as_os_str().to_owned();
     temporary.push(".tmp");
@@ -336,14 +336,14 @@ async fn a_runtime_config_that_cannot_be_saved_is_told_saved_later_and_its_older
     node.stop().await;
     fleet.take("node-1");
 
-    // It does not come up on the old primary in silence.
+    // The node must not silently start on the old primary.
     file.remove();
     let node = fleet.add(1).await;
     let text = told(&node, "runtime_config_cached").await.text;
     assert!(text.contains("outdated"), "{text}");
     assert!(node.migration().unwrap().waiting_for_runtime);
 
-    // With the file it goes on; when there is room, what is in force is saved without anybody's doing.
+    // With the runtime file it starts. Once there is space, it saves the active configuration automatically.
     file.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     over(&node, "runtime_config_cached").await;
@@ -355,7 +355,7 @@ async fn a_runtime_config_that_cannot_be_saved_is_told_saved_later_and_its_older
     node.stop().await;
     fleet.take("node-1");
 
-    // A copy that is used is named, with what it says.
+    // When the node uses the cached copy, it reports the copy and its contents.
     file.remove();
     let node = fleet.add(1).await;
     fleet.primary(StoreKind::Memberlist).await;
@@ -384,7 +384,7 @@ async fn tokens_that_cannot_be_saved_are_told_and_saved_later() {
     assert_eq!(saved_tokens(&file.display().to_string()), own);
     fleet.stop().await;
 
-    // A file that cannot be read is told, too.
+    // An unreadable file is also reported.
     std::fs::write(&file, "{\"tokens\":[1,").unwrap();
     let path = file.display().to_string();
     let mut fleet = Fleet::empty(move |_, config| {
@@ -400,7 +400,7 @@ async fn a_node_is_not_ready_before_its_own_ring_shows_it() {
     use annulus_testkit::proxy::{Fault, FaultProxy};
     let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
-    // What is written is there at once, and read late.
+    // Writes apply immediately, but reads are delayed.
     proxy.set(Fault::Late { method: "GET", by: Duration::from_millis(500) });
     let host = proxy.host();
     let mut fleet = Fleet::empty(move |_, config| {

@@ -1,7 +1,7 @@
-//! What is large, or late, does not stop the rest: values of many entries, values that together are more than a
-//! push/pull takes, and a store that hangs.
+//! Checks that large or slow work does not block a node: values with many entries, state that exceeds the push/pull
+//! limit, and a store that hangs.
 //!
-//! Some 30 s: a store that hangs has to hang for longer than a heartbeat timeout.
+//! Takes about 30 s, because the store must hang for longer than a heartbeat timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,11 +166,11 @@ fn what_a_ring_costs_grows_with_its_instances_and_not_with_their_square() {
     });
 }
 
-/// Whether the build is optimised, as `ANNULUS_SOAK=whole cargo test --profile dist` has it. Without, it is some twenty
-/// times as slow.
+/// Whether `ANNULUS_SOAK` was set at build time, as in `ANNULUS_SOAK=whole cargo test --release`. The larger sizes need
+/// an optimised build, which is about twenty times faster.
 const IS_WHOLE: bool = option_env!("ANNULUS_SOAK").is_some();
 
-/// Entries of the map that two nodes share.
+/// The number of entries in the map that two nodes share.
 const ENTRIES: usize = if IS_WHOLE { 40_000 } else { 10_000 };
 
 fn json(size: usize, text: &str) -> LwwMap<serde_json::Value> {
@@ -184,14 +184,14 @@ async fn put(node: &Node, key: &str, size: usize, text: &str) -> Result<CasOutco
     node.store().cas(key, Box::new(move |_| CasAction::Write(value.clone()))).await
 }
 
-/// What a node has under a key: how many entries with this text.
+/// Returns the number of entries under the key that have this text.
 async fn has(node: &Node, key: &str, text: &str) -> usize {
     let Some(entry) = node.store().get(key).await.unwrap() else { return 0 };
     let map: &LwwMap<serde_json::Value> = entry.value.downcast_ref().unwrap();
     map.iter().filter(|(_, value)| *value == text).count()
 }
 
-/// Two nodes that give each other some time: where the build is not optimised, one such value alone takes a second.
+/// Starts two nodes with long timeouts, because one large value takes a second in an unoptimised build.
 async fn two_nodes() -> Fleet {
     Fleet::start(2, |_, config| {
         config.memberlist.probe_interval = Some(Duration::from_secs(5));
@@ -228,7 +228,7 @@ async fn large_updates_of_a_stranger_do_not_keep_a_node_from_answering() {
     let fleet = two_nodes().await;
     let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
     let key = format!("{JSON_PREFIX}x");
-    // Of 2.5 MB each where the build is optimised.
+    // Each value is 2.5 MB in an optimised build.
     let size = if IS_WHOLE { ENTRIES * 3 } else { ENTRIES };
     for text in ["one", "two"] {
         let value = LwwMap::<serde_json::Value>::codec().encode(&Value::new(json(size, text))).unwrap().into();
@@ -249,7 +249,7 @@ async fn large_updates_of_a_stranger_do_not_keep_a_node_from_answering() {
     fleet.stop().await;
 }
 
-/// What is left out of a node's push/pulls.
+/// Returns the node's reports of values omitted from push/pull.
 fn left_out(node: &Node) -> Vec<String> {
     let problems = node.problems().into_iter().filter(|problem| problem.code == "push_pull_left_out");
     problems.map(|problem| problem.subject).collect()
@@ -270,7 +270,7 @@ async fn values_that_are_too_much_for_a_push_pull_are_left_out_by_name_and_the_r
     };
     start(&mut fleet, 1).await;
     let one = fleet.nodes[0].clone();
-    // The last is the largest by a little. None is told to anybody, as nobody is there.
+    // The last value is slightly the largest. The node has no peers yet, so none is broadcast.
     for (key, size) in [("big/a", 9 * MIB), ("big/b", 9 * MIB), ("big/c", 9 * MIB + 100)] {
         let mut map = Map::new();
         map.insert(Now::read(), "blob", "x".repeat(size));
@@ -289,7 +289,7 @@ async fn values_that_are_too_much_for_a_push_pull_are_left_out_by_name_and_the_r
     let problem = one.problems().into_iter().find(|problem| problem.subject == "big/c").unwrap();
     assert!(problem.text.contains("push/pull") && problem.text.contains("9437"), "{problem}");
 
-    // What changes in it is told all the same.
+    // Changes to the omitted value are still broadcast.
     let change = |current: Option<&Value>| {
         let mut map = current.unwrap().downcast_ref::<Map>().unwrap().clone();
         map.insert(Now::read(), "note", "small".to_owned());
@@ -302,7 +302,7 @@ async fn values_that_are_too_much_for_a_push_pull_are_left_out_by_name_and_the_r
     };
     until("its change comes as a broadcast", async || note().await.as_deref() == Some("small")).await;
 
-    // Smaller, another one lets it in.
+    // Shrinking another value makes room for it.
     let smaller = |current: Option<&Value>| {
         let mut map = current.unwrap().downcast_ref::<Map>().unwrap().clone();
         map.remove(Now::read(), "blob");
@@ -316,11 +316,10 @@ async fn values_that_are_too_much_for_a_push_pull_are_left_out_by_name_and_the_r
     fleet.stop().await;
 }
 
-/// How long the store hangs: longer than every heartbeat is good for.
+/// How long the store hangs. Exceeds the heartbeat timeout.
 const HANGS: Duration = Duration::from_secs(7);
 
-/// Three nodes whose ring is in a store of this kind, with a heartbeat timeout as short as such a store allows it,
-/// nearly.
+/// Starts three nodes with their ring in this store, and a heartbeat timeout close to the store's minimum.
 async fn fleet_in(kind: StoreKind, host: String) -> Fleet {
     Fleet::start(3, move |_, config| {
         config.kv.store = kind;

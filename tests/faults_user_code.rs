@@ -1,7 +1,7 @@
-//! Whatever code of an application does, in its codecs, its types of values or its callbacks, it ends no node; and
-//! whoever waits for a node is told when there is nothing left to wait for.
+//! Checks that application code (codecs, value types and callbacks) cannot stop a node, and that pending calls return
+//! when a node stops.
 //!
-//! Takes some 15 s: five nodes hear thirty rounds of values that panic, and two are started and started again beside a
+//! Takes about 15 s: five nodes receive thirty rounds of values that panic, and two nodes start and restart with
 //! Consul.
 
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ use annulus_testkit::fleet::{Fleet, PATIENCE, RING, id, is_complete, two_stores,
 use futures_util::StreamExt as _;
 use serde_json::json;
 
-/// A type with bugs, each of which an entry of its name brings out; on every node but the first, as when that one alone
-/// runs another version.
+/// A value type in which an entry's name selects a bug. The bugs affect every node but the first, as if that node ran
+/// another version.
 #[derive(PartialEq, Default, serde::Serialize, serde::Deserialize)]
 struct Note(BTreeMap<String, u64>);
 
@@ -43,7 +43,7 @@ impl Clone for Note {
 
 impl std::fmt::Debug for Note {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Wherever it is shown.
+        // Panics wherever the value is formatted.
         assert!(!self.0.contains_key("debug"), "a bug in debug");
         self.0.fmt(f)
     }
@@ -51,7 +51,7 @@ impl std::fmt::Debug for Note {
 
 impl Drop for Note {
     fn drop(&mut self) {
-        // A second panic within code of one's own is the end of the process, whoever called it.
+        // A panic during unwinding aborts the process, and no caller can catch it.
         if !std::thread::panicking() {
             self.at("drop");
         }
@@ -74,7 +74,7 @@ impl Mergeable for Note {
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {
         self.at("delta");
         let mut joined = Self(base.map(|base| base.0.clone()).unwrap_or_default());
-        // Not by the join with the bug.
+        // Avoid the bug in `join`.
         let news = Self(self.0.iter().filter(|(name, _)| *name != "join").map(|(n, c)| (n.clone(), *c)).collect());
         let mut change = joined.join(&news, now).unwrap_or_default();
         for (name, count) in self.0.iter().filter(|(name, count)| joined.0.get(*name).is_none_or(|old| old < *count)) {
@@ -135,7 +135,7 @@ impl Codec for NoteCodec {
     }
 }
 
-/// Where a bug can be. `delta` is called for the first value of a key only, the others are found by later ones, too.
+/// The possible bugs. `delta` is called only for a key's first value; later values also trigger the others.
 const BUGS: [&str; 9] = ["decode", "encode", "admit", "clone", "join", "delta", "content", "remove_tombstones", "drop"];
 
 fn notes(node: &Node) -> Kv<Note> {
@@ -161,7 +161,7 @@ async fn start(fleet: &mut Fleet, number: usize) -> Node {
     node
 }
 
-/// No actor of a node has ever died.
+/// Asserts that none of the node's actors has failed.
 fn assert_unharmed(node: &Node) {
     let died: Vec<_> = node.actors().into_iter().filter(|actor| actor.total_restarts() > 0).collect();
     assert!(died.is_empty(), "{}: {died:?}", node.id());
@@ -171,7 +171,7 @@ fn named(node: &Node, key: &str) -> bool {
     node.problems().iter().any(|problem| problem.code == "user_code_panicked" && problem.subject == key)
 }
 
-/// Thirty writes of each kind that the receivers' code dies over would have ended every one of them.
+/// If these panics killed actors, thirty writes of each kind would stop every receiver.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_over_which_the_code_of_every_receiver_panics_end_nobody_and_leave_other_keys_alone() {
     let mut fleet = Fleet::empty(|_, _| {});
@@ -206,7 +206,7 @@ async fn values_over_which_the_code_of_every_receiver_panics_end_nobody_and_leav
             until_seen(&format!("{} names {key}", node.id()), || node.problems(), async || named(node, &key)).await;
         }
         assert!(!named(node, "notes/good"));
-        // Push/pull goes on too, without what cannot be encoded.
+        // Push/pull continues too, omitting values that cannot be encoded.
         assert!(node.metrics().lines().any(|line| line.starts_with("annulus_user_code_panics_total ")));
         let quarantined = node.metrics();
         let quarantined =
@@ -233,7 +233,7 @@ async fn a_panic_of_ones_own_type_is_an_error_of_ones_own_write_and_the_stored_v
         for bug in ["encode", "join", "delta", "clone"] {
             add(&node, bug, "first", 1).await.unwrap();
             let error = add(&node, bug, bug, 2).await;
-            // A clone is made of the result, so the write itself may go through.
+            // The clone is made from the result, so the write itself may succeed.
             if bug != "clone" {
                 assert!(matches!(error, Err(StoreError::Panicked { .. })), "{store:?} {bug}: {error:?}");
                 assert_eq!(count(&node, bug, bug).await, None, "{store:?} {bug}");
@@ -297,7 +297,7 @@ async fn values_in_consul_that_panic_end_nobody_also_at_the_start_and_are_passed
         assert!(!report.secondary_has_all && report.keys.primary >= 2, "{report:?}");
         assert_unharmed(node);
     }
-    // Once it is mended, nothing of it is left.
+    // Once the value is fixed, the node recovers fully.
     consul.request("PUT", "/v1/kv/notes/decode", json!({ "mended": 1 }).to_string().as_bytes());
     for node in &fleet.nodes {
         until("it can be read", async || matches!(notes(node).get("decode").await, Ok(Some(_)))).await;
@@ -328,7 +328,7 @@ async fn a_callback_runs_in_its_callers_task_and_may_wait_read_the_store_and_pan
         }
         assert_unharmed(&node);
 
-        // It asks somebody else to read the store, and blocks until it has the answer.
+        // The callback blocks until another task has read the store.
         let (ask, asked) = mpsc::channel::<mpsc::Sender<bool>>();
         let (reader, runtime) = (node.clone(), tokio::runtime::Handle::current());
         std::thread::spawn(move || {
@@ -381,19 +381,19 @@ async fn many_who_write_one_key_all_get_through() {
         for writer in writers.collect::<Vec<_>>() {
             tokio::time::timeout(PATIENCE, writer).await.expect("nobody starves").unwrap();
         }
-        // Each was decided on what the one before had written, so none is lost.
+        // Each update saw the result of the previous one, so none is lost.
         assert_eq!(count(&node, "hot", "total").await, Some(160), "{store:?}");
         assert_eq!(notes(&node).get("hot").await.unwrap().unwrap().0.len(), 161);
         fleet.stop().await;
     }
 }
 
-/// What it comes to, soon.
+/// Returns the future's result, which must arrive before a deadline.
 async fn ends<T>(what: &str, wait: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what} hangs"))
 }
 
-/// Everything that one can wait for on a node, under way. Comes to an end with the node.
+/// Starts every kind of wait on a node. The task finishes when the node stops.
 fn everybody_waits(node: &Node) -> tokio::task::JoinHandle<Exit> {
     let (ring, events, store, kv) = (node.ring(RING).unwrap(), node.events(), node.store(), json_map(node));
     let never = node.ring(RING).unwrap();
@@ -417,7 +417,7 @@ fn everybody_waits(node: &Node) -> tokio::task::JoinHandle<Exit> {
     })
 }
 
-/// Nothing can be waited for any more.
+/// Asserts that no call on the stopped node blocks.
 async fn assert_ended(node: &Node, exit: &Exit) {
     let wait = ends("wait_for_instances", node.ring(RING).unwrap().wait_for_instances(99)).await;
     assert!(matches!(&wait, Err(WaitError::Ended { exit: why, .. }) if why == exit), "{wait:?}");
@@ -451,7 +451,7 @@ async fn whoever_waits_is_told_when_the_node_has_left_or_was_stopped() {
     }
 }
 
-/// Where the runtime goes on, nothing ends by itself.
+/// The shared runtime outlives the node, so its shutdown cannot be what ends the waits.
 #[tokio::test]
 async fn whoever_waits_is_told_on_a_thread_that_many_nodes_share_too() {
     let local = tokio::task::LocalSet::new();
@@ -460,7 +460,7 @@ async fn whoever_waits_is_told_on_a_thread_that_many_nodes_share_too() {
             let fleet = Fleet::empty(move |_, config| {
                 stores(config, store);
                 if store == StoreKind::Multi {
-                    // Never comes, and until it does nobody knows which store is primary.
+                    // The file never appears, so the primary store stays unknown.
                     config.runtime_config.file = vec!["/nonexistent/runtime.yaml".to_owned()];
                 }
             });
@@ -482,7 +482,7 @@ async fn whoever_waits_is_told_on_a_thread_that_many_nodes_share_too() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_waits_is_told_that_the_node_failed_and_why() {
     let fleet = Fleet::empty(|_, config| {
-        // Nobody is there.
+        // Nothing listens at this address.
         config.memberlist.join_members = vec!["127.0.0.1:1".to_owned()];
         config.memberlist.abort_if_cluster_join_fails = true;
         config.memberlist.max_join_retries = 2;

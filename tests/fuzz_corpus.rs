@@ -1,8 +1,8 @@
-//! The fuzz targets over what is known: seeds made from the golden bytes, and every input that ever broke something.
+//! Runs the fuzz targets on seeds derived from the golden vectors and on every regression input.
 //!
-//! The targets are those that the fuzzer runs (`fuzz/src/lib.rs`); here they run on stable, over a few hundred inputs.
-//! `ANNULUS_WRITE_CORPUS=1 cargo test --test library fuzz_corpus::` writes the seeds to
-//! `fuzz/corpus/`, for the fuzzer to begin with. What the fuzzer finds goes to `fuzz/regressions/`, and stays there.
+//! These are the fuzzer's own targets (`fuzz/src/lib.rs`), run on stable Rust over a few hundred inputs.
+//! `ANNULUS_WRITE_CORPUS=1 cargo test --test library fuzz_corpus::` writes the seeds to `fuzz/corpus/`. Keep the
+//! fuzzer's findings in `fuzz/regressions/`.
 
 #[path = "../fuzz/src/lib.rs"]
 #[allow(unreachable_pub)]
@@ -40,7 +40,7 @@ const TARGETS: [(&str, Target); 10] = [
     ("compact", targets::compact),
 ];
 
-/// The seeds of each target, by a name.
+/// The named seeds of each target.
 #[derive(Default)]
 struct Seeds(BTreeMap<&'static str, BTreeMap<String, Vec<u8>>>);
 
@@ -49,7 +49,7 @@ impl Seeds {
         self.0.entry(target).or_default().insert(name.to_owned(), bytes.into());
     }
 
-    /// What can be made of a packet. `choice` is how the targets choose its options.
+    /// Adds the seeds derived from a packet. `choice` is the byte from which the targets select their options.
     fn packet(&mut self, name: &str, bytes: &[u8], choice: u8, options: &PacketOptions) {
         self.add("packet", name, [&[choice], bytes].concat());
         if bytes.first() == Some(&0xf4) {
@@ -80,7 +80,7 @@ impl Seeds {
         }
     }
 
-    /// What can be made of a stream.
+    /// Adds the seeds derived from a stream.
     fn stream(&mut self, name: &str, bytes: &[u8], choice: u8, side: StreamSide, options: &PacketOptions) {
         let side_choice = u8::from(side == StreamSide::Dialed);
         self.add("stream", name, [&[choice, side_choice | 64], bytes].concat());
@@ -98,7 +98,7 @@ impl Seeds {
     }
 }
 
-/// The data in a compressed message: what follows the head of its last field.
+/// Returns the payload of a compressed message, which follows the header of its last field.
 fn compressed(message: &[u8]) -> Option<&[u8]> {
     let at = message.windows(3).position(|window| window == b"Buf")? + 3;
     let head = match message.get(at)? {
@@ -109,7 +109,7 @@ fn compressed(message: &[u8]) -> Option<&[u8]> {
     message.get(at + head..)
 }
 
-/// All seeds, from all golden bytes.
+/// Builds the seeds from all golden vectors.
 fn seeds() -> Result<Seeds> {
     let mut seeds = Seeds::default();
     for file in files(&root("tests/data/wire"))? {
@@ -164,7 +164,7 @@ fn root(path: &str) -> PathBuf {
     annulus_testkit::root().join(path)
 }
 
-/// The files of a folder; none when there is no such folder.
+/// Lists the files in a directory. A missing directory counts as empty.
 fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     if !folder.exists() {
         return Ok(Vec::new());

@@ -1,6 +1,6 @@
-//! The store of a node keeps the contract of every store, whichever store it is.
+//! Checks that a node's store satisfies the store contract with every backend.
 //!
-//! The suite asks for what two nodes that gossip can keep: what one wrote is awaited before the other relies on it.
+//! The suite requires only eventual consistency: it waits for one node's write before the other node relies on it.
 
 use annulus::Node;
 use annulus::config::Config;
@@ -9,7 +9,7 @@ use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, RING_KEY, RuntimeFile, two_
 use annulus_testkit::store_suite::{self, Map};
 use std::sync::Arc;
 
-/// Two nodes that know the values of the suite and see each other.
+/// Starts two connected nodes with the suite's codecs registered.
 async fn two_nodes(customise: impl Fn(usize, &mut Config) + Send + Sync + 'static) -> Fleet {
     let mut fleet = Fleet::empty(customise);
     for number in 1..=2 {
@@ -38,7 +38,7 @@ async fn one_node_that_gossips_with_nobody_keeps_the_contract() {
     let node = &fleet.nodes[0];
     node.codecs().register("suite/", Arc::new(Map::codec()));
     store_suite::run(node.store(), node.store()).await;
-    // Without it every compare-and-swap still works, and takes twice as long.
+    // Without the cached value, a compare-and-swap still works but takes twice as long.
     until("the ring is at hand through all wrappers", async || node.store().at_hand(RING_KEY).is_some()).await;
     fleet.stop().await;
 }
@@ -84,7 +84,7 @@ async fn two_nodes_that_have_flipped_to_gossip_keep_the_contract() {
     fleet.stop().await;
 }
 
-/// Two nodes that mirror from one store into another, with real servers where a store has one.
+/// Tests two nodes that mirror from one store to another, using real servers where the store has one.
 async fn pair(primary: StoreKind, secondary: StoreKind) {
     let uses = |store| [primary, secondary].contains(&store);
     let (mut consul, mut etcd) = (None, None);
@@ -113,7 +113,7 @@ async fn pair(primary: StoreKind, secondary: StoreKind) {
     }
     fleet.mirrored().await;
     fleet.stop().await;
-    // What the nodes said is in both stores is there.
+    // Verify that the data the nodes reported as mirrored is really there.
     if let Some(consul) = consul {
         let keys = consul.request("GET", "/v1/kv/suite/?keys", b"");
         assert!(keys.contains("suite/count"), "{keys}");
@@ -173,7 +173,7 @@ async fn a_value_that_the_other_store_does_not_take_is_told_and_never_counts_as_
     })
     .await;
     assert!(!status().backfill.verified, "{:?}", status());
-    // The store itself is not to blame, so other keys go on.
+    // The store itself is healthy, so other keys still work.
     let small = |old: Option<&Value>| {
         let mut map = old.and_then(Value::downcast_ref::<Map>).cloned().unwrap_or_default();
         map.insert(annulus::clock::Now::read(), "x", 1);

@@ -1,4 +1,4 @@
-//! Annulus and Grafana's own code in one cluster, over the TCP transport of the Grafana databases.
+//! Runs Annulus and dskit in one cluster over dskit's TCP transport.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use annulus_testkit::fleet::{self, RING, RING_KEY, id, live_members, ring_text, 
 
 const LABEL: &str = "a.label";
 
-/// A node that gossips like the Grafana databases, and joins through these.
+/// Configures a node to gossip like the Grafana databases and to join through these seeds.
 fn config(number: usize, seeds: &[std::net::SocketAddr]) -> Config {
     let mut config = fleet::config(number);
     gossip_like_grafana(&mut config, LABEL);
@@ -25,7 +25,7 @@ async fn start(config: Config) -> Node {
     Node::builder(config).start().await.unwrap()
 }
 
-/// A peer with an instance in the ring.
+/// Starts a dskit peer with an instance in the ring.
 async fn peer(id: &str, zone: &str, label: &str, more: &[&str]) -> Option<DskitPeer> {
     let (id, zone) = (format!("-id={id}"), format!("-zone={zone}"));
     let (label, key) = (format!("-memberlist.cluster-label={label}"), format!("-key={RING_KEY}"));
@@ -38,7 +38,7 @@ fn join(node: &Node) -> String {
     format!("-memberlist.join={}", node.gossip_addr().unwrap())
 }
 
-/// Waits until all see one ring with exactly these instances.
+/// Waits until all members see the same ring with exactly these instances.
 async fn one_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
     for node in nodes {
         let what = format!("{} sees {ids:?}", node.id());
@@ -47,7 +47,7 @@ async fn one_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
     for peer in peers {
         until(&format!("dskit at {} sees {ids:?}", peer.gossip()), async || theirs(peer).await.keys().eq(ids)).await;
     }
-    // Tokens and registration come with the next heartbeats at the latest.
+    // Tokens and registration times arrive with the next heartbeats at the latest.
     for peer in peers {
         for node in nodes {
             until(&format!("{} and dskit agree", node.id()), async || ours(node) == theirs(peer).await).await;
@@ -81,7 +81,7 @@ async fn annulus_and_dskit_are_one_ring_whoever_joins_whom() {
         same_owners(node, &second).await;
     }
 
-    // What one writes the others see; what one forgets stays forgotten.
+    // Writes reach all members, and a forgotten instance stays forgotten.
     let ghost = "/put?key=collectors/ring&addr=127.0.0.1:1&zone=zone-b&tokens=1,2,4000000000&id=";
     for name in ["x-forgotten-by-dskit", "x-forgotten-by-us"] {
         first.tell(&format!("{ghost}{name}")).await;
@@ -105,7 +105,7 @@ async fn annulus_and_dskit_are_one_ring_whoever_joins_whom() {
     first.tell("/state?to=ACTIVE").await;
     one_ring(&[&one, &two], &[&first, &second], &all).await;
 
-    // Both sides count what goes through the transport under the same names.
+    // Both implementations use the same names for transport metrics.
     for metrics in [one.metrics(), first.metrics().await] {
         for name in ["packets_received", "packets_sent", "incoming_streams", "sent_bytes", "received_bytes"] {
             let start = format!("memberlist_tcp_transport_{name}_total ");
@@ -118,14 +118,14 @@ async fn annulus_and_dskit_are_one_ring_whoever_joins_whom() {
         assert!(metrics.lines().any(|line| line == errors), "{metrics}");
     }
 
-    // A goodbye of either is understood by the other.
+    // Each implementation understands the other's leave message.
     second.leave().await;
     let report = two.leave().await;
     assert!(report.unfinished.is_empty(), "{report:?}");
     one_ring(&[&one], &[&first], &["dskit-1", "node-1"]).await;
     until_seen("two members are left", || live_members(&one), async || live_members(&one).len() == 2).await;
 
-    // And the tombstones do not keep them from coming back.
+    // The tombstones do not prevent the instances from returning.
     let second = peer("dskit-2", "zone-c", LABEL, &[&join(&one)]).await.unwrap();
     let two = start(config(2, &[first.gossip()])).await;
     one_ring(&[&one, &two], &[&first, &second], &all).await;
@@ -163,7 +163,7 @@ async fn a_restart_of_either_keeps_its_tokens() {
     one_ring(&[&node], &[&dskit, &reader], &all).await;
     assert_eq!(ours(&node), before);
 
-    // Killed, and started again, as another member with the same instance.
+    // Kill the peer and restart it as a new member with the same instance.
     drop(dskit);
     let dskit = peer("dskit-1", "zone-a", LABEL, &arguments).await.unwrap();
     one_ring(&[&node], &[&dskit, &reader], &all).await;
@@ -181,9 +181,9 @@ async fn an_instance_that_dskit_takes_for_gone_comes_back_without_waiting_for_it
     one_ring(&[&node], &[&dskit], &["dskit-1", "node-1"]).await;
     let before = ours(&node);
     let last = dskit.ring(RING_KEY).await["node-1"].timestamp;
-    // Several writes within one second are dated ahead, and a removal dated before them would be undone by them.
+    // Several writes in one second get future timestamps, and would override a removal with an earlier timestamp.
     until("its date is past", async || Now::read().unix_secs() > last).await;
-    // What a mirror of dskit does that has not heard of us: it marks what its copy lacks as LEFT, as of now.
+    // Imitate a dskit mirror with a stale copy: it marks instances missing from its copy as LEFT at the current time.
     dskit.tell("/remove?key=collectors/ring&id=node-1").await;
     let seen = std::sync::Mutex::new(None);
     let both = || {
@@ -208,11 +208,11 @@ async fn an_instance_that_dskit_takes_for_gone_comes_back_without_waiting_for_it
 async fn another_label_keeps_annulus_and_dskit_apart_and_both_count_it() {
     let Some(dskit) = peer("dskit-1", "zone-a", "another.label", &[]).await else { return };
     let mut config = config(1, &[dskit.gossip()]);
-    // Then it goes on alone, and tries again now and then.
+    // After that, the node continues alone and retries periodically.
     config.memberlist.max_join_retries = 1;
     let node = start(config).await;
     let refused = "annulus_foreign_label_total{label=\"another.label\"}";
-    // dskit is told to join us, too, again and again: then what it sends has the wrong label for us.
+    // dskit also keeps trying to join the node, so the node receives messages with the wrong label.
     until("we count its label", async || {
         let _ = dskit.join(&node).await;
         node.metrics().contains(refused)

@@ -1,4 +1,4 @@
-//! Gates hold a guided move back on whole nodes, for as long as their cause lasts. In virtual time.
+//! Checks that each gate blocks a guided migration for as long as its cause lasts. Runs whole nodes in virtual time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,20 +20,20 @@ fn order(cluster: &Cluster, order: GuideOrder) {
     cluster.run(cluster.node(0).guide(order)).unwrap();
 }
 
-/// The fleet, one step before its flip.
+/// Advances the fleet to the last stage before the flip.
 fn before_the_flip(cluster: Cluster) -> Cluster {
     order(&cluster, GuideOrder::to(Stage::Shadow));
     wait_for(&cluster, 0, Stage::Shadow);
     cluster
 }
 
-/// A flip for which only this gate counts, of those that the same trouble closes.
+/// Returns a flip order that overrides these gates. This isolates one gate when a fault closes several.
 fn flip_despite(gates: &[&str]) -> GuideOrder {
     let overrides = gates.iter().map(|gate| ((*gate).to_owned(), "a test".to_owned())).collect();
     GuideOrder { overrides, ..GuideOrder::to(Stage::Flipped) }
 }
 
-/// Lets a minute pass in which nobody flips, and returns what a node objects then at this gate.
+/// Checks that no node flips for a minute, then returns the node's blocker for this gate.
 fn held(cluster: &Cluster, node: &str, gate: &str) -> Objection {
     cluster.advance(60 * SECOND);
     let status = cluster.run(cluster.node(0).guide_status()).unwrap();
@@ -55,7 +55,7 @@ fn a_clock_that_is_off_holds_the_flip_until_it_is_set() {
 #[test]
 fn a_node_that_is_not_ready_holds_the_flip() {
     let cluster = before_the_flip(guided::fleet(4, 8));
-    // Another process has had its id for longer, and writes the same entry.
+    // Another process has held the same id for longer and writes the same entry.
     let rival = || {
         let timestamp = (BEGIN + cluster.elapsed().as_secs() + 1) as i64;
         let write = move |stored: Option<&Value>| {
@@ -96,7 +96,7 @@ fn a_change_of_size_holds_the_flip_until_the_ring_is_steady() {
 fn a_node_that_only_the_old_store_hears_of_holds_the_flip_until_it_is_back() {
     let cluster = before_the_flip(guided::fleet(4, 3));
     cluster.cut(&[3], &[0, 1, 2]);
-    // As in a fleet of twenty, where one is too few for the gate `members`.
+    // Imitate a fleet of twenty, where one missing node does not close the `members` gate.
     order(&cluster, flip_despite(&["members", "parity"]));
     let objection = held(&cluster, "node-1", "islands");
     assert!(matches!(&objection, Objection::Islands { instances: 1, such_as, .. } if such_as == "node-3"));
@@ -107,7 +107,7 @@ fn a_node_that_only_the_old_store_hears_of_holds_the_flip_until_it_is_back() {
 #[test]
 fn beacons_are_measured_during_a_move_without_being_configured_and_late_ones_hold_it() {
     let cluster = before_the_flip(guided::fleet(4, 4));
-    // To this node all beacons seem to have taken that long.
+    // The clock skew makes every beacon appear this late to the node.
     cluster.skew(1, 6000);
     cluster.advance(30 * SECOND);
     order(&cluster, flip_despite(&["skew"]));
@@ -147,7 +147,7 @@ fn after_a_flip_nodes_say_what_they_would_object_to_a_seal() {
         (!ack.closed.is_empty(), ack.no_way_back)
     };
     cluster.until("both ways are open", || objects() == (false, false));
-    // From now on its heartbeats are in the old store alone.
+    // From now on, its heartbeats reach only the old store.
     cluster.cut(&[3], &[0, 1, 2]);
     cluster.until("a seal would be held up, and no rollback", || objects() == (true, false));
     cluster.heal();

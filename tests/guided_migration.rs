@@ -1,4 +1,4 @@
-//! One node moves the fleet from store to store, whoever dies on the way. In virtual time.
+//! Checks that a guided migration completes even if nodes die during it. Runs in virtual time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -67,7 +67,7 @@ fn when_the_old_store_is_given_up_every_node_says_so_and_what_is_left_to_do() {
     assert!(cluster.nodes().all(|node| node.guided_move().is_none() && node.stage() == Some(Stage::Wired)));
     cluster.run(cluster.node(0).guide(order(Stage::Shadow))).unwrap();
     wait_for(&cluster, 0, Stage::Shadow);
-    // What its stores show is `dual` as well.
+    // The store configuration alone would also indicate `dual`.
     assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Shadow) && !node.guided_move().unwrap().over));
     for (stage, left) in [(Stage::Sealed, "annulus migrate finish"), (Stage::Clean, "kv.store: memberlist")] {
         cluster.run(cluster.node(0).guide(order(stage))).unwrap();
@@ -78,7 +78,7 @@ fn when_the_old_store_is_given_up_every_node_says_so_and_what_is_left_to_do() {
             let over = node.guided_move().unwrap();
             assert_eq!((node.stage(), over.stage, over.over, over.since_unix_ms), (Some(stage), stage, true, since));
             assert!(over.next_steps[0].contains(left), "{over:?}");
-            // The old store grows old by plan: nobody is to be alarmed.
+            // The old store is meant to go stale, so this must not raise a problem.
             assert_eq!(node.migration().unwrap().rollback, Rollback::Impossible);
             let blamed = ["mirror_behind", "fleet_on_other_store", "only_in_other_store", "primary_refuses_writes"];
             assert!(node.problems().iter().all(|problem| !blamed.contains(&&*problem.code)), "{:?}", node.problems());
@@ -99,7 +99,7 @@ fn when_the_leader_dies_anybody_goes_on_and_nothing_is_lost() {
             flags.update("flags", set).await.unwrap();
         };
         cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
-        // Somewhere on the way.
+        // Stop at a point that depends on the seed.
         for number in 0..=seed * 3 {
             cluster.run(write(cluster.node(1), number));
             cluster.advance(SECOND);
@@ -127,9 +127,9 @@ fn a_leader_that_is_cut_off_does_not_take_itself_for_the_fleet_and_says_so() {
     cluster.cut(&[0], &[1, 2, 3]);
     let sees = || cluster.node(0).members().list.iter().filter(|member| member.is_live()).count();
     cluster.until("node-0 sees nobody else", || sees() == 1);
-    // The store that all share still hears of what it decides.
+    // Its decisions still reach the shared store.
     cluster.run(cluster.node(0).guide(order(Stage::Wired))).unwrap();
-    // Its members have forgotten the others by then.
+    // After this time, its member list has dropped the other nodes.
     cluster.advance(60 * SECOND);
     let status = cluster.run(cluster.node(0).guide_status()).unwrap();
     assert!(status.leads && status.waits[0].starts_with("majority: this node sees 1 of 4 nodes"), "{status:#?}");
@@ -145,7 +145,7 @@ fn who_leaves_takes_its_answer_along_and_who_lives_says_it_again_when_it_was_rem
     let mut cluster = guided::fleet(NODES, 4);
     cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
     wait_for(&cluster, 0, Stage::Flipped);
-    // All read gossip, where the answers are.
+    // All nodes read from gossip, which holds the answers.
     let prefix = format!("{}annulus-migration/answers/", cluster.node(0).config().kv.prefix);
     let answers = |cluster: &Cluster| cluster.run(cluster.node(0).store().list(&prefix)).unwrap().len();
     assert_eq!(answers(&cluster), NODES);
@@ -163,7 +163,7 @@ fn who_leaves_takes_its_answer_along_and_who_lives_says_it_again_when_it_was_rem
 #[test]
 fn of_two_who_lead_at_once_one_is_told_to_stop() {
     let mut cluster = guided::fleet(NODES, 5);
-    // Both see that nothing was decided, and then wait for the first answer of node-3.
+    // Both see that there is no decision yet, then wait for node-3's first answer.
     cluster.leave(3);
     cluster.advance(10 * SECOND);
     cluster.restart(3);
@@ -201,10 +201,10 @@ fn a_node_that_reaches_neither_store_goes_by_its_disk_and_says_when_that_is_dama
     cluster.advance(60 * SECOND);
     assert_eq!((cluster.node(3).stage(), primary(cluster.node(3))), (Some(Stage::Flipped), StoreKind::Memberlist));
 
-    // By its configuration alone it would read the old store.
+    // Its static configuration alone would select the old store.
     let unguided = Config::clone(cluster.node(3).config()).with(|config| {
         config.migration.enabled = false;
-        // This one gets real sockets.
+        // This node uses real sockets.
         config.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
         config.memberlist.bind_port = 0;
         config.memberlist.join_members.clear();

@@ -1,4 +1,5 @@
-//! What an application does while its instance joins and leaves a ring, and what its instance says of itself.
+//! Tests the application's hand-over callbacks when an instance joins or leaves a ring, and the instance's own
+//! settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,14 +12,14 @@ use annulus_testkit::fleet::{Fleet, RING, until, until_seen};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// What was handed over: keys gained, keys lost, and from or to whom.
+/// The recorded hand-overs: keys gained, keys lost, and the other instances involved.
 type Told = Arc<Mutex<Vec<(u64, u64, Vec<String>)>>>;
 
 fn keys<'a>(moves: impl Iterator<Item = &'a annulus::ring::RangeMove>) -> u64 {
     moves.map(|one| one.range.keys()).sum()
 }
 
-/// Notes what it is told, and is done when it is let go on.
+/// Adds hand-over callbacks that record their arguments and finish when `go_on` is notified.
 fn noting(builder: NodeBuilder, told: &Told, go_on: &Arc<Notify>) -> NodeBuilder {
     let (told, go_on) = (told.clone(), go_on.clone());
     builder.hand_over(RING, move |change: RangeChange| {
@@ -29,7 +30,7 @@ fn noting(builder: NodeBuilder, told: &Told, go_on: &Arc<Notify>) -> NodeBuilder
             others.sort();
             others.dedup();
             told.lock().push((keys(change.gained()), keys(change.lost()), others));
-            // Blocking holds up nobody: not the heartbeats of this node, either.
+            // A blocking callback must not delay anything else, including this node's heartbeats.
             std::thread::sleep(Duration::from_millis(200));
             go_on.notified().await;
         }
@@ -63,10 +64,10 @@ async fn an_instance_waits_for_its_data_and_gives_it_away_before_it_goes() {
     assert_eq!(owned, gained, "what it was told is what it owns");
     assert_eq!(ring.snapshot().instance("node-2").unwrap().versions, [(7, 3)].into());
 
-    // How large a tenant's shard is, is said once.
+    // A tenant's shard size is specified in one place.
     assert_eq!((second.ring(RING).unwrap().tenant_shard("small").len(), ring.tenant_shard("small").len()), (1, 2));
 
-    // Reads only, as before a farewell: no new tenant is put there.
+    // A read-only instance, such as one about to be removed, gets no new tenants.
     second.ring(RING).unwrap().set_read_only(true).await.unwrap();
     until("tenants are on the first one alone", async || ring.shuffle_shard("tenant", 0).ids().eq(["node-1"])).await;
 
@@ -98,13 +99,13 @@ async fn code_that_panics_or_takes_too_long_is_told_and_ends_nothing() {
     assert!(nobody.to_string().contains("another"), "{nobody}");
 }
 
-/// What each instance has, as its application keeps it.
+/// The rows that each instance's application holds.
 type Rows = Arc<Mutex<BTreeMap<String, BTreeSet<u32>>>>;
 
-/// The ring as each instance sees it.
+/// Each instance's view of the ring.
 type Receivers = Arc<Mutex<BTreeMap<String, RingHandle>>>;
 
-/// An instance takes a row, and passes it on where it knows better than the writer, as `docs/embedding.md` advises.
+/// Stores a row, and forwards it if the receiver's ring is newer than the writer's, as `docs/embedding.md` advises.
 fn receive(receivers: &Receivers, rows: &Rows, id: &str, key: u32) {
     let mut rows = rows.lock();
     let owners = receivers.lock().get(id).and_then(|ring| ring.get(key, Operation::Write).ok());
@@ -113,7 +114,7 @@ fn receive(receivers: &Receivers, rows: &Rows, id: &str, key: u32) {
     }
 }
 
-/// An application that copies rows as it is told, and takes its time over it.
+/// Adds an application that slowly copies rows during hand-over.
 fn keeping(builder: NodeBuilder, rows: &Rows) -> NodeBuilder {
     let rows = rows.clone();
     builder.hand_over(RING, move |change: RangeChange| {

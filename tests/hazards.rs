@@ -1,7 +1,6 @@
-//! The two hazards of a live migration that were measured with Grafana's dskit, on a real Consul: late answers while
-//! nodes join (a copy of an older ring marks them as LEFT), and a node that gossip does not reach (its copies make
-//! everybody stale in Consul). Here: nobody is LEFT, nothing is stale. `cargo bench --bench hazards`
-//! does it at length, beside dskit.
+//! Reproduces two live-migration hazards measured with dskit, on a real Consul. With delayed responses, a copy of an
+//! older ring marks joining nodes as LEFT. With a node that gossip does not reach, its copies make every instance stale
+//! in Consul. Annulus must show neither effect. `cargo bench --bench hazards` runs a longer comparison with dskit.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -18,18 +17,18 @@ use annulus_testkit::fleet::{
 use annulus_testkit::proxy::{Fault, FaultProxy};
 use annulus_testkit::ring_in_consul::{self, Ages};
 
-/// How late an answer is, and which share of them.
+/// The delay of a response, and the share of responses that are delayed.
 const LATE: Duration = Duration::from_secs(2);
 const SHARE: f64 = 0.02;
 
-/// Nodes that join while answers are late, and late answers that there must have been.
+/// The number of nodes that join during the delays, and the minimum number of delayed responses.
 const JOINERS: usize = 4;
 const LATE_ANSWERS: u64 = 4;
 
-/// Nobody listens there.
+/// An address where nothing listens.
 const NOWHERE: &str = "127.0.0.1:1";
 
-/// Longer than an entry needs to become stale, in seconds of heartbeats.
+/// Seconds of heartbeats to wait. Exceeds the time for an entry to become stale.
 const LONG: i64 = 14;
 
 /// The number of a node that gossips and is not in the ring.
@@ -40,11 +39,11 @@ fn migrates(config: &mut Config, consul: &str, runtime: &str) {
     config.kv.consul.host = consul.to_owned();
     config.runtime_config.file = vec![runtime.to_owned()];
     config.rings[0].heartbeat_timeout = Duration::from_secs(60);
-    // The default. The fleet's shorter one is for stores without contention.
+    // Restore the default. The test fleet's shorter timeout assumes a store without contention.
     config.memberlist.leave_timeout = Config::default().memberlist.leave_timeout;
 }
 
-/// Looks at the rings of nodes all the time, and remembers who was LEFT.
+/// Polls the nodes' rings and records every instance seen as LEFT.
 struct Looker {
     nodes: Arc<Mutex<Vec<Node>>>,
     left: Arc<Mutex<BTreeSet<String>>>,
@@ -87,7 +86,7 @@ fn gone(desc: &Desc) -> Vec<String> {
     left.map(|(id, _)| id.to_string()).collect()
 }
 
-/// Looks at Consul, too, until something is so.
+/// Polls Consul until `done` returns true.
 async fn looking_at(consul: &Consul, ages: &mut Ages, what: &str, mut done: impl FnMut(&Desc) -> bool) {
     until(what, async || {
         tokio::task::block_in_place(|| {
@@ -138,7 +137,7 @@ async fn nobody_is_left_when_answers_of_consul_are_late_while_nodes_join() {
     assert!(looker.left().is_empty() && ages.left.is_empty(), "{:?}, in Consul {:?}", looker.left(), ages.left);
     assert_eq!((ages.stale_looks, ages.fewest), (0, Some(6)), "{ages:?}");
 
-    // Who sees nobody LEFT is able to.
+    // Prove that the observer can detect a LEFT instance.
     let report = fleet.take("node-10").leave().await;
     assert!(report.unfinished.is_empty(), "{report:?}");
     until("a node that leaves is seen as LEFT", async || looker.left().contains("node-10 on node-99")).await;
@@ -151,7 +150,7 @@ async fn nothing_ages_in_consul_when_gossip_does_not_reach_a_node() {
     let Some(consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let (host, path) = (consul.host(), runtime.path());
-    // The last one joins nobody, and nobody knows of it.
+    // The last node has no seeds, and no other node knows it.
     let mut fleet = Fleet::empty(move |number, config| {
         migrates(config, &host, &path);
         if number == 5 {

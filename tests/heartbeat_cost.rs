@@ -1,9 +1,9 @@
-//! A heartbeat costs what it weighs: what a node allocates for one does not grow with the ring that it belongs to.
+//! Checks that the memory allocated for a heartbeat does not grow with the ring.
 //!
-//! Counted is the whole process with two nodes, from the write at one of them until the other one's look-ups show it:
-//! compare-and-swap, broadcast, packet, store, watch, ring watcher, snapshot, and what the node says of its ring. With
-//! a mirror into a store that keeps whole values, as Consul and etcd do, it is that, and the value read and written
-//! once at each node.
+//! The test counts allocations in the whole two-node process, from the write on one node until lookups on the other
+//! reflect it. This covers the compare-and-swap, broadcast, packet, store, watch, ring watcher, snapshot and ring
+//! status. Mirroring into a store of whole values, such as Consul or etcd, adds one read and one write of the value per
+//! node.
 
 #![allow(clippy::unwrap_used)]
 
@@ -22,10 +22,10 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Heartbeats that are counted. Now and then something else happens beside one, so the middle of them is what counts.
+/// The number of heartbeats measured. The test uses the median, because background work inflates some samples.
 const HEARTBEATS: usize = 41;
 
-/// What a larger ring may add: one more level of a map in each copy that is changed.
+/// The allowance for a larger ring: one more map level in each modified copy.
 const LEVELS: usize = 50_000;
 
 fn allocated() -> usize {
@@ -37,14 +37,14 @@ fn customise(config: &mut Config, mirror: bool) {
         two_stores(config, StoreKind::Memberlist, StoreKind::InMemory);
         config.kv.multi.mirror_enabled = true;
     }
-    // The nodes' own heartbeats would be counted, too: the more of them, the slower the machine is.
+    // The nodes' own heartbeats would be counted too, and more of them on a slower machine.
     config.rings[0].heartbeat_period = Duration::from_secs(600);
     config.rings[0].heartbeat_timeout = Duration::from_secs(3600);
-    // No exchange of whole states.
+    // Avoid push/pull during the test.
     config.memberlist.pull_push_interval = Some(Duration::from_secs(3600));
 }
 
-/// Writes a heartbeat at one node, and waits until the other one shows it.
+/// Writes a heartbeat on one node and waits until the other sees it.
 async fn beat(nodes: &[Node], index: usize, date: i64) {
     let write = move |stored: Option<&Value>| {
         let ring: &Desc = stored.unwrap().downcast_ref().unwrap();
@@ -57,12 +57,12 @@ async fn beat(nodes: &[Node], index: usize, date: i64) {
         snapshot.heartbeat(&id).is_some_and(|heartbeat| heartbeat.timestamp == date)
     })
     .await;
-    // What is asked for all the time must not copy the ring, either.
+    // Frequently polled calls must not copy the ring either.
     assert!(nodes[1].problems().len() < 100);
     assert_eq!(annulus_testkit::page(&nodes[1], "/api/v1/summary").await.0, 200);
 }
 
-/// Bytes that both nodes together allocate for one heartbeat, in a ring of so many instances.
+/// Returns the bytes that both nodes allocate for one heartbeat in a ring of this size.
 async fn cost(instances: usize, mirror: bool) -> usize {
     let mut fleet = Fleet::empty(move |_, config| customise(config, mirror));
     fleet.add(1).await;
@@ -107,7 +107,7 @@ async fn what_is_allocated_for_a_heartbeat_does_not_grow_with_the_ring() {
     let bytes = RingCodec.encode(&ring).unwrap();
     drop(RingCodec.decode_sharing(&bytes, &ring).unwrap());
     let whole = allocated() - before;
-    // Now and then a store asks a second time.
+    // The store occasionally retries.
     assert!(
         mirrored <= large + 3 * whole + LEVELS,
         "{mirrored} bytes with a mirror, {large} without, {whole} for a value"

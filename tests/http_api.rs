@@ -1,5 +1,5 @@
-//! The promise: what a node knows can be asked over HTTP, what may be changed can be changed by those who may, and no
-//! request, however wrong, does more than get an error.
+//! Tests the HTTP API. It exposes the node's state, allows changes only to authorised clients, and answers any invalid
+//! request with an error and no other effect.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A node with a server in front of it.
+/// A node and its HTTP server.
 struct Served {
     node: Node,
     memory: Memory,
@@ -90,10 +90,10 @@ impl Served {
         answer(self.client.delete(self.url(path))).await
     }
 
-    /// Sends bytes as they are, which no HTTP client would, and returns the head of the answer.
+    /// Sends raw bytes, which need not be valid HTTP, and returns the response head.
     async fn raw(&self, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
-        // The server may answer, and close, before it has read everything.
+        // The server may respond and close before it has read the whole request.
         let _ = stream.write_all(request).await;
         let mut head = Vec::new();
         while !head.windows(4).any(|four| four == b"\r\n\r\n") {
@@ -123,7 +123,7 @@ async fn answer(request: reqwest::RequestBuilder) -> (u16, Value) {
     (status, json)
 }
 
-/// The events of a stream.
+/// A reader for an event stream.
 struct Events {
     response: reqwest::Response,
     text: String,
@@ -214,7 +214,7 @@ async fn metrics_come_in_the_form_that_was_asked_for() {
         assert_eq!(kind, "text/plain; version=0.0.4; charset=utf-8", "{accept:?}");
         assert!(text.contains("# TYPE ring_member_heartbeats_total counter\nring_member_heartbeats_total{"), "{text}");
         assert!(text.contains("# TYPE ring_members gauge\n") && !text.contains("# EOF"), "{text}");
-        // Every sample stands below the kind of its own name.
+        // Every sample follows the type line of its own metric.
         let mut named = "";
         for line in text.lines() {
             match line.strip_prefix("# TYPE ") {
@@ -247,7 +247,7 @@ async fn metrics_tell_the_phase_and_how_long_a_watch_has_heard_nothing() {
     assert_eq!(age(), Some(0.0));
     served.memory.set_available(false);
     assert!(wait_until(DEADLINE, async || age() > Some(0.05)).await, "{:?}", age());
-    // Said once more, it is still the same outage.
+    // Reporting the outage again does not reset its age.
     let before = age();
     served.memory.set_available(false);
     assert!(age() > before);
@@ -278,7 +278,7 @@ async fn members_are_shown_with_their_state() {
     assert_eq!(one["meta"], "rack 7");
     assert_eq!(one["protocol"].as_array().unwrap().len(), 6);
     assert!(one["since_ms"].is_u64() && one["incarnation"].is_u64());
-    // Who leaves before the answer to its join has arrived knows nobody to say goodbye to.
+    // A node that leaves before its join completes has no peers to send a leave message to.
     assert!(wait_until(DEADLINE, async || b.members().list.len() == 2).await);
     assert_eq!(b.leave().await.unfinished, Vec::<String>::new());
     let left = wait_until(DEADLINE, async || members().await["members"][1]["state"] == "left").await;
@@ -334,7 +334,7 @@ async fn metrics_have_the_prefix_that_others_dashboards_expect() {
         !response.contains("\nring_") && !response.contains("cortex_annulus") && !response.contains("cortex_process")
     );
     assert_eq!(cfg!(target_os = "linux"), response.contains("\nprocess_cpu_seconds_total "));
-    // A host has its own process on its page.
+    // A host application exports its own process metrics.
     let mut page = String::new();
     served.node.encode_metrics(&mut page, annulus::MetricsFormat::Text).unwrap();
     assert!(page.contains("\nring_members{") && !page.contains("process_"), "{page}");
@@ -434,7 +434,7 @@ async fn partitions_are_shown_and_their_states_changed() {
     }
     assert_eq!(served.get("/api/v1/partition-rings/nope").await.0, 404);
 
-    // The form of the page, with the names that dskit's has.
+    // Submit the page's form, which uses dskit's field names.
     let form = "action=state_change_lock&partition_id=3&locked=false";
     let page = served.client.post(served.url("/partition-ring/ingest")).body(form).send().await.unwrap();
     assert_eq!(page.status(), 200, "{}", page.text().await.unwrap());
@@ -577,7 +577,7 @@ async fn a_store_out_of_reach_is_unavailable() {
     assert_eq!(served.put(KEY, "{\"a\": 1}").await.0, 503);
     assert_eq!(served.delete(KEY).await.0, 503);
     assert_eq!(served.post("/api/v1/rings/ingester/forget/n1").await.0, 503);
-    // What is known already is still told.
+    // Cached state is still served.
     assert_eq!(served.get("/api/v1/rings/ingester").await.0, 200);
     served.memory.set_available(true);
     assert_eq!(served.put(KEY, "{\"a\": 1}").await.0, 200);
@@ -592,7 +592,7 @@ async fn a_body_that_is_too_large_is_refused() {
     let head = format!("PUT {KEY} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n", http::MAX_BODY + 1);
     let body = vec![b' '; http::MAX_BODY + 1];
     assert!(served.raw(&[head.as_bytes(), &body].concat()).await.starts_with("HTTP/1.1 413 "));
-    // A value that fits the body and not the wire.
+    // A value within the body limit but too large for gossip.
     let large = format!(r#"{{"a": "{}"}}"#, "x".repeat(http::MAX_BODY - 10));
     assert_eq!(served.put(KEY, large).await.0, 413);
     served.end().await;
@@ -629,7 +629,7 @@ async fn events_are_streamed_as_they_happen() {
     assert_eq!(served.post("/api/v1/rings/ingester/forget/n1").await.0, 200);
     let expected = json!({ "event": "ring_changed", "ring": "ingester", "instances": 0 });
     let mut before = Vec::new();
-    // The last steps of the node's start may come first.
+    // The node's last startup events may arrive first.
     loop {
         match events.next().await {
             Some(event) if event == expected => break,
@@ -713,11 +713,11 @@ async fn migration_of_a_multi_store_is_told_with_its_runtime_config() {
     served.end().await;
 }
 
-/// Reads an answer as its type says, and writes it again.
+/// Checks that a response survives a round trip through type `T`.
 async fn reads_as<T: DeserializeOwned + Serialize>(served: &Served, path: &str) {
     let answer = served.ok(path).await;
     let read: T = serde_json::from_value(answer.clone()).unwrap_or_else(|error| panic!("{path}: {error}: {answer}"));
-    // A figure that grows between two looks would differ; this is one answer, read and written.
+    // Compare against the same response, because figures can change between two requests.
     assert_eq!(json!(read), answer, "{path}");
 }
 
@@ -843,7 +843,7 @@ async fn by_a_name_that_is_not_its_own_a_node_answers_probes_only() {
         let head = served.raw(format!("{line}\r\n{headers}content-length: 0\r\n\r\n").as_bytes()).await;
         head.split(' ').nth(1).unwrap_or_default().parse::<u16>().unwrap_or_default()
     };
-    // The ring shows the instance a moment before the instance has noticed it.
+    // The instance appears in the ring shortly before the node becomes ready.
     assert!(wait_until(DEADLINE, async || served.node.ready().is_ok()).await, "{:?}", served.node.ready());
     let probes = ["/live", "/ready", "/metrics"];
     for host in [
@@ -860,7 +860,7 @@ async fn by_a_name_that_is_not_its_own_a_node_answers_probes_only() {
             assert_eq!(status(&format!("GET {path} HTTP/1.1"), host).await, 200, "{path} {host}");
         }
     }
-    // HTTP/1.0 need not say who is asked.
+    // HTTP/1.0 does not require a Host header.
     for path in probes {
         assert_eq!(status(&format!("GET {path} HTTP/1.0"), "").await, 200, "{path}");
     }
@@ -872,7 +872,7 @@ async fn by_a_name_that_is_not_its_own_a_node_answers_probes_only() {
     {
         assert_eq!(status("GET /config HTTP/1.1", &format!("host: {host}\r\n")).await, 200, "{host}");
     }
-    // A whole URL as the target counts, and not the header.
+    // An absolute URL in the request target takes precedence over the Host header.
     assert_eq!(status("GET http://evil.example/config HTTP/1.1", "host: localhost\r\n").await, 421);
     assert_eq!(status("GET http://localhost/config HTTP/1.1", "host: evil.example\r\n").await, 421);
     assert_eq!(status("GET http://127.0.0.1/config HTTP/1.1", "host: 127.0.0.1\r\n").await, 200);
@@ -901,14 +901,14 @@ async fn without_an_admin_token_nothing_counts_as_local_that_a_proxy_may_have_ha
     ] {
         assert_eq!(delete(&line, &format!("host: localhost\r\n{header}\r\n")).await, 403, "{header}");
     }
-    // By a name that the world knows, or by the address that it knows, the request came through a proxy.
+    // A public name or address in the Host header means that the request came through a proxy.
     for host in ["ring.example.com", "10.1.2.3:80", "0.0.0.0:80"] {
         assert_eq!(delete(&line, &format!("host: {host}\r\n")).await, 403, "{host}");
     }
     assert_eq!(delete(&format!("DELETE {KEY} HTTP/1.0"), "host: localhost\r\n").await, 403);
     assert_eq!(delete(&format!("DELETE http://localhost{KEY} HTTP/1.1"), "host: localhost\r\n").await, 403);
 
-    // Where others reach the port, being on this host is no longer a reason.
+    // If the port is reachable from other hosts, a local client gets no special trust.
     let everywhere = http::bind("0.0.0.0:0".parse().unwrap()).await.unwrap();
     let port = everywhere.local_addr().port();
     let (stop, stopped) = oneshot::channel::<()>();
@@ -1007,7 +1007,7 @@ async fn a_port_in_use_is_a_clear_error_before_anything_starts() {
     assert!(matches!(foreign, ServeError::AddressNotAvailable { .. }), "{foreign}");
 }
 
-/// `ANNULUS_WRITE_DOCS=1 cargo test --test library http_api::the_reference` writes the table anew.
+/// `ANNULUS_WRITE_DOCS=1 cargo test --test library http_api::the_reference` regenerates the table.
 #[test]
 fn the_reference_describes_every_route() {
     const HEAD: &str = "| method | path | what |\n|---|---|---|\n";

@@ -1,23 +1,23 @@
-//! Keeps the rooms apart, where Cargo cannot: who may import whom inside `annulus-core` and inside `annulus`.
+//! Enforces the module layering inside `annulus-core` and `annulus`, which Cargo cannot check.
 //!
-//! `docs/architecture.md` has the picture. Left may import right, never back:
+//! `docs/architecture.md` has the diagram. A module may import only modules to its right:
 //!
 //! ```text
 //! http → node → actors → { transport, stores } ┊ guide → migration → { swim, ring → kv } → wire → clock
 //! ```
 //!
-//! That the core has no runtime is what its `Cargo.toml` says; that it reads no clock, starts no thread and draws no
-//! random numbers is what clippy forbids by `core/clippy.toml`.
+//! The core's `Cargo.toml` keeps it free of an async runtime. `core/clippy.toml` forbids it to read clocks, start
+//! threads or generate random numbers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-/// A room, and what it may import of the others. Files of the same room always may.
+/// A top-level module and the other modules that it may import. Imports within a module are always allowed.
 type Room = (&'static str, &'static [&'static str]);
 
-/// Each crate's folder and its rooms.
+/// Each crate's directory and its top-level modules.
 const MAY_IMPORT: &[(&str, &[Room])] = &[
     (
         "core/src",
@@ -61,7 +61,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
             ("env", &["clock"]),
             ("histogram", &[]),
             ("task", &[]),
-            // Plain data: whoever needs it turns it into its own types.
+            // Plain data, which other modules convert to their own types.
             ("config", &[CORE]),
             ("tls", &["env"]),
             ("transport", &["clock"]),
@@ -75,7 +75,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
     ),
 ];
 
-/// Small tools that every room may use.
+/// Utilities that every module may import.
 const TOOLS: &[&str] = &["backoff", "hash", "names", "prefetch", "rate", "shared_map", "task"];
 
 /// All of `annulus-core`.
@@ -111,7 +111,7 @@ fn collect(folder: &Path, into: &mut Vec<PathBuf>) {
     }
 }
 
-/// How many rooms of its own crate and of the core one file uses, and those that it must not.
+/// Returns how many modules of its own crate and of the core a file uses, and the forbidden ones among them.
 fn check(rooms: &[Room], path: &str, text: &str) -> (usize, Vec<String>) {
     let room = path.split(['/', '.']).next().unwrap();
     let Some((_, allowed)) = rooms.iter().find(|(name, _)| *name == room) else {
@@ -130,8 +130,8 @@ fn check(rooms: &[Room], path: &str, text: &str) -> (usize, Vec<String>) {
     (used.len(), faults)
 }
 
-/// The name behind each `crate::` and `annulus_core::`, also of each branch of `crate::{…}`. Comments and texts are no
-/// tokens.
+/// Collects the name after each `crate::` and `annulus_core::`, including each branch of `crate::{…}`. Ignores comments
+/// and strings.
 fn names_from_the_root(tokens: TokenStream, found: &mut Vec<(usize, String)>) {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     for (index, token) in tokens.iter().enumerate() {
@@ -180,7 +180,7 @@ fn an_import_upwards_is_found_in_every_form_it_can_take() {
     assert!(check(core, "cellar/mod.rs", "").1[0].contains("`cellar` is not in the table"));
 }
 
-/// The root package has `autotests = false`, so a file that nobody names would never run.
+/// The root package has `autotests = false`, so a test file that no target includes would never run.
 #[test]
 fn every_file_of_tests_belongs_to_a_program() {
     let root = annulus_testkit::root();
