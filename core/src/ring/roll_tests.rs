@@ -1,4 +1,4 @@
-//! Rings of several nodes whose heartbeats travel in ten bytes, and get lost.
+//! Multi-node rings whose heartbeats are sent in the ten-byte encoding over a lossy network.
 
 #![allow(clippy::unwrap_used)]
 
@@ -34,7 +34,7 @@ fn ring(store: &GossipStore) -> Desc {
     store.get(RING).and_then(|entry| entry.value.downcast_ref::<Desc>().cloned()).unwrap_or_default()
 }
 
-/// A node writes its own instance.
+/// Writes a node's own instance entry.
 fn beat(store: &mut GossipStore, now: Now, number: usize, state: InstanceState, token: u32) {
     let tokens: Arc<[u32]> = if state.is_left() { Arc::default() } else { [token].into() };
     let instance = Instance { timestamp: now.unix_secs(), state, tokens, ..Instance::default() };
@@ -48,14 +48,14 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
     let mut exchanges = 0;
     for seed in 0..20 {
         let mut rng = StdRng::seed_from_u64(seed);
-        // The same day for everybody, or a seed would say nothing.
+        // Use a fixed date so that a seed is reproducible.
         let mut now = Now { unix: Duration::from_secs(1_800_000_000), ..Now::read() };
         let mut stores: Vec<GossipStore> = (0..NODES).map(store).collect();
         let mut beats = 0;
         for tick in 0..1800_u32 {
             now = now + Duration::from_millis(100);
-            // For a minute everybody beats every five seconds, and sometimes moves; then there is peace, for longer
-            // than three of the longest pauses between two comparisons.
+            // For a minute, every node sends a heartbeat every five seconds and sometimes changes its entry. A quiet
+            // period follows that is longer than three of the longest intervals between comparisons.
             for (number, store) in stores.iter_mut().enumerate() {
                 store.handle(now, Input::Tick);
                 if tick < 600 && (tick as usize + 7 * number).is_multiple_of(50) {
@@ -79,7 +79,7 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
                                         Compact { from: name(from), said: Said::Beats(broadcast.beats) }.encode()
                                     }
                                 };
-                                // Each tells two others, who tell two others.
+                                // Each node forwards to two peers, which forward to two more.
                                 let two = [rng.random_range(0..NODES), rng.random_range(0..NODES)];
                                 (two.to_vec(), bytes)
                             }
@@ -111,11 +111,12 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
         }
         assert!(beats > 200, "heartbeats go in few bytes: {beats}");
     }
-    // Whoever asked too often in vain wishes for it: hardly ever, though only one in three answers comes.
+    // A node requests a full exchange after too many unanswered queries. That is rare, even though only one response in
+    // three arrives.
     assert!(exchanges < 10, "{exchanges} times everything");
 }
 
-/// What a store sends to single nodes over a message.
+/// Returns the messages that a store sends to individual nodes in response to `message`.
 fn answers(store: &mut GossipStore, now: Now, message: Bytes) -> Vec<Said> {
     while store.poll_output().is_some() {}
     store.handle(now, Input::UserMessage(message));

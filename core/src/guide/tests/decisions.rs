@@ -1,4 +1,4 @@
-//! Single decisions, and the log of them.
+//! Individual decisions and the decision log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use crate::clock::Now;
 use crate::kv::{Mergeable, laws};
 use crate::migration::{Objection, Phase};
 
-/// A fleet in which everybody does what it is told at once.
+/// A fleet in which every node applies each decision immediately.
 struct Obedient {
     followers: BTreeMap<String, Follower>,
     chain: Chain,
@@ -24,7 +24,7 @@ impl Obedient {
         Self { followers, chain, closed: BTreeMap::new() }
     }
 
-    /// The next step, and where each node is then.
+    /// Takes the next step and returns it with the resulting stage of each node.
     fn step(&mut self, late: bool, soaked: bool) -> (Next, Vec<Stage>) {
         let latest = self.chain.latest().unwrap();
         let mut fleet = Fleet::default();
@@ -40,7 +40,7 @@ impl Obedient {
         (next, fleet.nodes.values().flatten().map(|ack| ack.stage).collect())
     }
 
-    /// Goes on until nothing is left to do, and returns the stages on the way.
+    /// Steps until nothing is left to do, and returns the stages passed through.
     fn go(&mut self) -> Vec<Stage> {
         let mut stages = Vec::new();
         for _ in 0..50 {
@@ -98,7 +98,7 @@ fn a_stage_is_found_by_the_name_that_people_read_and_by_the_one_in_json() {
         (Stage::Clean.to_string(), serde_json::to_string(&Stage::Clean).unwrap()),
         ("finished".to_owned(), "\"clean\"".to_owned())
     );
-    // What metrics can tell apart is called the same there.
+    // Stages that metrics can distinguish have the same names as their phases.
     for (phase, stage) in [(Phase::Wired, Stage::Wired), (Phase::Dual, Stage::Dual), (Phase::Flipped, Stage::Flipped)] {
         assert_eq!(phase.as_str(), stage.as_str());
     }
@@ -134,7 +134,7 @@ fn who_does_not_come_sends_all_back() {
     let mut fleet = Obedient::new(rest(Stage::Shadow, Stage::Flipped));
     fleet.step(false, true);
     fleet.step(false, true);
-    // It hears of nothing from now on.
+    // This node receives no further decisions.
     let deaf = fleet.followers.remove("c").unwrap();
     let latest = fleet.chain.latest().unwrap();
     let mut all = Fleet::default();
@@ -147,7 +147,7 @@ fn who_does_not_come_sends_all_back() {
     assert_eq!(waits, ["c has not answered"]);
     let Next::Issue(back) = advance(latest, &all, true, true) else { panic!() };
     assert_eq!((back.step.clone(), back.stage, back.goal), (Step::Return, Stage::Shadow, Stage::Shadow));
-    // The move is not over before it is back as well.
+    // The migration is not finished until that node has rolled back too.
     let Next::Wait(waits) = advance((&back.id(), &back), &all, false, true) else { panic!() };
     assert_eq!(waits.len(), 3);
 }
@@ -171,7 +171,7 @@ fn the_log_joins_keeps_a_hundred_and_tells_what_was_changed_in_it() {
     assert_eq!(breaks.iter().map(|one| one.at.number).collect::<Vec<_>>(), [33]);
     let twice = [epochs[3].clone(), Epoch { issuer: "another".to_owned(), ..epochs[3].clone() }];
     assert_eq!(Chain::from(twice.to_vec()).breaks().len(), 3);
-    // As it is stored.
+    // The stored representation.
     let text = serde_json::to_string(&whole).unwrap();
     assert_eq!(serde_json::from_str::<Chain>(&text).unwrap(), whole);
     assert!(whole.delta(Some(&whole), Now::read()).is_none());
@@ -182,7 +182,7 @@ fn nobody_and_those_who_cannot_answer_are_not_taken_for_a_yes() {
     let first = rest(Stage::Flipped, Stage::Sealed);
     let Next::Wait(waits) = advance((&first.id(), &first), &Fleet::default(), true, true) else { panic!() };
     assert_eq!(waits.len(), 1);
-    // Where they would be two stages behind, they have to be brought along first.
+    // Nodes that would fall two stages behind must be advanced first.
     for (stage, goal, first) in [
         (Stage::Wired, Stage::Dual, None),
         (Stage::Dual, Stage::Shadow, None),
@@ -241,7 +241,7 @@ fn a_canary_that_dies_sends_the_others_back_and_an_abort_that_is_given_up_releas
     panic!("it is never called off");
 }
 
-/// A fleet of which `b` goes first, is there, and is watched for a minute.
+/// A fleet whose canary `b` has reached the goal and is observed for a minute.
 struct Watched {
     fleet: Obedient,
     answers: Fleet,
@@ -264,14 +264,14 @@ impl Watched {
         Self { fleet, answers, leader: Leader::default(), begun: Now::read().mono }
     }
 
-    /// A node says that one of its gates is closed, or that all are open. Its clock shows what it likes.
+    /// Makes a node report one closed gate, or all gates open. The node's clock is arbitrary.
     fn says(&mut self, node: &str, closed: Option<&str>) {
         let ack = self.answers.nodes.get_mut(node).unwrap().as_mut().unwrap();
         ack.closed = closed.map(|gate| (gate.to_owned(), because("it is so"))).into_iter().collect();
         ack.unix_ms = 7_200_000 - ack.unix_ms - 1;
     }
 
-    /// What is decided so many seconds after the beginning.
+    /// Returns the decision made `seconds` after the start.
     fn at(&mut self, seconds: u64) -> Next {
         let now = self.begun + Duration::from_secs(seconds);
         self.leader.decide(self.fleet.chain.latest().unwrap(), &self.answers, Patience::default(), now)
@@ -312,7 +312,7 @@ fn who_went_first_and_is_unwell_sends_all_back() {
     }
     watched.goes_back(66, "b: ready");
 
-    // From its flip on, which may take up to a minute.
+    // The time counts from the canary's flip, which may take up to a minute.
     let mut watched = Watched::new();
     let flipped = watched.answers.nodes.insert("b".to_owned(), None).unwrap();
     for seconds in [0, 20] {
@@ -325,7 +325,7 @@ fn who_went_first_and_is_unwell_sends_all_back() {
     }
     watched.goes_back(37, "b: ready");
 
-    // Again and again, and never for long.
+    // A gate closes repeatedly, but never for long.
     let mut watched = Watched::new();
     for turn in 0..66 {
         watched.says("b", (turn % 2 == 1).then_some("lag"));

@@ -1,6 +1,5 @@
-//! Fleets that are led from store to store, in virtual time: the migration's simulated nodes and stores, with the guide
-//! on top of them. Decisions and answers travel as they do between real nodes: over a store of one copy, and over
-//! gossip that loses packets.
+//! Guided migrations in virtual time: the migration tests' simulated nodes and stores, with the coordinator on top. As
+//! between real nodes, decisions and responses travel through a central store and through lossy gossip.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,52 +12,52 @@ use crate::kv::{Mergeable as _, StoreKind};
 use crate::migration::tests::world::{Node, World, millis, secs};
 use crate::migration::{Input, Side};
 
-/// How often a node looks whether it is where it is to be.
+/// How often a node checks whether it has reached its target stage.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// After so long without a word from a member it is taken for dead.
+/// A member that has been silent for this long is considered dead.
 const SILENT: Duration = Duration::from_secs(6);
 
-/// How long a start waits for the stores to say what was decided.
+/// How long a starting node waits to read the decisions from the stores.
 const FIRST_LOOK: Duration = Duration::from_secs(15);
 
-/// After so long without progress whoever gave the order gives it again, to another node.
+/// After this long without progress, the operator repeats the order on another node.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// Shorter than the real ones, or most runs would wait.
+/// Shorter than the production timeouts, which would leave most runs waiting.
 const PATIENCE: Patience = Patience { prepare: Duration::from_secs(60), commit: Duration::from_secs(20) };
 
 const STORES: (StoreKind, StoreKind) = (StoreKind::Consul, StoreKind::Memberlist);
 
-/// What nodes and stores know of a guided move.
+/// The state of a guided migration on all nodes and stores.
 #[derive(Default)]
 pub(super) struct Guides {
-    /// What the store of one copy has.
+    /// The decisions in the central store.
     pub(super) server: Chain,
     pub(super) members: Vec<Member>,
-    /// Where somebody wants the fleet to be, and who is to go first.
+    /// The operator's target stage and canary nodes.
     wish: Option<(Stage, Vec<usize>)>,
     ordered: Duration,
-    /// Whoever takes the decision of this number dies of it.
+    /// The node that issues the decision with this number crashes.
     pub(super) deadly: Option<u64>,
 }
 
 #[derive(Default)]
 pub(super) struct Member {
-    /// What its gossip store has.
+    /// The decisions in this node's gossip store.
     gossip: Chain,
-    /// All that it knows.
+    /// All decisions known to this node.
     known: Chain,
     answers: BTreeMap<usize, (u64, Ack)>,
     heard: BTreeMap<usize, Duration>,
-    /// On its disk.
+    /// The state persisted on this node's disk.
     follower: Follower,
     begun: Duration,
     looked: bool,
     leads: bool,
     leader: Leader,
     waits: Vec<String>,
-    /// Until when it hears of no decision.
+    /// The node receives no decisions until this time.
     pub(super) deaf_until: Duration,
 }
 
@@ -68,7 +67,7 @@ fn name(n: usize) -> String {
     format!("node-{n}")
 }
 
-/// How far a node is: 0 reads the old store alone, 1 writes both, 2 reads the new one, 3 has given the old one up.
+/// Returns the node's phase: 0 uses only the old store, 1 writes both, 2 reads the new one, 3 has dropped the old one.
 fn phase(node: &Node) -> Option<usize> {
     let is_known = node.alive && node.go.is_none() && !node.view.waiting_for_runtime;
     is_known.then_some(match (node.view.primary, node.view.mirror_enabled) {
@@ -79,7 +78,7 @@ fn phase(node: &Node) -> Option<usize> {
     })
 }
 
-/// Puts a guide into every node, now and whoever joins later.
+/// Installs a coordinator on every node, including nodes that join later.
 pub(super) fn guide(world: &mut World) -> Shared {
     let shared = Shared::default();
     let again = shared.clone();
@@ -103,7 +102,7 @@ fn turn(world: &mut World, shared: Shared) {
 }
 
 impl Guides {
-    /// Somebody wants the fleet to be there, and does not give up.
+    /// Schedules an operator who orders the fleet to `goal` and keeps retrying.
     pub(super) fn wish(shared: &Shared, world: &mut World, at: Duration, goal: Stage, first: Vec<usize>) {
         let shared = shared.clone();
         world.plan(at, move |_| {
@@ -114,7 +113,7 @@ impl Guides {
 
     fn turn(&mut self, world: &mut World, n: usize) {
         if !world.nodes[n].alive {
-            // The disk stays.
+            // The state on disk survives the restart.
             let follower = std::mem::take(&mut self.members[n].follower);
             let deaf_until = self.members[n].deaf_until;
             let known = follower.memory().map(|memory| Chain::from(vec![memory.epoch.clone()])).unwrap_or_default();
@@ -153,13 +152,13 @@ impl Guides {
         }
     }
 
-    /// Who lives, as a node sees it.
+    /// Returns the nodes that node `n` considers alive.
     fn seen(&self, world: &World, n: usize) -> Vec<usize> {
         let heard = &self.members[n].heard;
         heard.iter().filter(|(_, at)| world.at - **at < SILENT).map(|(node, _)| *node).collect()
     }
 
-    /// Takes up what was decided.
+    /// Applies the decisions that have reached node `n`.
     fn look(&mut self, world: &World, n: usize) {
         let member = &mut self.members[n];
         if world.at < member.deaf_until {
@@ -256,7 +255,7 @@ impl Guides {
         Ok(())
     }
 
-    /// Gives the fleet a goal through a node.
+    /// Orders the fleet to `goal` through node `n`.
     pub(super) fn order(&mut self, world: &mut World, n: usize, goal: Stage, first: &[usize]) -> Result<(), String> {
         self.look(world, n);
         let fleet = self.fleet(world, n);
@@ -273,7 +272,7 @@ impl Guides {
             }
         };
         let canary = (!first.is_empty()).then(|| first.iter().copied().map(name).collect());
-        // Whoever gives the order says that the files of the others are changed: `by_hand` does it at each stage.
+        // The operator confirms that the Go nodes' files are updated manually. `by_hand` does that at each stage.
         let has_others = world.nodes.iter().any(|node| node.go.is_some());
         let overrides = has_others.then(|| ("others".to_owned(), "by hand".to_owned())).into_iter().collect();
         self.issue(world, n, &id, Epoch { canary, soak_ms: 10_000, overrides, ..epoch })?;
@@ -281,7 +280,7 @@ impl Guides {
         Ok(())
     }
 
-    /// Whether all nodes are there, and nobody leads them anywhere else.
+    /// Returns whether all nodes are at `stage` with no further transition under way.
     pub(super) fn rests_at(&self, world: &World, stage: Stage) -> bool {
         let runtime = stage.runtime(STORES.0, STORES.1);
         let is_there = |(node, member): (&Node, &Member)| {
@@ -305,12 +304,12 @@ impl Guides {
         let able = |n: &usize| world.nodes[*n].alive && world.nodes[*n].go.is_none() && self.members[*n].looked;
         let able: Vec<usize> = (0..world.nodes.len()).filter(able).collect();
         if let Some(n) = able.get(world.upto(able.len() as u64 * 1000).as_secs() as usize % able.len().max(1)) {
-            // Who is refused tries again.
+            // A rejected order is retried later.
             let _ = self.order(world, *n, goal, &first);
         }
     }
 
-    /// Somebody changes the file of a node that follows no decisions, as the command says.
+    /// Edits the runtime file of a node that does not follow decisions, as the command instructs the operator to.
     fn by_hand(&self, world: &mut World, n: usize) {
         let known = self.members.iter().filter_map(|member| member.follower.memory());
         let Some(latest) = known.max_by_key(|memory| memory.id.number) else { return };
@@ -320,7 +319,7 @@ impl Guides {
         }
     }
 
-    /// Lets time pass until the fleet rests where it is to be, in peace.
+    /// Runs without faults until the fleet has settled at `stage`.
     pub(super) fn arrive(shared: &Shared, world: &mut World, stage: Stage) {
         world.consul.up = true;
         for node in &mut world.nodes {
@@ -339,7 +338,7 @@ impl Guides {
     }
 }
 
-/// A node that died starts again; its guide will say which store it reads.
+/// Restarts a dead node. Its coordinator determines which store it reads.
 pub(super) fn start(world: &mut World, n: usize) {
     if !world.nodes[n].alive {
         let config = crate::migration::tests::scenarios::config();

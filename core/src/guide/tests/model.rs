@@ -1,6 +1,5 @@
-//! All orders in which things can happen, tried out: nodes that see decisions late or not at all, that die and come
-//! back with or without their disk; two who lead, one of whom wants the fleet to go back; and no Consul to keep them
-//! apart.
+//! An exhaustive model check of event orderings. Nodes see decisions late or never, and crash and restart with or
+//! without their disk. There are two leaders, one of which wants a rollback, and possibly no Consul to arbitrate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -12,20 +11,20 @@ use stateright::{Checker, Model, Property};
 use super::super::*;
 use super::{ack, rest};
 
-/// What is tried out.
+/// The parameters of a model check.
 struct Fleets {
-    /// Where the fleet rests. It is to go one stage on; in a flip one node goes first.
+    /// The starting stage. The goal is the next stage; in a flip, one node is the canary.
     from: Stage,
     nodes: usize,
-    /// Whether there is a store that keeps two from deciding differently.
+    /// Whether a central store prevents the leaders from making conflicting decisions.
     server: bool,
-    /// The last number that is looked at.
+    /// The highest decision number to explore.
     numbers: u64,
-    /// How often nodes may die in one run.
+    /// The maximum number of crashes in one run.
     crashes: u8,
-    /// The fault that the rules are there against: of two decisions under one number a node follows the greater one.
+    /// Injects the bug that the rules prevent: of two decisions with the same number, a node follows the greater.
     follows_the_greater: bool,
-    /// From where the fleet is known to come to rest: the last decision, and which one each node follows.
+    /// States from which the fleet is known to converge: the last decision, and the decision that each node follows.
     come_to_rest: Mutex<BTreeSet<Known>>,
 }
 
@@ -33,7 +32,7 @@ type Known = (EpochId, Vec<(bool, Option<(EpochId, bool)>)>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct State {
-    /// All decisions, as the stores have them.
+    /// All decisions in the stores.
     chain: BTreeMap<EpochId, Arc<Epoch>>,
     nodes: Vec<Node>,
     /// The last decision that each leader knows of.
@@ -52,16 +51,16 @@ impl Hash for State {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Node {
     follower: Follower,
-    /// `None` while it is down.
+    /// `None` while the node is down.
     at: Option<Stage>,
     said: Option<Ack>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Action {
-    /// A node hears of a decision.
+    /// A node receives a decision.
     See(usize, EpochId),
-    /// It is where it is to be, and says so.
+    /// A node reaches its target stage and reports it.
     Settle(usize),
     Die(usize),
     Start {
@@ -74,7 +73,7 @@ enum Action {
         leader: usize,
         late: bool,
     },
-    /// The second one wants the fleet to go back.
+    /// The second leader requests a rollback.
     Aim,
 }
 
@@ -95,8 +94,8 @@ impl State {
         it.said = Some(ack(&it.follower, it.at.unwrap()));
     }
 
-    /// Whoever starts reads what the stores have, before it does anything: its disk may be any number of decisions
-    /// behind. One that reaches neither store goes by its disk, but nobody sees it, so here it is still down.
+    /// Starts a node. It reads the stores first, because its disk may be any number of decisions behind. A node that
+    /// reaches neither store uses its disk, but no peer can see it, so the model treats it as still down.
     fn start(&mut self, node: usize, has_disk: bool) {
         let (id, latest) = self.latest();
         let it = &mut self.nodes[node];
@@ -107,7 +106,7 @@ impl State {
         it.at = it.follower.target(&node.to_string());
     }
 
-    /// A leader's decision comes into the stores, unless another one was faster and there is a store that says so.
+    /// Stores a leader's decision, unless a competing decision came first and a central store detects the conflict.
     fn issue(&mut self, leader: usize, epoch: Epoch, server: bool) -> bool {
         let is_free = !server || self.latest().0 == self.leaders[leader];
         if is_free {
@@ -119,7 +118,7 @@ impl State {
         is_free
     }
 
-    /// Everybody is well from now on, and one leads: whether the fleet comes to rest.
+    /// Returns whether the fleet converges, given a single leader and no further faults.
     fn comes_to_rest(mut self) -> bool {
         (0..self.nodes.len())
             .filter(|node| self.nodes[*node].at.is_none())
@@ -229,7 +228,7 @@ impl Model for Fleets {
                 stages().max().is_none_or(|most| most as usize - stages().min().unwrap() as usize <= 1)
             }),
             Property::always("there is a way on", |model, state: &State| {
-                // It hangs on nothing else.
+                // Convergence depends only on this part of the state.
                 let followed = |node: &Node| node.follower.memory().map(|memory| (memory.id.clone(), memory.fresh));
                 let nodes = state.nodes.iter().map(|node| (node.at.is_some(), followed(node))).collect();
                 let known: Known = (state.latest().0, nodes);
@@ -253,7 +252,7 @@ fn check(model: Fleets) -> impl Checker<Fleets> {
     model.checker().threads(2).spawn_bfs().join()
 }
 
-/// Tries out all states of fleets of so many nodes, and says how many there were.
+/// Explores all states of a fleet of `nodes` nodes and reports the number of states.
 fn holds(from: Stage, nodes: usize, server: bool, numbers: u64, crashes: u8) {
     let model =
         Fleets { from, nodes, server, numbers, crashes, follows_the_greater: false, come_to_rest: Mutex::default() };

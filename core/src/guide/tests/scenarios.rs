@@ -1,12 +1,12 @@
-//! What can go wrong in a migration, while one node leads the others: as `migration::tests::scenarios`, with a guide.
+//! The fault scenarios of `migration::tests::scenarios`, for guided migrations.
 //!
-//! Each test is forty fleets, and two hundred in `scripts/soak model`, that are led from Consul to gossip, or back, and
-//! one kind of harm. All along nodes
-//! must be a phase apart at most, no acknowledged write may be nowhere, no live instance may be marked as left, and no
-//! reader may see less than before. In the end the fleet must be where it was to go, whoever died on the way.
+//! Each test injects one kind of fault into 40 fleets (200 in `scripts/soak model`) that migrate from Consul to gossip
+//! or back. Throughout, nodes must be at most one phase apart, no acknowledged write may be lost, no live instance may
+//! be marked as left, and no reader may see an older value than before. The fleet must reach its goal whichever nodes
+//! crash.
 //!
-//! What is not here: the runtime file, which a guided node does not follow (`tests/soak/guided.rs`), and two
-//! clusters that meet at one address, which labels keep apart (`tests/soak/neighbours.rs`).
+//! Two cases are tested elsewhere: the runtime file, which a guided node does not follow (`tests/soak/guided.rs`), and
+//! two clusters that meet at one address and are kept apart by labels (`tests/soak/neighbours.rs`).
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use crate::migration::{MultiConfig, Side};
 static SEEDS: LazyLock<u64> = LazyLock::new(|| if std::env::var_os("ANNULUS_SOAK").is_some() { 200 } else { 40 });
 const NODES: usize = 4;
 
-/// When the order to flip is given. With nothing in its way a fleet has flipped some twenty seconds later.
+/// When the flip is ordered. Without faults, the fleet has flipped about twenty seconds later.
 const ORDER: u64 = 8;
 
-/// A random time on the way.
+/// Returns a random time during the migration.
 fn on_the_way(world: &mut World) -> Duration {
     secs(ORDER - 1) + world.upto(25_000)
 }
@@ -34,7 +34,7 @@ fn any(world: &mut World) -> usize {
     world.rng.random_range(0..NODES)
 }
 
-/// A fleet that is led to `goal`, while harm is done to it.
+/// Migrates a fleet to `goal` while `harm` injects faults.
 fn led(seed: u64, goal: Stage, fault: Fault, harm: impl FnOnce(&mut World, &Shared)) -> World {
     let mut world = fleet(seed, NODES, fault);
     let guides = guide(&mut world);
@@ -64,7 +64,7 @@ fn seeds(scenario: &str, run: impl Fn(u64) -> World) -> Tally {
     all
 }
 
-/// The same harm to many fleets on their way to gossip.
+/// Injects the same fault into many fleets that are migrating to gossip.
 fn flips(scenario: &str, harm: impl Fn(u64, &mut World, &Shared)) -> Tally {
     seeds(scenario, |seed| led(seed, Stage::Flipped, Fault::None, |world, guides| harm(seed, world, guides)))
 }
@@ -207,7 +207,7 @@ fn the_fleet_is_called_back_on_the_way() {
 #[test]
 fn consul_is_set_back_to_a_snapshot() {
     let all = flips("Consul set back to a snapshot", |seed, world, guides| {
-        // With the mirror on: before, what was written since is gone with it, whoever leads.
+        // Restore only once the mirror is on. An earlier restore loses the writes since the snapshot, guided or not.
         let (at, age) = (secs(ORDER + 6) + world.upto(20_000), secs(1) + world.upto(4000));
         let guides = guides.clone();
         world.plan(at - age, move |world| {
@@ -246,7 +246,7 @@ fn keys_that_nobody_writes_move_too() {
 #[test]
 fn whoever_leads_is_killed_over_each_of_his_decisions() {
     let all = flips("leader killed over a decision", |seed, _, guides| {
-        // From Wired to Flipped there are ten.
+        // Going from Wired to Flipped takes ten decisions.
         guides.borrow_mut().deadly = Some(1 + seed % 10);
     });
     assert!(all.count("leader killed over a decision") > *SEEDS * 9 / 10, "{all:?}");
@@ -255,7 +255,7 @@ fn whoever_leads_is_killed_over_each_of_his_decisions() {
 #[test]
 fn whoever_leads_is_killed_over_each_decision_of_seal_and_finish() {
     let all = seeds("leader killed after the flip", |seed| {
-        // The order, and three for each of the two steps.
+        // One decision for the order, and three for each of the two steps.
         led(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 7))
     });
     assert_eq!(all.count("leader killed over a decision"), *SEEDS, "{all:?}");
@@ -288,7 +288,7 @@ fn a_node_that_follows_no_decisions_is_changed_by_hand() {
         world.run_until(secs(50));
         Guides::arrive(&guides, &mut world, Stage::Flipped);
         world.settle(true);
-        // What was written once, while nodes differed, may be marked as left for good: see `other_kind`.
+        // An entry written only once, while nodes had different primaries, may stay marked as left. See `other_kind`.
         world.violations.retain(|what| !what.contains(STATIC) && !what.contains("once"));
         for n in 0..3 {
             for side in [Side::A, Side::B] {
@@ -303,7 +303,7 @@ fn a_node_that_follows_no_decisions_is_changed_by_hand() {
     });
 }
 
-/// A fleet that writes what nobody writes again, all along its way; for every other one Consul is down meanwhile.
+/// Runs a fleet that writes one-off entries throughout the migration. In every second run, Consul is down meanwhile.
 fn busy(seed: u64, fault: Fault) -> World {
     led(seed, Stage::Flipped, fault, |world, _| {
         for turn in 12..72 {

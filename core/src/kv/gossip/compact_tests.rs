@@ -1,5 +1,4 @@
-//! Stores that say little to each other, with messages that get lost: they hold the same in the end, without exchanging
-//! everything.
+//! Stores that exchange compact messages over a lossy network converge without a full state exchange.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,14 +18,14 @@ use crate::wire::compact::{Compact, Said, is_compact};
 const FLAGS: &str = "flags";
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Nodes whose messages arrive at once, or never.
+/// Nodes whose messages are either delivered immediately or lost.
 struct Cluster {
     stores: Vec<GossipStore>,
     rng: StdRng,
     now: Now,
-    /// Of a hundred messages so many are lost.
+    /// The percentage of messages that are lost.
     loss: u32,
-    /// How often everything had to be exchanged.
+    /// The number of full state exchanges.
     exchanges: usize,
     /// Bytes of compact messages.
     said: usize,
@@ -54,7 +53,7 @@ impl Cluster {
         (than + self.rng.random_range(1..self.stores.len())) % self.stores.len()
     }
 
-    /// Carries out what the stores want, until they want nothing.
+    /// Executes the stores' outputs until none remain.
     fn settle(&mut self) {
         loop {
             let mut quiet = true;
@@ -212,7 +211,7 @@ fn nodes_that_agree_say_hardly_anything() {
     assert!(bytes < 3.0, "{bytes} bytes a second and node");
 }
 
-/// What Go's programs are told must be a pair, and what nodes of ours are told must not pass for one.
+/// Messages for Go nodes must decode as key-value pairs, and compact messages for Annulus nodes must not.
 #[test]
 fn no_message_in_few_bytes_passes_for_a_pair() {
     for said in [Said::Ask(vec![1]), Said::Larger(64), Said::Beats(Vec::new())] {
@@ -221,7 +220,7 @@ fn no_message_in_few_bytes_passes_for_a_pair() {
     }
 }
 
-/// A codec whose bytes differ between nodes although the values do not: comparing can never end.
+/// A codec that encodes equal values differently on each node, so comparisons never converge.
 struct Restless(u8);
 
 impl Codec for Restless {

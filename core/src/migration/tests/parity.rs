@@ -98,7 +98,7 @@ fn a_store_that_cannot_be_read_is_told_to_who_asked() {
     let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
     bench.task_done(id, Err(down));
     assert!(bench.out.iter().any(|output| matches!(output, Output::Parity { ids, result: Err(_) } if *ids == [1])));
-    // Later answers of the same comparison mean nothing, and the next question is answered.
+    // Late responses to the same comparison are ignored, and the next request is served.
     bench.input(Input::ParityAsked { id: 2 });
     let said = Stores::default().work(&mut bench);
     assert!(report(&said).equal);
@@ -112,7 +112,7 @@ fn while_mirroring_the_other_store_is_compared_all_the_time_at_the_cost_of_one_r
     bench.wait(secs(5));
     let tasks = bench.tasks();
     assert!(matches!(&tasks[..], [(_, Side::B, Task::Get { .. })]), "{tasks:?}");
-    // Somebody takes an instance out of the other store.
+    // An instance is removed from the secondary externally.
     stores.put(Side::B, "ring", &ring(&["a", "k"], bench.now));
     let said = stores.work(&mut bench);
     let lost = |output: &Output| matches!(output, Output::Event(MigrationEvent::ParityLost { ownership_delta, .. }) if *ownership_delta > 0.0);
@@ -126,7 +126,7 @@ fn while_mirroring_the_other_store_is_compared_all_the_time_at_the_cost_of_one_r
     assert!(closed(&bench).is_empty());
 }
 
-/// Mirroring, a map with another entry in each store that the other lacks, and a question that was asked.
+/// Sets up mirroring and a pending parity request. Each store's map has an entry that the other lacks.
 fn asked_about_maps() -> (Bench, Stores) {
     let (mut bench, mut stores) = mirroring(false);
     stores.put(Side::A, "map", &Map::one("n", 2, Some(2)).value());
@@ -140,7 +140,7 @@ fn asked_about_maps() -> (Bench, Stores) {
 #[test]
 fn values_that_are_on_their_way_are_no_difference_however_much_is_written() {
     let (mut bench, mut stores) = asked_about_maps();
-    // Both arrive, and while we look again somebody has written something else.
+    // Both entries arrive, and another write happens during the recheck.
     let both = Map::one("n", 2, Some(2)).value().join(&Map::one("m", 1, Some(1)).value(), bench.now).unwrap().value;
     let newer = both.join(&Map::one("o", 3, Some(3)).value(), bench.now).unwrap().value;
     stores.put(Side::A, "map", &newer);
@@ -186,7 +186,7 @@ fn what_the_other_store_lost_again_is_copied_from_the_primary_again() {
         assert_eq!(there["ring"].downcast_ref::<Desc>().unwrap().live().count(), 3);
         assert_eq!(Map::of(&there["map"]), Map::of(&once));
     }
-    // What the primary does not have any more is not brought back from memory.
+    // Keys that the primary no longer has are not restored from memory.
     stores.0.iter_mut().for_each(|store| drop(store.remove("map")));
     compare_for_good(&mut bench, &mut stores);
     assert!(!stores.0[Side::B.index()].contains_key("map"));
@@ -195,7 +195,7 @@ fn what_the_other_store_lost_again_is_copied_from_the_primary_again() {
 #[test]
 fn a_key_that_another_node_deleted_closes_no_gate_for_good_and_keeps_no_node_from_flipping() {
     let (mut bench, mut stores) = mirroring(true);
-    // Written here, and so known; nobody watches it.
+    // The key is known because this node wrote it. It has no watchers.
     bench.input(Input::Op { id: OpId(9), key: "map".into(), kind: OpKind::Cas });
     let written = Map::one("n", 1, Some(1)).value();
     stores.put(Side::A, "map", &written);
@@ -212,7 +212,7 @@ fn a_key_that_another_node_deleted_closes_no_gate_for_good_and_keeps_no_node_fro
     assert!(!stores.0[Side::B.index()].contains_key("map"));
 }
 
-/// Goes on until the primary is asked for this key, and leaves that without an answer.
+/// Runs until this key is requested from the primary, and leaves that request pending.
 fn asked_for(bench: &mut Bench, stores: &mut Stores, wanted: &str) -> TaskId {
     for _ in 0..20 {
         bench.wait(secs(1));
@@ -238,7 +238,7 @@ fn what_is_heard_of_a_key_while_the_primary_is_asked_for_it_is_not_forgotten() {
         bench.input(shown.clone());
         let id = asked_for(&mut bench, &mut stores, "map");
         if again {
-            // Somebody has created it again, as it was before, and this node heard of it first.
+            // Another node has recreated the key with its old value, and this node sees that first.
             bench.input(shown);
         }
         bench.task_done(id, Ok(TaskResult::Value(None)));
@@ -253,7 +253,7 @@ fn every_gate_closes_for_its_reason() {
     bench.input(Input::Members(2));
     assert_eq!(closed(&bench), ["members"], "two members for three instances");
     bench.input(Input::Members(4));
-    // A write that the other store does not take.
+    // A write that the secondary does not accept.
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(ring(&["b"], bench.now))));
     bench.wait(secs(3));
@@ -278,7 +278,7 @@ fn instances_that_only_the_other_store_has_close_the_gate_unless_they_have_just_
     let (mut bench, mut stores) = mirroring(true);
     let gate = |bench: &Bench| bench.core.gates(bench.now).into_iter().find(|gate| gate.name == "parity").unwrap();
     assert_eq!(gate(&bench).warning, None);
-    // One that joined by way of the other store a moment ago is on its way here.
+    // An instance that has just joined through the secondary is still propagating to the primary.
     let mut new = ring(&["a", "c", "k", "x"], bench.now).downcast_ref::<Desc>().unwrap().clone();
     new.instances.get_mut("c").unwrap().timestamp = bench.now.unix_secs() + 4;
     stores.put(Side::B, "ring", &Value::new(new));
@@ -294,7 +294,7 @@ fn instances_that_only_the_other_store_has_close_the_gate_unless_they_have_just_
     bench.wait(secs(5));
     stores.work(&mut bench);
     assert!(gate(&bench).open && gate(&bench).warning.is_none());
-    // One that has been there for long is another cluster's, or this one lost it.
+    // A long-standing instance either belongs to another cluster or was lost by this one.
     stores.put(Side::B, "ring", &ring(&["a", "c", "k", "x"], bench.now));
     bench.wait(secs(5));
     stores.work(&mut bench);
@@ -309,7 +309,7 @@ fn instances_that_only_the_other_store_has_close_the_gate_unless_they_have_just_
 
 #[test]
 fn a_difference_closes_the_gate_although_its_instance_writes_heartbeats_all_the_time() {
-    // A joiner whose tokens the primary refused and the other store has.
+    // A joining instance whose tokens the primary rejected but the secondary holds.
     let (mut bench, mut stores) = mirroring(true);
     let mut open = Vec::new();
     for _ in 0..4 {
@@ -337,7 +337,7 @@ fn keys_that_only_the_other_store_has_close_the_gate_and_are_taken_over_when_som
     let (mut bench, mut stores) = mirroring(true);
     let lost = Map::one("n", 1, Some(1)).value();
     stores.put(Side::B, "lost", &lost);
-    // Nothing is alive in this one: it is no loss.
+    // This value has no live entries, so nothing is lost.
     stores.put(Side::B, "empty", &Map::one("n", 1, None).value());
     let mut seconds = 0;
     while !closed(&bench).contains(&"parity".into()) {

@@ -1,5 +1,5 @@
-//! Values that are too large for the other store: known before the mirror is on, told once, not tried for ever. And
-//! prefixes that come later, and the story that the events tell.
+//! Values that are too large for the secondary store are detected before mirroring starts, reported once, and not
+//! retried forever. Also covers prefixes that are added later, and the sequence of events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::rules::Bench;
 use super::world::{mirror, secs};
 use crate::kv::{StoreError, StoreKind, Value, ValueSize};
 
-/// Every entry of a map counts 100 bytes in the store of side B, which takes 1000.
+/// Returns a configuration in which side B has a 1000-byte limit and each map entry counts as 100 bytes.
 fn sized() -> MultiConfig {
     let sizer = Sizer::new([false, true], |side, _, value| {
         assert_eq!(side, Side::B);
@@ -27,7 +27,7 @@ fn entries(count: u64) -> Value {
     map.value()
 }
 
-/// Answers every task as two stores would that hold these values; returns what was joined into the second.
+/// Completes every task as two stores with these values would. Returns the keys merged into the secondary.
 fn serve(bench: &mut Bench, primary: &[(&str, u64)], secondary: &[(&str, u64)]) -> Vec<Arc<str>> {
     let mut joined: Vec<Arc<str>> = Vec::new();
     let mut secondary = secondary.to_vec();
@@ -82,7 +82,7 @@ fn a_value_that_does_not_fit_closes_the_gate_before_the_mirror_is_on() {
     let large = bench.core.status(bench.now).large_values;
     assert_eq!(large.iter().map(|value| value.key.as_str()).collect::<Vec<_>>(), ["ring", "near"], "the worst first");
 
-    // Looked at again by itself, and not told again.
+    // The size is rechecked automatically, but not reported again.
     bench.wait(secs(301));
     serve(&mut bench, &[("ring", 12)], &[]);
     assert_eq!(too_large(&bench), 0);
@@ -113,7 +113,7 @@ fn the_backfill_leaves_out_what_does_not_fit_says_so_and_copies_it_when_it_does(
         |event| matches!(event, MigrationEvent::BackfillIncomplete { too_large, .. } if too_large.contains("ring"))
     ));
 
-    // The joined value counts: each half fits, both together do not.
+    // The limit applies to the merged value: each half fits, but both together do not.
     bench.wait(secs(301));
     let half = |bench: &mut Bench| serve(bench, &[("ring", 3), ("small", 1)], &[("ring", 3), ("small", 1)]);
     half(&mut bench);
@@ -126,7 +126,7 @@ fn a_value_that_goes_away_while_the_backfill_still_waits_for_others_is_no_reason
     let held = [("ring", 12), ("small", 1)];
     serve(&mut bench, &held, &[]);
     bench.runtime(mirror(true));
-    // The other store reads the one, which is found too large, and not the other one.
+    // The secondary responds for one key, which turns out to be too large, but not for the other.
     let mut tasks = bench.tasks();
     while let Some((id, side, task)) = tasks.pop() {
         let answer = match task {
@@ -143,7 +143,7 @@ fn a_value_that_goes_away_while_the_backfill_still_waits_for_others_is_no_reason
     }
     assert!(bench.core.status(bench.now).backfill.running);
     assert_eq!(bench.core.status(bench.now).backfill.too_large, 1);
-    // It is deleted, which is seen before the run is over.
+    // The key is deleted, and the deletion is noticed before the run ends.
     for _ in 0..5 {
         bench.wait(secs(31));
         serve(&mut bench, &held[1..], &held[1..]);
@@ -161,7 +161,7 @@ fn what_the_store_refuses_for_its_size_waits_and_is_told_once() {
     bench.done(Side::A, Ok(OpEffect::Written(entries(7))));
     let refuse = |bench: &mut Bench| {
         let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Join { .. })).unwrap();
-        // A lower limit than usual: the server was set to it.
+        // The server is configured with a lower limit than the default.
         let error = StoreError::TooLarge { store: StoreKind::Consul, key: "ring".into(), size: 700, limit: 600 };
         bench.task_done(id, Err(error));
     };
@@ -203,11 +203,11 @@ fn a_limit_that_was_learned_is_forgotten_when_the_store_takes_more() {
         bench.core.status(bench.now).large_values.iter().any(|value| value.key == "other")
     };
     refused(&mut bench);
-    // What waited is tried again after five minutes, and taken: the operator has raised the limit.
+    // The queued write is retried after five minutes and succeeds, because the operator has raised the limit.
     assert!(!other_is_large(&mut bench) && gate(&bench, "size").open, "{:?}", gate(&bench, "size"));
     assert_eq!(bench.core.outbox_len(), 0);
 
-    // Or somebody turned the mirror off and on, and nothing waits.
+    // Alternatively, the operator turns the mirror off and on, which leaves no queued writes.
     refused(&mut bench);
     bench.runtime(mirror(false));
     bench.runtime(mirror(true));
@@ -238,12 +238,12 @@ fn a_prefix_that_comes_later_is_copied_and_compared() {
             Output::Parity { result, .. } => Some(result.clone().unwrap()),
             _ => None,
         });
-        // What differs is looked at again for some seconds.
+        // Differences are rechecked for a few seconds.
         bench.wait(Duration::from_secs(2));
         compared
     });
     assert_eq!(compared.unwrap().only_primary.count, 1, "it is compared, too");
-    // The same prefixes again are no news.
+    // Setting the same prefixes again changes nothing.
     bench.input(Input::Prefixes(vec!["late/".into(), "collectors/".into()]));
     assert!(!bench.said(|event| matches!(event, MigrationEvent::BackfillStarted)));
 }

@@ -1,5 +1,5 @@
-//! What goes wrong with a move although it goes on is told: a primary that came back empty, a mirror that takes
-//! nothing, and a fleet that crashed without one.
+//! Problems that do not stop a migration are still reported: a primary that comes back empty, a secondary that rejects
+//! all writes, and a fleet that crashed with the mirror off.
 
 use super::super::*;
 use super::answers::{Stores, closed, compare_for_good, mirroring, task};
@@ -17,7 +17,7 @@ fn told(bench: &Bench) -> Vec<&'static str> {
     bench.core.troubles(bench.now).iter().map(|one| one.code).collect()
 }
 
-/// Mirroring from Consul into gossip, with a key that was written once and shown to this node.
+/// Sets up mirroring from Consul to gossip, with a key that was written once and that this node has seen.
 fn shown_once() -> (Bench, Stores) {
     let (mut bench, mut stores) = mirroring(true);
     stores.put(Side::A, "once", &once());
@@ -30,7 +30,7 @@ fn shown_once() -> (Bench, Stores) {
 #[test]
 fn what_the_primary_lost_is_told_although_this_node_was_shown_it_and_comes_back_when_somebody_says_so() {
     let (mut bench, mut stores) = shown_once();
-    // Consul comes back empty. Heartbeats write the ring anew, and nobody writes the key.
+    // Consul comes back empty. Heartbeats recreate the ring, but nothing rewrites this key.
     stores.0[Side::A.index()].remove("once");
     let mut seconds = 0;
     while told(&bench).is_empty() {
@@ -88,7 +88,7 @@ fn a_key_that_was_deleted_is_not_told_of() {
     assert!(!stores.0[Side::B.index()].contains_key("once") && told(&bench).is_empty());
 }
 
-/// Answers tasks, while the account at one store may only read.
+/// Completes tasks as if the credentials for the store `refuses` were read-only.
 fn refusing(bench: &mut Bench, stores: &mut Stores, refuses: Side) {
     let store = bench.core.shared.config.kind(refuses);
     let mut tasks = bench.tasks();
@@ -138,17 +138,17 @@ fn a_mirror_that_takes_nothing_is_told_with_the_answer_until_it_takes_all() {
     assert!(stores.0[Side::A.index()].contains_key("once"));
     assert_eq!(told(&bench), [""; 0]);
 
-    // The next write hangs, and the refusal of before is not its reason.
+    // The next write hangs. The earlier rejection must not be reported as the cause.
     bench.input(Input::Op { id: OpId(10), key: "later".into(), kind: OpKind::Cas });
     bench.input(Input::OpDone { id: OpId(10), side: Side::B, result: Ok(OpEffect::Written(once())) });
     let trouble = bench.core.troubles(bench.now + secs(20)).remove(0);
     assert!(trouble.text.contains("the oldest for 20 s: no response"), "{trouble:?}");
-    // Nobody expects anything of a mirror that is off.
+    // A disabled mirror is not expected to accept writes.
     bench.runtime(mirror(false));
     assert_eq!(told(&bench), [""; 0]);
 }
 
-/// A node that starts on gossip with the mirror off, with these keys there, while Consul still has one.
+/// Starts a node on gossip with the mirror off. Gossip holds `in_gossip`, and Consul still holds one key.
 fn started_without_mirror(in_gossip: &[&str]) -> (Bench, Stores) {
     let config = MultiConfig { wait_for_runtime: true, ..MultiConfig::default() };
     let (mut bench, mut stores) = (Bench::comparing(config, Now::read()), Stores::default());
@@ -166,7 +166,7 @@ fn started_without_mirror(in_gossip: &[&str]) -> (Bench, Stores) {
 fn after_a_crash_without_a_mirror_what_the_other_store_still_has_is_told_until_it_is_taken_over() {
     let (mut bench, mut stores) = started_without_mirror(&[]);
     assert_eq!(told(&bench), [""; 0], "the node may join its cluster a moment later");
-    // By now somebody has written something new, and the actor dies.
+    // A new key is written, and then the actor crashes.
     stores.put(Side::B, "new", &once());
     let config = bench.core.shared.config.clone();
     bench.core = MultiCore::resume(config, bench.core.durable(), bench.now);
@@ -187,7 +187,7 @@ fn after_a_crash_without_a_mirror_what_the_other_store_still_has_is_told_until_i
     assert!(looks_no_more(&mut bench, &mut stores));
 }
 
-/// Whether Consul is asked for nothing any more, for an hour.
+/// Returns whether Consul receives no requests for an hour.
 fn looks_no_more(bench: &mut Bench, stores: &mut Stores) -> bool {
     (0..120).all(|_| {
         bench.wait(secs(30));

@@ -40,7 +40,7 @@ fn entries_without_a_date_never_enter() {
     let admission = admit(&incoming, None, None, &RingRules::default(), now()).unwrap();
     assert_eq!(ids(&admission.admitted), ["d", "e"]);
     assert_eq!(admission.refused, Refused { undated: 3, ..Refused::default() });
-    // Not even when all are like that: no clock explains it.
+    // Rejected even if all entries are like this, because clock skew cannot explain it.
     let ghosts = ring([("a", 0, Active), ("b", 0, Active), ("c", 0, Active)]);
     assert!(admit(&ghosts, None, None, &RingRules::default(), now()).unwrap().admitted.is_empty());
 }
@@ -69,7 +69,7 @@ fn the_removal_of_an_entry_from_the_future_is_taken_and_no_other_tombstone_from_
     let mut after = known.clone();
     after.join(&removal, now());
     assert!(after.instances["a"].state.is_left());
-    // Of one that was never there, or not with such a date.
+    // Tombstones for an instance that never existed, or never had such a timestamp.
     for unfounded in [ring([("x", ahead, Left)]), ring([("b", ahead, Left)])] {
         assert!(admit(&unfounded, Some(&known), None, &rules, now()).unwrap().admitted.is_empty());
     }
@@ -100,7 +100,7 @@ fn one_clock_that_is_hours_off_does_not_decide_for_the_others() {
     let admission =
         admit(&ring([("bad", NOW + 2 * HOUR, Active)]), Some(&known), None, &RingRules::default(), now()).unwrap();
     assert_eq!(admission.refused, Refused { future: 1, ..Refused::default() });
-    // What was known of it stays: refusing removes nobody.
+    // The known entry stays: rejecting an update never removes an instance.
     let mut after = known.clone();
     after.join(&admission.admitted, now());
     assert_eq!(after, known);
@@ -118,7 +118,7 @@ fn where_the_dead_are_forgotten_by_time_nobody_who_is_long_dead_is_added() {
     assert!(taken("new", 9000, Left), "a removal");
     let others = RingRules::default();
     assert_eq!(admit(&ring([("new", 1, Active)]), Some(&known), None, &others, now()), None, "nobody forgets it here");
-    // A whole ring that is dead is no sign that it was removed.
+    // If the whole ring is dead, that is no evidence that its instances were removed.
     let dead = ring([("x", NOW - 9000, Active), ("y", NOW - 9000, Active), ("z", NOW - 9000, Active)]);
     assert_eq!(admit(&dead, None, None, &rules, now()).unwrap().admitted, dead);
 }
@@ -158,7 +158,7 @@ impl Node {
         self.store.handle(now, Input::UserMessage(update.clone()));
     }
 
-    /// What it broadcasts.
+    /// Returns the node's pending broadcasts.
     fn broadcasts(&mut self) -> Vec<Bytes> {
         let mut payloads = Vec::new();
         while let Some(output) = self.store.poll_output() {
@@ -198,7 +198,7 @@ fn a_removed_instance_stays_removed_over_a_partition_longer_than_its_tombstone()
     here.pull(now, &there);
     assert_eq!(ids(&here.ring()), ["b"]);
     assert_eq!(here.store.stats().entries_refused.removed, 1);
-    // The other one is told, passes it on, and both agree.
+    // The other node receives the correction and forwards it, and both converge.
     let reply = here.broadcasts();
     assert_eq!(reply.len(), 1);
     there.hear(now, &reply[0]);
@@ -207,7 +207,7 @@ fn a_removed_instance_stays_removed_over_a_partition_longer_than_its_tombstone()
     now = now + MINUTE * 2;
     there.store.handle(now, Input::Tick);
     assert_eq!(there.ring(), here.ring());
-    // Whoever has not known the instance takes no notice of its old tombstone.
+    // A node that never knew the instance ignores its old tombstone.
     let mut third = Node::new();
     third.pull(now, &here);
     third.broadcasts();
@@ -237,7 +237,7 @@ fn an_old_instance_that_nobody_removed_reaches_a_new_node() {
 
 #[test]
 fn an_instance_from_the_future_can_be_removed_everywhere() {
-    // It came in before this rule did, or while its node's clock was the only one.
+    // The entry was accepted before this rule existed, or when its node had no other clock to compare with.
     let ahead = NOW + 9000 * HOUR;
     let (mut here, mut there) = (Node::new(), Node::new());
     let then = Now { unix: Duration::from_secs(ahead as u64), ..now() };
@@ -250,7 +250,7 @@ fn an_instance_from_the_future_can_be_removed_everywhere() {
         there.hear(now(), &update);
     }
     assert!(there.ring().instances["a"].state.is_left());
-    // And nothing that its writer said before brings it back.
+    // Earlier updates from the same writer do not bring the entry back.
     let mut stale = Node::new();
     stale.write(then, |desc| *desc = ring([("a", ahead, Active)]));
     there.pull(now(), &stale);
@@ -294,7 +294,7 @@ fn the_goodbye_of_a_node_that_knows_its_clock_to_be_ahead_holds_everywhere() {
     let mut fast = Node { store: GossipStore::new(GossipConfig::default(), codecs), told: Vec::new() };
     here.write(now(), |desc| *desc = ring([("b", NOW, Active), ("fast", NOW - 60, Active)]));
     fast.pull(now(), &here);
-    // Its clock is set two hours ahead, and it beats once more by that before it goes.
+    // The instance's clock jumps two hours ahead, and it sends one more heartbeat before leaving.
     let ahead = Now { unix: Duration::from_secs((NOW + 2 * HOUR) as u64), ..now() };
     fast.write(ahead, |desc| drop(desc.instances.insert("fast".into(), entry(NOW + 2 * HOUR + 1, Active))));
     clock.set(-2 * HOUR);
@@ -309,7 +309,7 @@ fn the_goodbye_of_a_node_that_knows_its_clock_to_be_ahead_holds_everywhere() {
 #[test]
 fn an_entry_dated_ahead_is_replaced_everywhere_by_its_owner_once_its_clock_is_right() {
     let (mut here, mut there) = (Node::new(), Node::new());
-    // Its owner's clock was ahead when it wrote this, by its own clock; both have heard it from there.
+    // The owner wrote this entry while its clock was ahead, and both nodes received it from the owner.
     let year = Now { unix: Duration::from_secs((NOW + 9000 * HOUR) as u64), ..now() };
     for node in [&mut here, &mut there] {
         node.write(now(), |desc| *desc = ring([("b", NOW, Active), ("c", NOW, Active)]));
@@ -320,7 +320,7 @@ fn an_entry_dated_ahead_is_replaced_everywhere_by_its_owner_once_its_clock_is_ri
     assert_eq!(here.ring().instances["a"].timestamp, NOW + 1);
     there.pull(now(), &here);
     assert_eq!(there.ring(), here.ring());
-    // What a third one still has does not bring it back.
+    // A stale copy on a third node does not bring the entry back.
     let mut stale = Node::new();
     stale.write(year, |desc| *desc = ring([("a", NOW + 9000 * HOUR, Active)]));
     there.pull(now(), &stale);

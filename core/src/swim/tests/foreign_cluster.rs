@@ -1,6 +1,6 @@
-//! The incident that labels are for, in virtual time: an address changes hands between two clusters, and each keeps on
-//! calling what is a node of the other now. How far it goes at each step of a rollout of labels is a table in
-//! docs/labels.md; `tests/reused_address.rs` does the same with real nodes.
+//! Simulates the incident that labels prevent: two clusters swap an address, and each keeps contacting a node that now
+//! belongs to the other. A table in docs/labels.md gives the outcome at each step of a label rollout.
+//! `tests/reused_address.rs` tests the same with real nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,19 +15,19 @@ use crate::swim::{Input, Member, MemberEvent, SwimConfig};
 use crate::wire::message::MemberState;
 use crate::wire::{Label, PacketOptions};
 
-/// Seeds of each step beside each kind of other cluster: two hundred a step.
+/// Seeds per rollout step and kind of other cluster, for about 200 per step.
 const SEEDS: u64 = 67;
 
-/// Seeds of the middle of each round: two hundred in all.
+/// Seeds for the middle of each rollout round, for about 200 in total.
 const SEEDS_OF_A_ROUND: u64 = 34;
 
-/// Nodes of a cluster, before and after.
+/// The number of nodes in each cluster, before and after the swap.
 const SIZE: usize = 3;
 
-/// How often a node calls the address again that it once joined through.
+/// How often a node rejoins through its original seed address.
 const REJOIN: Duration = Duration::from_secs(5);
 
-/// How long strangers have to come in, and how long nothing must.
+/// How long a run waits for foreign members to appear, or checks that none do.
 const LONG: Duration = Duration::from_secs(25);
 
 fn secs(n: u64) -> Duration {
@@ -51,13 +51,13 @@ fn accepts(step: Step, own: &str, label: &str) -> bool {
     !step.verifies() || label == step.sends(own) || step.accepts_too(own) == Some(label)
 }
 
-/// The steps that the nodes of a cluster are at; the last is that of the newcomer.
+/// The rollout step of each node in a cluster. The last element is for the new node.
 type Steps = [Step; SIZE + 1];
 
-/// Names the calls to where a cluster began.
+/// The ID of the joins to a cluster's original seed address.
 const CALL: u64 = 2;
 
-/// Two clusters, of which each lost its first node, and has a new one at the address of the other's.
+/// Two clusters that each lost their first node and gained a new node at the address of the other's first node.
 struct Incident {
     net: Net,
     steps: [Steps; 2],
@@ -66,7 +66,7 @@ struct Incident {
 const NAMES: [&str; 2] = ["a", "b"];
 
 impl Incident {
-    /// The clusters form, and their addresses change hands.
+    /// Forms both clusters and swaps the addresses.
     fn new(seed: u64, rng: &mut SmallRng, steps: [Steps; 2]) -> Self {
         let mut incident = Self { net: Net::new(seed), steps };
         for number in 0..SIZE {
@@ -85,7 +85,7 @@ impl Incident {
         for cluster in [0, 1] {
             net.nodes[cluster].up = false;
         }
-        // Before it is noticed that the first ones are dead, while they are gossiped to all the same, or later.
+        // Swap before the first nodes are declared dead, while they are dead but still gossiped to, or later.
         net.run(Duration::from_millis(rng.random_range(0..20_000)));
         for cluster in [0, 1] {
             incident.add(cluster, SIZE, firsts[1 - cluster].port());
@@ -103,7 +103,7 @@ impl Incident {
         self.net.nodes[node].user_state = ring_of(cluster);
     }
 
-    /// Everybody calls where its cluster began, and something is written in both clusters.
+    /// Makes every node rejoin through its original seed address, and writes a value in both clusters.
     fn call(&mut self) {
         for cluster in [0, 1] {
             let old = self.net.nodes[cluster].addr;
@@ -114,8 +114,8 @@ impl Incident {
         }
     }
 
-    /// Whether this cluster has had members of the other one on all nodes, and its ring; and whether it has had
-    /// anything of it. Members who do not answer are soon taken for dead.
+    /// Returns two flags: whether all nodes of this cluster have seen foreign members and the foreign ring has arrived,
+    /// and whether any foreign data has arrived. Unresponsive members are soon declared dead.
     fn invaded(&self, cluster: usize) -> (bool, bool) {
         let begins = format!("{}-", NAMES[1 - cluster]);
         let strange = |member: &Member| member.name.as_str().starts_with(&begins);
@@ -130,19 +130,19 @@ impl Incident {
             ]
         };
         let nodes = (1..=SIZE).map(|number| has(2 * number + cluster)).collect::<Vec<_>>();
-        // What one node got in a stream, its store would pass on.
+        // A store would forward state that one node received over a stream.
         let everywhere = nodes.iter().all(|[members, ..]| *members) && nodes.iter().any(|[_, ring, _]| *ring);
         (everywhere, nodes.iter().flatten().any(|has| *has))
     }
 
-    /// Whether nodes of a cluster called the other one, and got nothing out of it.
+    /// Returns whether nodes of this cluster contacted the other cluster without success.
     fn called_in_vain(&self, cluster: usize) -> bool {
         let callers = (1..SIZE).map(|number| &self.net.nodes[2 * number + cluster]);
         let calls: Vec<_> = callers.flat_map(|node| &node.joins).filter(|(id, ..)| *id == CALL).collect();
         calls.len() > SIZE && calls.iter().all(|(_, joined, _)| *joined == 0)
     }
 
-    /// Time goes by until both are invaded, or it is long enough. Returns who has anything of the other.
+    /// Runs until both clusters are invaded or time is up. Returns whether each cluster holds foreign data.
     fn goes_on(&mut self) -> [bool; 2] {
         let begin = self.net.elapsed();
         while self.net.elapsed() - begin < LONG && [self.invaded(0).0, self.invaded(1).0] != [true, true] {
@@ -161,7 +161,7 @@ fn news_of(cluster: usize) -> Bytes {
     Bytes::from(format!("an instance of {}", NAMES[cluster]))
 }
 
-/// Whether the running nodes of a cluster see each other, whoever else they see.
+/// Returns whether the running nodes of a cluster see each other, ignoring any foreign members.
 fn whole(net: &Net, cluster: usize, size: usize) -> bool {
     let begins = format!("{}-", NAMES[cluster]);
     let own = |name: &str| name.starts_with(&begins);
@@ -172,14 +172,14 @@ fn whole(net: &Net, cluster: usize, size: usize) -> bool {
     })
 }
 
-/// What the other cluster does about labels.
+/// The label configuration of the other cluster.
 #[derive(Clone, Copy, Debug)]
 enum Other {
-    /// It has none.
+    /// No label.
     Unlabelled,
-    /// It has one, and verifies.
+    /// A label, with verification on.
     Labelled,
-    /// What ours does.
+    /// The same configuration as the cluster under test.
     Same,
 }
 
@@ -193,7 +193,7 @@ impl Other {
     }
 }
 
-/// A row of the table: our step, whether the other cluster comes into ours, and ours into the other one.
+/// A row of the table: the rollout step, whether the other cluster invades this one, and the reverse.
 type Row = (Step, bool, bool);
 
 fn at_each_step(other: Other, rows: [Row; 6]) {
@@ -209,7 +209,7 @@ fn at_each_step(other: Other, rows: [Row; 6]) {
                 if wanted[cluster] {
                     not_everywhere += u64::from(!incident.invaded(cluster).0);
                 } else {
-                    // It called those who must not come, and what they answered was not taken.
+                    // The cluster did contact the foreign nodes, and did not merge their responses.
                     assert!(incident.called_in_vain(cluster), "{step:?} beside {other:?}, seed {seed}");
                 }
             }
@@ -218,7 +218,7 @@ fn at_each_step(other: Other, rows: [Row; 6]) {
                 incident.net.until(secs(30), "each is one cluster", |net| whole(net, 0, SIZE) && whole(net, 1, SIZE));
             }
         }
-        // They are taken for dead as soon as they do not answer, now and then before everybody has heard of them.
+        // Unresponsive foreign members are declared dead, sometimes before every node has learned of them.
         assert!(not_everywhere <= SEEDS / 20, "{step:?} beside {other:?}: {not_everywhere} times not everywhere");
     }
 }
@@ -301,7 +301,7 @@ fn in_the_middle_of_a_round_nothing_comes_that_no_node_accepts() {
             incident.net.loss = 0.0;
             incident.net.until(secs(60), "ours is one cluster", |net| whole(net, 0, SIZE));
         }
-        // Not always: the one that would accept them is not always the one that meets them.
+        // Invasion is not certain: the node that would accept foreign members does not always meet them.
         println!("{before:?} to {after:?}: {came} clusters were invaded, of {could} with a node that accepts it");
         assert!(came * 4 > could, "{before:?} to {after:?}: {came} of {could}");
     }

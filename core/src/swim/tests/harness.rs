@@ -1,7 +1,7 @@
 //! A network of cores in virtual time.
 //!
-//! Packets and streams take a random time, packets get lost, nodes are killed, muted and cut apart, all from one seed.
-//! Nothing sleeps: the clock jumps to whatever happens next.
+//! One seed determines packet and stream latency, packet loss, and which nodes are killed, muted or partitioned.
+//! Nothing sleeps: the clock jumps to the next event.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub(super) const INBOUND: u64 = 1 << 63;
 
 pub(super) struct Node {
     pub(super) swim: Swim,
-    /// What its transport reads streams with.
+    /// The options with which the node's transport decodes streams.
     packet: PacketOptions,
     pub(super) name: NodeName,
     pub(super) addr: SocketAddr,
@@ -35,7 +35,7 @@ pub(super) struct Node {
     pub(super) group: u32,
     /// The zone that it announced when it was added.
     pub(super) zone: Option<String>,
-    /// Nothing that it sends arrives.
+    /// Whether everything that the node sends is dropped.
     pub(super) mute: bool,
     /// Its packets are lost, in and out; its streams work.
     pub(super) no_packets: bool,
@@ -44,13 +44,13 @@ pub(super) struct Node {
     pub(super) states: Vec<(Bytes, bool)>,
     pub(super) joins: Vec<(u64, usize, Vec<String>)>,
     pub(super) leaves: usize,
-    /// Whom it contacted as a stranger, and how that ended.
+    /// The unknown peers that the node contacted, with the outcomes.
     pub(super) contacts: Vec<(SocketAddr, Contact)>,
-    /// Whose packets it refused for their label or keys.
+    /// The senders of packets that were rejected for their label or key.
     pub(super) strangers: Vec<SocketAddr>,
-    /// Whose announcements it refused for their addresses, and why.
+    /// The members whose announcements were rejected for their address, with the reasons.
     pub(super) undialable: Vec<(NodeName, &'static str)>,
-    /// Checks of labels: who accepts it, who was silent.
+    /// Results of label checks: the members that accept the label, and those that did not respond.
     pub(super) label_checks: Vec<(u64, Vec<NodeName>, Vec<NodeName>)>,
     pub(super) user_state: Bytes,
     pub(super) streams_opened: usize,
@@ -75,13 +75,13 @@ pub(super) struct Net {
     pub(super) loss: f64,
     /// Pairs of nodes that cannot reach each other, the lower one first.
     pub(super) cuts: BTreeSet<(usize, usize)>,
-    /// Whether push/pulls bring what was broadcast, as between key-value stores.
+    /// Whether push/pull also transfers past broadcasts, as it does between key-value stores.
     pub(super) repairs: bool,
     /// Bytes sent within zones, and between them.
     pub(super) sent: [u64; 2],
-    /// How long an application takes for its state.
+    /// How long the application takes to supply its state.
     pub(super) user_state_takes: Duration,
-    /// Every packet and every stream's bytes, both ways, where a test listens.
+    /// If set, captures the bytes of every packet and stream in both directions.
     pub(super) wiretap: Option<Vec<Bytes>>,
     trace: DefaultHasher,
 }
@@ -118,7 +118,7 @@ impl Net {
         let zone = Place::of(&meta).map(|place| place.zone.to_owned());
         let local = LocalNode { name: name.clone(), addr, meta };
         let rng = SmallRng::seed_from_u64(self.rng.random());
-        // Drawn only for encryption, so that the traces of all other tests stay what they are.
+        // Use a separate generator for nonces, so that encryption does not alter the traces of other tests.
         let nonces = StdRng::seed_from_u64(index as u64);
         let swim = Swim::new(config.clone(), local, rng, nonces, self.now);
         self.nodes.push(Node {
@@ -183,7 +183,7 @@ impl Net {
         self.drain(node);
     }
 
-    /// Gives a running node, and the transport that reads its streams, other keys.
+    /// Replaces the keyring of a running node and of its transport.
     pub(super) fn set_keyring(&mut self, node: usize, keyring: Keyring) {
         self.nodes[node].packet.keyring = keyring.clone();
         self.input(node, Input::SetKeyring(keyring));
@@ -198,7 +198,7 @@ impl Net {
         self.run_until(self.now.mono + time, |_| false);
     }
 
-    /// Runs until `done`, and fails the test if that is not so within `limit`.
+    /// Runs until `done` returns true. Fails the test if that takes longer than `limit`.
     pub(super) fn until(&mut self, limit: Duration, what: &str, done: impl Fn(&Self) -> bool) -> Duration {
         let from = self.elapsed();
         assert!(self.run_until(self.now.mono + limit, done), "not within {limit:?}: {what}\n{}", self.describe());
@@ -251,7 +251,7 @@ impl Net {
         from.up && to.up && !from.mute && from.group == to.group && !is_cut
     }
 
-    /// Counts what goes out, where there are zones.
+    /// Counts outgoing bytes, if the nodes have zones.
     fn count(&mut self, from: usize, output: &Output) {
         let to = match output {
             Output::SendPacket { to, .. } | Output::OpenStream { to, .. } => self.at(*to),
@@ -263,7 +263,7 @@ impl Net {
         }
     }
 
-    /// Takes something over, and passes on what is new, as the key-value store does.
+    /// Receives a broadcast and forwards it if it is new, as the key-value store does.
     fn hear(&mut self, node: usize, bytes: Bytes) {
         if self.nodes[node].heard.insert(bytes.clone()) {
             self.nodes[node].swim.handle(self.now, Input::Broadcast(news("key", bytes, false)));
@@ -390,7 +390,7 @@ impl Net {
         }
     }
 
-    /// Whether every running node sees every other running node, and itself, as alive, and nobody else.
+    /// Returns whether every running node sees exactly the running nodes, including itself, as alive.
     pub(super) fn all_alive(&self, count: usize) -> bool {
         let up: BTreeSet<&NodeName> = self.nodes.iter().filter(|node| node.up).map(|node| &node.name).collect();
         up.len() == count
@@ -402,7 +402,7 @@ impl Net {
             })
     }
 
-    /// How all running nodes but `name` itself see it.
+    /// Returns the state of member `name` as seen by each other running node.
     pub(super) fn views(&self, name: &str) -> Vec<Option<MemberState>> {
         let name = NodeName::from(name);
         self.nodes
@@ -427,7 +427,7 @@ impl Net {
     }
 }
 
-/// All of this as one state.
+/// Encodes all received broadcasts as one state.
 fn all_heard(heard: &BTreeSet<Bytes>) -> Bytes {
     let mut state = BytesMut::new();
     for bytes in heard {

@@ -1,4 +1,4 @@
-//! Labels: two clusters stay two, and a cluster can find out whether it is ready for another label.
+//! Labels keep two clusters apart, and a cluster can check whether it is ready for a new label.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -37,8 +37,8 @@ fn join(net: &mut Net, node: usize, to: usize) -> (usize, String) {
 
 #[test]
 fn a_node_that_accepts_any_label_cannot_pull_a_verifying_one_into_its_cluster() {
-    // The open node takes what anybody sends, and its answer would have been merged: stock memberlist has no way to see
-    // whose answer it is.
+    // The open node accepts messages from any sender. Stock memberlist would have merged its response, because it
+    // cannot identify the cluster that a response comes from.
     for open in ["", "other"] {
         let mut net = Net::new(3);
         let strict = net.add("strict", 7000, &config("prod", true, &[]));
@@ -103,20 +103,20 @@ fn a_check_tells_who_accepts_a_label_although_packets_are_lost() {
     let (id, accept, silent) = net.nodes[0].label_checks[0].clone();
     assert_eq!((id, names(&accept)), (1, (1..6).map(|i| format!("open{i}")).collect()));
     assert_eq!(names(&silent), ["shut1", "shut2"]);
-    // A ping is no trace of a foreign cluster for those who do not mind, and nobody was suspected for it.
+    // Nodes that accept the ping do not record it as a foreign label, and no member becomes suspect.
     assert_eq!(net.nodes[1].swim.foreign_labels().iter().count(), 0);
     assert_eq!(
         net.nodes[6].swim.foreign_labels().iter().map(|(label, _)| label.clone()).collect::<Vec<_>>(),
         [label("prod")]
     );
 
-    // Nobody to ask, nothing to wait for.
+    // With no peers to query, the check finishes immediately.
     let alone = net.add("alone", 7100, &config("", true, &[]));
     net.input(alone, Input::CheckLabel { id: 2, label: label("prod") });
     assert_eq!(net.nodes[alone].label_checks, [(2, vec![], vec![])]);
 }
 
-/// A packet that says nothing arrives under a label.
+/// Delivers a packet that has a label but no meaningful content.
 fn packet_under(net: &mut Net, node: usize, from: SocketAddr, text: &str) {
     let nothing = Message::Nack(Nack { seq_no: 1 });
     let options = PacketOptions { label: label(text), ..PacketOptions::default() };

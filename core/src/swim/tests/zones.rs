@@ -1,4 +1,4 @@
-//! Zones: what is saved between them, and that nothing depends on a bridge.
+//! Zone-aware gossip: it reduces cross-zone traffic, and the cluster survives the loss of a bridge.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// What a node of ours announces in this zone.
+/// Returns the metadata of an Annulus node with this zone and role.
 fn at(zone: &str, role: NodeRole) -> Bytes {
     Trailer { front: Place { zone, role }.encode().unwrap(), ..Trailer::default() }.around(&Bytes::new())
 }
@@ -31,7 +31,7 @@ fn ours_at(zone: &str, role: NodeRole) -> Bytes {
     Trailer { front, own_types: true, compact: true, ..Trailer::default() }.around(&Bytes::new())
 }
 
-/// Nodes with these metadata that know each other, and whose stores exchange what they heard.
+/// Builds a cluster of nodes with this metadata, whose stores exchange the broadcasts they have received.
 fn net(seed: u64, config: &SwimConfig, metas: &[Bytes]) -> Net {
     let mut net = Net::new(seed);
     net.repairs = true;
@@ -43,13 +43,13 @@ fn net(seed: u64, config: &SwimConfig, metas: &[Bytes]) -> Net {
     net
 }
 
-/// Three zones of this size, in each of which the first so many are bridges.
+/// Returns metadata for three zones of `size` nodes. The first `bridges` nodes of each zone are bridges.
 fn three_zones(size: usize, bridges: usize) -> Vec<Bytes> {
     let zones = ["zone-a", "zone-b", "zone-c"].into_iter();
     zones.flat_map(|zone| (0..size).map(move |i| at(zone, if i < bridges { Bridge } else { Plain }))).collect()
 }
 
-/// How long it takes until everybody who runs has heard what this node says now.
+/// Broadcasts from node `from` and returns the time until every running node has received the message.
 fn spread(net: &mut Net, from: usize, limit: Duration) -> Duration {
     let news = Bytes::from(format!("news of {from} at {:?}", net.elapsed()));
     net.broadcast(from, "key", news.clone());
@@ -58,11 +58,11 @@ fn spread(net: &mut Net, from: usize, limit: Duration) -> Duration {
 
 #[test]
 fn between_zones_a_sixth_is_sent_and_everybody_hears_everything_all_the_same() {
-    // Heartbeats of a ring, in full, are most of the traffic between members that are not ours.
+    // Full ring heartbeats make up most of the traffic between non-Annulus members.
     let run = |metas: Vec<Bytes>| {
         let mut net = net(1, &SwimConfig::lan(), &metas);
         for (i, node) in net.nodes.iter_mut().enumerate() {
-            // Where no zone is announced, they are counted as if.
+            // Attribute traffic to zones even if the nodes announce none.
             node.zone = Some(["zone-a", "zone-b", "zone-c"][i / 10].to_owned());
         }
         net.run(secs(15));
@@ -110,8 +110,8 @@ fn the_only_bridge_of_a_zone_is_killed_and_news_get_through_within_seconds() {
             let mut net = net(seed, &config, &three_zones(5, 1));
             net.run(secs(10));
             net.nodes[5].up = false;
-            // Nobody knows yet. What is told now gets as far as the zone goes, and has used up its transmissions when
-            // the death is noticed.
+            // The failure is still undetected. A broadcast sent now stays within its zone, and has used up its
+            // retransmissions by the time the failure is detected.
             let news = [6, 0].map(|from| {
                 let news = Bytes::from(format!("news of {from}"));
                 net.broadcast(from, "key", news.clone());
@@ -120,7 +120,7 @@ fn the_only_bridge_of_a_zone_is_killed_and_news_get_through_within_seconds() {
             let has_all = |node: &Node| !node.up || news.iter().all(|news| node.heard.contains(news));
             let all = |net: &Net| net.nodes.iter().all(has_all);
             slowest = slowest.max(net.until(secs(limit), "both zones hear of the other", all));
-            // Once all have noticed it is as before.
+            // Once all nodes have detected the failure, broadcasts spread normally again.
             let noticed = |net: &Net| net.views("n05").iter().all(|state| *state != Some(MemberState::Alive));
             net.until(secs(limit), "all notice", noticed);
             assert!(spread(&mut net, 7, secs(5)) < secs(3));
@@ -189,7 +189,7 @@ fn a_bridge_that_reaches_only_its_own_zone_says_that_it_is_none_and_others_speak
 fn members_that_do_not_say_where_they_are_are_told_by_everybody() {
     for seed in 0..4 {
         let mut metas = three_zones(5, 1);
-        // One of ours without the setting, one of dskit's without, a bridge of dskit's, and what an application says.
+        // An Annulus node and a dskit node without the setting, a dskit bridge, and application metadata.
         metas[1] = Trailer { compact: true, ..Trailer::default() }.around(&Bytes::from_static(b"\x01\x01\x01x"));
         metas[7] = Bytes::new();
         metas[10] = Place { zone: "zone-c", role: Bridge }.encode().unwrap();
@@ -216,7 +216,7 @@ fn a_hundred_nodes_in_three_zones_that_join_one_seed_at_once_know_each_other_wit
 fn what_a_bridge_learns_when_it_joins_it_tells_its_zone() {
     let config = SwimConfig { push_pull_interval: Duration::ZERO, ..SwimConfig::lan() };
     for seed in 0..20 {
-        // The second one asks nobody any more when the others come, all at once.
+        // The second node has stopped contacting peers by the time the others join, all at once.
         let mut net = net(seed, &config, &[at("zone-b", Bridge), at("zone-a", Plain)]);
         net.run(secs(15));
         let first = net.nodes[0].addr;
@@ -228,7 +228,7 @@ fn what_a_bridge_learns_when_it_joins_it_tells_its_zone() {
     }
 }
 
-/// A node "n1" with this place among members with the places given, "n2" and so on.
+/// Builds node "n1" with this zone and role, and peers "n2", "n3" and so on from `others`.
 fn among(own: &str, role: NodeRole, others: &[(Bytes, MemberState)]) -> crate::swim::shared::Shared {
     let mut shared = shared(Now::read(), 1 + others.len() as u8);
     shared.update_meta(ours_at(own, role));
@@ -241,7 +241,7 @@ fn among(own: &str, role: NodeRole, others: &[(Bytes, MemberState)]) -> crate::s
     shared
 }
 
-/// Who is chosen when members are chosen many times: each choice as the numbers of members.
+/// Runs peer selection many times and returns the distinct results as lists of member numbers.
 fn choices(shared: &mut crate::swim::shared::Shared, errand: Errand, count: usize) -> BTreeSet<Vec<u16>> {
     let number = |member: &Member| member.name.as_str()[1..].parse::<u16>().unwrap();
     let once = |_| {
@@ -270,12 +270,12 @@ fn a_member_chooses_its_own_zone_and_a_bridge_one_live_bridge_besides() {
     assert_eq!(choices(&mut member, Errand::Gossip, 3), set(&[&[2, 3]]));
     let states = choices(&mut member, Errand::State, 1);
     assert!(states.is_superset(&set(&[&[2], &[3], &[5], &[8]])), "now and then anybody: {states:?}");
-    // "n7" is suspected, so "n8" speaks for its zone.
+    // "n7" is suspect, so "n8" represents its zone.
     let mut bridge = among("a", Bridge, &others);
     assert_eq!(choices(&mut bridge, Errand::Gossip, 3), set(&[&[2, 3, 5], &[2, 3, 8]]));
     assert_eq!(choices(&mut bridge, Errand::State, 1), set(&[&[2], &[3], &[5], &[8]]));
     assert_eq!(choices(&mut bridge, Errand::Gossip, 0), set(&[&[]]));
-    // Nobody else understands it.
+    // No other member supports comparisons.
     assert_eq!(choices(&mut bridge, Errand::Comparison, 1), set(&[&[]]));
 }
 

@@ -1,19 +1,18 @@
-//! A node of another kind in the fleet: one of Grafana's, which mirrors by overwriting.
+//! A fleet that includes one of Grafana's Go nodes, which mirrors by overwriting.
 //!
-//! What is promised with one (and what this test holds the fleet to):
-//! - An instance of an Annulus node that such a node marks as left in gossip, or takes out of Consul, is back within a
-//!   heartbeat period and the time of a mirror write: the node's next heartbeat is newer than the mark and is
-//!   joined into both stores.
-//! - A reader of an Annulus node never sees an older heartbeat; it can see a live instance as left for that time.
-//! - What was written once before mirroring began stays.
-//! - In the end both stores have all instances of Annulus nodes with their last acknowledged heartbeats.
+//! This test checks the guarantees for such a fleet:
+//! - If the Go node marks an Annulus instance as left in gossip, or removes it from Consul, the instance is back within
+//!   one heartbeat period plus one mirror write. Its next heartbeat is newer and is merged into both stores.
+//! - A reader on an Annulus node never sees an older heartbeat, but may see a live instance as left during that time.
+//! - Entries written once before mirroring began survive.
+//! - In the end, both stores hold all Annulus instances with their last acknowledged heartbeats.
 //!
-//! What is *not* promised: an entry that an Annulus node writes once and never again, while nodes differ in which store
-//! is their primary, may be marked as left for ever: the other node saw a value without it. The test counts these.
+//! *Not* guaranteed: an entry that an Annulus node writes only once, while nodes have different primaries, may be
+//! marked as left permanently, because the Go node saw a value without it. The test counts these entries.
 
 use super::*;
 
-/// A heartbeat, its mirror write when an answer was late, and gossip.
+/// Allows for a heartbeat, its mirror write after a late response, and gossip.
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 
 #[test]
@@ -25,7 +24,7 @@ pub(super) fn a_go_node_in_the_fleet() {
         world.put(0, RING, "early");
         moves(&mut world, 12_000);
         let mut beating: Vec<_> = (0..3).map(|n| format!("node-{n}")).collect();
-        // Instances that come while nodes differ: half of them are written once, half have heartbeats.
+        // Add instances while nodes have different primaries. Half are written once and half send heartbeats.
         for turn in 0..8 {
             let (n, at) = (turn % 3, secs(FLIP) + world.upto(12_000));
             let often = turn % 2 == 0;
@@ -46,7 +45,7 @@ pub(super) fn a_go_node_in_the_fleet() {
             for side in [Side::A, Side::B] {
                 let ring = world.raw(0, side, RING).unwrap_or_default();
                 for name in &beating {
-                    // When it was last seen there, once it was.
+                    // Track when the instance was last seen, starting from its first appearance.
                     if ring.live(name).is_none() {
                         let Some(at) = shown.get(&(side, name.clone())) else { continue };
                         longest.set(longest.get().max(world.at - *at));
@@ -71,10 +70,10 @@ pub(super) fn a_go_node_in_the_fleet() {
     assert!(all.count("instance back after an overwrite") > 20, "{all:?}");
 }
 
-/// The end: what Annulus nodes write again, and what was there before, is in both stores, alive.
+/// Checks that both stores end up with live copies of the pre-existing entries and of those that Annulus rewrites.
 fn ended(mut world: World, beating: &[String]) -> World {
     world.settle(true);
-    // What was written once while nodes differed may be gone; nothing else may.
+    // Only entries written once, while nodes had different primaries, may be lost.
     world.violations.retain(|what| !(what.starts_with("finally") && what.contains("once-")));
     world.tally.lost = world.violations.len() as u64;
     for n in 0..3 {

@@ -1,4 +1,4 @@
-//! The checker: it knows every acknowledged write, and what nobody removed. And the figures of a run.
+//! The invariant checker, which tracks acknowledged writes and entries that were never removed, and run statistics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,28 +6,28 @@ use std::time::Duration;
 
 use super::{Acked, Entry, Map, Side, World, secs};
 
-/// What happened in a run, or in many.
+/// Statistics of one or more runs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) runs: u64,
-    /// What was done to the fleet, by kind.
+    /// The number of injected faults, by kind.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) acked: u64,
     pub(crate) failed: u64,
     pub(crate) flips: u64,
-    /// Acknowledged entries that were nowhere any more.
+    /// The number of acknowledged entries that were lost.
     pub(crate) lost: u64,
-    /// Times that a reader saw an entry removed which nobody removed.
+    /// How often a reader saw an entry as removed although no caller had removed it.
     pub(crate) false_left: u64,
-    /// Times that a reader saw less than before.
+    /// How often a reader saw an older value than before.
     pub(crate) older: u64,
-    /// Acknowledged entries that a killed process, or a store that was set back, took along, and that nothing else had.
+    /// The number of acknowledged entries whose only copy was lost with a killed process or a store restore.
     pub(crate) taken: u64,
-    /// How long before that the eldest of them had been acknowledged.
+    /// The longest time between the acknowledgement of such an entry and its loss.
     pub(crate) taken_age: Duration,
 }
 
-/// What was acknowledged longer ago is in the replica of another node: it takes gossip two attempts.
+/// A write acknowledged longer ago than this has reached another node's replica. Allows for two gossip attempts.
 pub(crate) const SPREAD: Duration = Duration::from_secs(10);
 
 impl Tally {
@@ -60,7 +60,7 @@ impl Tally {
 }
 
 impl World {
-    /// The figures of this run.
+    /// Returns the statistics of this run.
     pub(crate) fn figures(&self) -> Tally {
         let mut tally = self.tally.clone();
         tally.acked = self.nodes.iter().map(|node| node.acked).sum();
@@ -68,13 +68,14 @@ impl World {
         tally
     }
 
-    /// How old a node's heartbeat is in a ring. A node that is not there has no age.
+    /// Returns the age of node `n`'s heartbeat in `ring`. A node that is not in the ring has no age.
     pub(crate) fn age(&self, ring: &Map, n: usize) -> Duration {
         let entry = ring.0.get(format!("node-{n}").as_str());
         entry.map_or(Duration::ZERO, |(at, _)| self.now().unix.saturating_sub(Duration::from_micros(*at)))
     }
 
-    /// Whether a node of another kind may overwrite what was written: then only what is written again is promised.
+    /// Returns whether a Go node may overwrite writes. If so, only entries that are rewritten are guaranteed to
+    /// survive.
     pub(super) fn overwritten(&self) -> bool {
         self.nodes.iter().any(|node| node.go.is_some())
     }
@@ -91,7 +92,7 @@ impl World {
         }
     }
 
-    /// A caller was told that this is written.
+    /// Records that a write was acknowledged to its caller.
     pub(super) fn acknowledged(&mut self, n: usize, key: &Arc<str>, delta: &Map, set_back: bool) {
         let primary = self.nodes[n].view.primary;
         let there = self.raw(n, primary, key).is_some_and(|there| there.covers(delta));
@@ -100,7 +101,7 @@ impl World {
         }
         for (name, entry) in &*delta.0 {
             if set_back && !self.anywhere(key, name, entry) {
-                // The store was set back while its answer was on the way.
+                // The store was restored while its response was in flight.
                 self.tally.taken += 1;
                 continue;
             }
@@ -112,7 +113,7 @@ impl World {
         }
     }
 
-    /// Whether this, or what came after it, is in a store or on its way into one.
+    /// Returns whether this entry, or a newer one, is in a store or on its way to one.
     fn anywhere(&self, key: &Arc<str>, name: &str, entry: &Entry) -> bool {
         let has = |value: Option<&Map>| value.is_some_and(|value| value.has(name, entry));
         let now = self.now();
@@ -124,7 +125,7 @@ impl World {
             })
     }
 
-    /// Takes what is nowhere off the list of what was acknowledged.
+    /// Removes the lost entries from the list of acknowledged writes and returns them.
     fn missing(&mut self) -> Vec<(Arc<str>, Arc<str>, Acked)> {
         let mut missing = Vec::new();
         for (key, entries) in &self.acked {
@@ -148,8 +149,8 @@ impl World {
         }
     }
 
-    /// A process was killed: what only it had cannot be expected back. And what it wrote a moment ago may have reached
-    /// one store and not the other.
+    /// Accounts for a killed process. Entries that only it held are lost, and its latest writes may have reached only
+    /// one of the stores.
     pub(super) fn gone_with_process(&mut self, n: usize) {
         self.gone();
         let mirrored = self.nodes[n].view.mirror_enabled || self.nodes[n].view.primary == Side::B;
@@ -170,7 +171,7 @@ impl World {
         self.tally.faults("write in one store only when its process was killed", lone);
     }
 
-    /// What is nowhere any more, and not by a fault of the cores, is counted, and how old it was.
+    /// Records the number and age of entries that were lost through no fault of the cores.
     pub(super) fn gone(&mut self) {
         for (_, _, acked) in self.missing() {
             self.tally.taken += 1;
@@ -178,8 +179,8 @@ impl World {
         }
     }
 
-    /// Everything works again; after a while both stores (with `both`) or the primaries hold everything, and readers
-    /// have seen it.
+    /// Clears all faults and runs on. Then checks that the primaries (or both stores, with `both`) hold every write and
+    /// that readers have seen them all.
     pub(crate) fn settle(&mut self, both: bool) {
         self.consul.up = true;
         self.late_permille = 0;
@@ -227,7 +228,7 @@ impl World {
         for key in node.watch.keys() {
             let there = self.raw(n, primary, key).unwrap_or_default();
             let seen = node.seen.get(key).cloned().unwrap_or_default();
-            // Tombstones that were never shown are no loss to a reader.
+            // A reader may miss tombstones.
             let missed = |(name, entry): &(&Arc<str>, &Entry)| !seen.has(name, entry) && entry.1.is_some();
             if let Some((name, _)) = there.0.iter().find(missed) {
                 found

@@ -1,4 +1,4 @@
-//! How nodes end, and start again.
+//! Crashes, shutdowns and restarts of simulated nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use super::{Ev, RING, Side, View, World, millis};
 use crate::migration::{MultiConfig, MultiCore};
 
-/// How a node ends.
+/// The way in which a node crashes.
 #[derive(Clone, Debug)]
 pub(crate) enum Death {
-    /// The actor panics over an input; its successor has what was durable before it.
+    /// The actor panics while handling an input. It restarts from the durable state before that input.
     Actor,
-    /// The process is killed over an input, and started again after a while, with this static configuration.
+    /// The process is killed while handling an input. It restarts with this static configuration after this delay.
     Process(Static, Duration),
 }
 
-/// What the static configuration of a process says about stores.
+/// The stores in a process's static configuration.
 #[derive(Clone, Debug)]
 pub(crate) enum Static {
-    /// There are both.
+    /// Both stores.
     Multi(Box<MultiConfig>),
-    /// Gossip alone: the runtime file has nothing to say to such a node.
+    /// Gossip only. The runtime file has no effect on such a node.
     GossipAlone,
 }
 
@@ -31,7 +31,7 @@ impl From<MultiConfig> for Static {
 }
 
 impl World {
-    /// The actor dies and is restarted with what was durable.
+    /// Crashes the actor and restarts it from its durable state.
     pub(crate) fn crash(&mut self, n: usize) {
         self.tally.fault("actor restarted");
         let now = self.now_of(n);
@@ -39,7 +39,7 @@ impl World {
         let mut core = MultiCore::resume(config, self.nodes[n].core.durable(), now);
         core.shared.policy = Arc::new(self.fault);
         self.new_life(n, core);
-        // The runtime file is told again at each reading.
+        // The runtime file is delivered again on every reload.
         let after = self.upto(10_000);
         self.push(after, Ev::Reload(n, self.nodes[n].life));
         self.drive(n);
@@ -54,19 +54,19 @@ impl World {
         node.tick_at = None;
     }
 
-    /// `kill -9`: the process is gone with all that it held.
+    /// Simulates `kill -9`: all of the process's in-memory state is lost.
     pub(crate) fn kill(&mut self, n: usize) {
         self.tally.fault("process killed");
         self.end(n);
     }
 
-    /// The process ends in peace: it goes when others have heard what it had to say.
+    /// Shuts the process down gracefully. It exits once peers have received its pending updates.
     pub(crate) fn leave(&mut self, n: usize) {
         self.join_gossip(n);
         self.end(n);
     }
 
-    /// The process ends, and what it held is gone with it.
+    /// Stops the process and discards its in-memory state.
     fn end(&mut self, n: usize) {
         let core = MultiCore::new(self.nodes[n].core.shared.config.clone(), self.now_of(n));
         self.new_life(n, core);
@@ -83,7 +83,7 @@ impl World {
         self.gone_with_process(n);
     }
 
-    /// A process that ended starts again, and reads its runtime file after a while.
+    /// Restarts a stopped process, which reads its runtime file after `file_after`.
     pub(crate) fn boot(&mut self, n: usize, config: impl Into<Static>, file_after: Duration) {
         let (config, alone) = match config.into() {
             Static::Multi(config) => (*config, false),
@@ -110,7 +110,7 @@ impl World {
         self.put(n, RING, &format!("node-{n}"));
     }
 
-    /// The node will die over the input after the next `inputs`.
+    /// Makes the node crash while handling the input that follows the next `inputs` inputs.
     pub(crate) fn doom(&mut self, n: usize, inputs: u64, death: Death) {
         self.nodes[n].doomed = Some((inputs, death));
     }

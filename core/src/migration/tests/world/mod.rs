@@ -1,8 +1,13 @@
 //! A fleet of cores over two simulated stores, in virtual time, with a checker that knows every acknowledged write.
 //!
-//! - here: time and events · `nodes`: the cores and their users · `ends`: their ends and restarts · `readers`: watches
-//! - `consul`, `gossip`: what the two stores do and how they fail · `tasks`: the background work of cores
-//! - `go`: nodes of another kind, that mirror by overwriting · `check`: the checker, and the figures of a run
+//! - this module: time and events
+//! - `nodes`: the cores and their callers
+//! - `ends`: crashes, shutdowns and restarts
+//! - `readers`: watches
+//! - `consul`, `gossip`: the two stores and their failure modes
+//! - `tasks`: the cores' background work
+//! - `go`: Go nodes, which mirror by overwriting
+//! - `check`: the invariant checker and run statistics
 
 mod check;
 mod consul;
@@ -34,7 +39,7 @@ use crate::kv::{StoreError, StoreKind};
 
 pub(crate) const RING: &str = "collectors/ring";
 
-/// Something that happens.
+/// A simulation event.
 enum Ev {
     Tick(usize),
     Heartbeat(usize, Duration),
@@ -67,9 +72,9 @@ enum Ev {
     Gossip(usize, Arc<str>, Map),
     GossipDelete(usize, Arc<str>, u64),
     PushPull(usize),
-    /// A node that has started asks a peer for everything.
+    /// A newly started node requests a peer's full state.
     Join(usize),
-    /// A node that has started, or whose actor has, is told the runtime file as it is now.
+    /// A node receives the current runtime file after its process or actor has started.
     Reload(usize, u64),
     Watch {
         node: usize,
@@ -78,7 +83,7 @@ enum Ev {
         key: Arc<str>,
         value: Option<Map>,
     },
-    /// A watch on the store of one copy asks again.
+    /// A watch on the central store reads its key again.
     Reread {
         node: usize,
         generation: u64,
@@ -93,7 +98,7 @@ enum Ev {
     Do(Box<dyn FnOnce(&mut World)>),
 }
 
-/// One run of an operation of a user.
+/// One execution of a caller's operation.
 #[derive(Clone, Copy)]
 struct Call {
     node: usize,
@@ -111,29 +116,29 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) consul: Consul,
     fault: Fault,
-    /// Per thousand: answers of Consul that come 1 to 30 s late.
+    /// The share of Consul responses that arrive 1 to 30 s late, per thousand.
     pub(crate) late_permille: u32,
-    /// Answers of Consul to watches that show an older value, per thousand.
+    /// The share of Consul watch responses that carry a stale value, per thousand.
     pub(crate) stale_permille: u32,
     acked: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Acked>>,
     removed: BTreeSet<Arc<str>>,
     deleted_keys: BTreeSet<Arc<str>>,
     pub(crate) violations: Vec<String>,
-    /// How long it goes on after the trouble, with and without writes.
+    /// How long the run continues after the faults end, with and without writes.
     pub(crate) calm: [Duration; 2],
     pub(crate) tally: Tally,
-    /// Nobody writes any more.
+    /// Whether all writes have stopped.
     quiet: bool,
     steps: u64,
 }
 
-/// An entry of which a caller was told that it is written.
+/// An entry whose write was acknowledged to a caller.
 #[derive(Clone, Copy)]
 struct Acked {
     entry: Entry,
     at: Duration,
     by: usize,
-    /// The process that wrote it was killed before more than one store could have it: one is enough.
+    /// The writer was killed before the entry could reach both stores, so one store is enough.
     lone: bool,
 }
 
@@ -187,7 +192,7 @@ impl World {
         self.start + self.at
     }
 
-    /// The time that a node believes it to be.
+    /// Returns the time on node `n`'s clock.
     pub(crate) fn now_of(&self, n: usize) -> Now {
         let mut now = self.now();
         let (ahead, behind) = self.nodes[n].clock;
@@ -195,7 +200,7 @@ impl World {
         now
     }
 
-    /// A stamp by the clock of a node.
+    /// Returns a timestamp from node `n`'s clock.
     pub(crate) fn stamp(&mut self, n: usize) -> u64 {
         self.order += 1;
         u64::try_from(self.now_of(n).unix.as_micros()).unwrap() + self.order % 7
@@ -286,7 +291,7 @@ impl World {
         node.life == at.life && node.ops.get(&at.id).is_some_and(|op| op.run == at.run)
     }
 
-    /// What a node finds on a side.
+    /// Returns the value that node `n` would read from `side`.
     pub(crate) fn raw(&self, n: usize, side: Side, key: &str) -> Option<Map> {
         match side {
             Side::A => self.consul.keys.get(key).cloned(),

@@ -1,4 +1,4 @@
-//! The nodes: cores with their users and their clocks.
+//! Simulated nodes, each with a core, its callers and a clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,51 +22,51 @@ pub(crate) struct Node {
     pub(crate) events: Vec<MigrationEvent>,
     pub(crate) reports: Vec<Result<Arc<ParityReport>, String>>,
     pub(crate) drained: bool,
-    /// Its first attempt to join is over.
+    /// Whether the first join attempt has finished.
     pub(super) joined: bool,
-    /// The process runs.
+    /// Whether the process is running.
     pub(crate) alive: bool,
-    /// It is of the other kind, and its core idles.
+    /// Set if this is a simulated Go node, whose core is idle.
     pub(crate) go: Option<Go>,
-    /// It has no store but gossip, and its core idles.
+    /// Whether gossip is the node's only store. If so, its core is idle.
     pub(crate) alone: bool,
-    /// How much its clock is ahead, and behind.
+    /// Clock skew: the amounts by which the clock is ahead and behind.
     pub(crate) clock: (Duration, Duration),
     /// The runtime file as this node sees it.
     pub(crate) file: RuntimeMulti,
-    /// Its watches on the store of one copy lost their place.
+    /// Whether the node's watches on the central store are currently missing changes.
     pub(super) blind: bool,
-    /// Counts lives of the core: what was asked for by an earlier one does not reach the present one.
+    /// The core's incarnation number. Results of requests from an earlier incarnation are discarded.
     pub(crate) life: u64,
     pub(super) ops: BTreeMap<OpId, User>,
     pub(super) watch: BTreeMap<Arc<str>, WatchJoin>,
-    /// What readers of this node saw last.
+    /// The last value that watchers on this node saw, per key.
     pub(super) seen: BTreeMap<Arc<str>, Map>,
-    /// What those saw last who asked.
+    /// The last value that a one-off read returned, per key.
     pub(super) got: BTreeMap<Arc<str>, Map>,
-    /// When what readers saw was removed.
+    /// The removal time of each entry that readers had seen.
     pub(super) buried: BTreeMap<(Arc<str>, Arc<str>), u64>,
-    /// What a flip that began has to carry over.
+    /// The values that the flip in progress must carry over.
     pub(super) carry: BTreeMap<Arc<str>, Map>,
     pub(super) tick_at: Option<Duration>,
-    /// Dies over the input after this many.
+    /// If set, the node crashes while handling the input that follows this many inputs.
     pub(crate) doomed: Option<(u64, Death)>,
     pub(crate) acked: u64,
     pub(crate) failed: u64,
 }
 
 impl Node {
-    /// Whether a user of this node has a watch on that side now.
+    /// Returns whether a caller on this node currently watches `key` on `side`.
     pub(super) fn watches(&self, side: Side, key: &str) -> bool {
         let view = &self.view;
         self.alive && view.primary == side && !view.waiting_for_runtime && self.watch.contains_key(key)
     }
 }
 
-/// What a caller asked for.
+/// An operation requested by a caller.
 #[derive(Clone, Debug)]
 pub(crate) enum Want {
-    /// Name, time, and what to write: the latest what wins.
+    /// Writes an entry: name, timestamp and value. The latest write wins.
     Put(String, u64, u64),
     Remove(String),
     Join(Map),
@@ -80,7 +80,7 @@ pub(super) struct User {
     pub(super) run: u64,
     pub(super) delta: Option<Map>,
     pub(super) since: Duration,
-    /// How often the store of one copy had been set back when it was written.
+    /// The central store's restore count at the time of the write.
     pub(super) restored: u64,
 }
 
@@ -127,7 +127,7 @@ impl World {
         self.nodes[n].core.shared.config.kind(side)
     }
 
-    /// The runtime file as a node reads it now. What is left out stays as it was.
+    /// Sets the runtime file that the node reads. Omitted settings keep their values.
     pub(crate) fn runtime(&mut self, n: usize, runtime: RuntimeMulti) {
         let file = &mut self.nodes[n].file;
         file.primary = runtime.primary.or(file.primary);
@@ -138,7 +138,7 @@ impl World {
         self.input(n, Input::Runtime(runtime));
     }
 
-    /// The section of the multi store goes out of a node's runtime file.
+    /// Removes the multi store's section from the node's runtime file.
     pub(crate) fn section_gone(&mut self, n: usize) {
         self.nodes[n].file = RuntimeMulti::default();
         self.input(n, Input::Runtime(RuntimeMulti::default()));
@@ -214,7 +214,7 @@ impl World {
             None => {}
             Some((0, Death::Actor)) => return self.crash(n),
             Some((0, Death::Process(config, after))) => {
-                // What it decided is never carried out.
+                // The core's outputs for this input are never executed.
                 if !self.nodes[n].alone {
                     self.nodes[n].core.handle(now, input);
                 }
@@ -231,7 +231,7 @@ impl World {
         self.drive(n);
     }
 
-    /// A node on gossip alone does what its users ask for there, and nothing else concerns it.
+    /// Handles an input on a gossip-only node: runs caller operations on gossip and ignores everything else.
     fn alone(&mut self, n: usize, input: Input) {
         match input {
             Input::Op { id, .. } => self.run_op(n, id, Side::B),
@@ -243,7 +243,7 @@ impl World {
         }
     }
 
-    /// Does what the actor would do.
+    /// Executes the core's outputs, as the actor would.
     pub(super) fn drive(&mut self, n: usize) {
         if self.nodes[n].alone {
             return;
@@ -336,14 +336,14 @@ impl World {
         }
     }
 
-    /// The caller's callback. Returns the new value and what it changes.
+    /// Runs the caller's callback. Returns the new value and the delta.
     pub(super) fn callback(&mut self, n: usize, id: OpId, base: Option<&Map>) -> Option<(Map, Map)> {
         let now = self.now_of(n);
         let want = self.nodes[n].ops.get(&id)?.want.clone();
         let mut value = base.cloned().unwrap_or_default();
         match want {
             Want::Put(name, stamp, what) => put(&mut value, &name, stamp, what),
-            // The way a user removes: the new value simply lacks it; the store makes it a tombstone.
+            // A caller removes an entry by omitting it from the new value. The store creates the tombstone.
             Want::Remove(name) => {
                 value.entries().retain(|n, (_, live)| **n != *name || live.is_none());
             }
@@ -375,7 +375,7 @@ impl World {
     }
 }
 
-/// Writes an entry as a ring's heartbeat does: never with an older time than what is there, unless that is a removal.
+/// Writes an entry like a ring heartbeat: the timestamp never goes back, unless the existing entry is a tombstone.
 pub(super) fn put(value: &mut Map, name: &str, stamp: u64, what: u64) {
     let entry: Entry = match value.0.get(name) {
         Some((_, Some(there))) if *there >= what => return,

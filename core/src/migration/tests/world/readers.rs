@@ -1,24 +1,24 @@
-//! Watches of users, and what they see.
+//! Callers' watches and the values they observe.
 
 use std::sync::Arc;
 
 use super::{Entry, Ev, Input, Map, Side, View, WatchJoin, World, millis, secs};
 
 impl World {
-    /// A user of node `n` watches the key, from now on and after each restart.
+    /// Makes a caller on node `n` watch the key, now and after each restart.
     pub(crate) fn watch(&mut self, n: usize, key: &str) {
         let key: Arc<str> = key.into();
         let view = self.nodes[n].view;
         self.nodes[n].watch.insert(key.clone(), WatchJoin::new(view, secs(300)));
         let View { primary: side, generation, waiting_for_runtime, .. } = self.nodes[n].view;
-        // Opened when it is known which store is primary.
+        // The watch opens once the primary store is known.
         if !waiting_for_runtime {
             let value = self.raw(n, side, &key);
             self.push(millis(1), Ev::Watch { node: n, generation, side, key, value });
         }
     }
 
-    /// The key changed on a side: those whose watches are there are told.
+    /// Notifies the watches on `side` that the key has changed.
     pub(super) fn notify(&mut self, n: usize, side: Side, key: &Arc<str>, after: std::time::Duration) {
         let node = &self.nodes[n];
         if !node.watches(side, key) {
@@ -30,7 +30,7 @@ impl World {
     }
 
     pub(super) fn watch_item(&mut self, n: usize, generation: u64, side: Side, key: Arc<str>, value: Option<Map>) {
-        // What a watch reports that was left behind by a flip reaches nobody.
+        // Drop results from a watch that was opened before the latest flip.
         if !self.nodes[n].alive || generation != self.nodes[n].view.generation {
             return;
         }
@@ -54,15 +54,15 @@ impl World {
         self.input(n, Input::Delivered { key, side, value: reported });
     }
 
-    /// A watch that was answered with an older value, or lost its place, asks again.
+    /// Reads the key again for a watch that received a stale value or lost its position.
     pub(super) fn reread(&mut self, n: usize, generation: u64, key: Arc<str>) {
         if self.nodes[n].view.generation == generation {
             self.notify(n, Side::A, &key, millis(1));
         }
     }
 
-    /// The watches of a node on the store of one copy miss what changes for a while, as etcd's do after a compaction;
-    /// then they begin anew with a fresh read.
+    /// Makes a node's watches on the central store miss changes for a while, as etcd watches do after a compaction.
+    /// They then restart with a fresh read.
     pub(crate) fn lose_watches(&mut self, n: usize, lasts: std::time::Duration) {
         self.tally.fault("watches that lost their place");
         self.nodes[n].blind = true;
@@ -79,7 +79,7 @@ impl World {
 
     fn saw(&mut self, n: usize, key: &Arc<str>, value: &Map) {
         let node = &mut self.nodes[n];
-        // Old tombstones may be forgotten, but what they buried does not come back.
+        // Old tombstones may be dropped, but the entries they removed must not reappear.
         let newer = |name: &str, entry: &Entry| match value.0.get(name) {
             Some(now) => now >= entry,
             None => entry.1.is_none(),
@@ -108,17 +108,17 @@ impl World {
             self.older_read(back);
         }
         for name in left {
-            // Counted once for each time that it turns from alive into removed.
+            // Count each transition from live to removed once.
             if before.as_ref().is_none_or(|before| before.live(&name).is_some()) {
                 self.false_left(format!("a reader of node {n} sees {name} removed, which nobody removed"));
             }
         }
     }
 
-    /// A user of node `n` reads the key once.
+    /// Handles the result of a one-off read on node `n`.
     pub(super) fn got(&mut self, n: usize, side: Side, key: &Arc<str>, found: Option<Map>) {
         let (now, found) = (self.now_of(n), found.map(|value| value.value()));
-        // The core of a node that has no store but gossip idles.
+        // The core of a gossip-only node is idle.
         let read = if self.nodes[n].alone { found } else { self.nodes[n].core.read(now, key, side, found) };
         if let Some(value) = &read {
             let value = Map::of(value);

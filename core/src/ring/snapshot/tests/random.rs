@@ -1,12 +1,12 @@
-//! Random rings: what they answer is what the rules say, and what a ring says that is built from scratch.
+//! Checks lookups on random rings against a reference implementation and against rings built from scratch.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// The selection as dskit's text has it, literally: all tokens, every time, with counters by zone name. And with our
-/// one exception.
+/// A literal implementation of dskit's replica selection, apart from Annulus's one deviation. It walks all tokens on
+/// every call and counts by zone name.
 fn reference(desc: &Desc, options: &RingOptions, key: u32, op: Operation) -> Vec<String> {
     let mut tokens: Vec<(u32, bool, &str)> = Vec::new();
     for (id, one) in desc.live() {
@@ -58,7 +58,7 @@ fn every_look_up_selects_what_the_rules_select_in_random_rings() {
         let busy = rng.random_range(0..3);
         for index in 0..rng.random_range(1..20) {
             let zone = ["a", "b", "c", "d", ""][rng.random_range(0..if round % 5 == 0 { 5 } else { 4 })];
-            // Few different tokens, so that some are contested; some instances have none.
+            // Use few distinct tokens so that some conflict. Some instances have none.
             let tokens: Vec<u32> = (0..rng.random_range(0..5)).map(|_| rng.random_range(0..200)).collect();
             let mut one = instance(zone, &tokens);
             if rng.random_range(0..4) < busy {
@@ -82,8 +82,8 @@ fn every_look_up_selects_what_the_rules_select_in_random_rings() {
     assert!(longest > 6, "no ring extended much: {longest}");
 }
 
-/// More replicas than a line has room for, more instances than its indexes can tell apart, and parts of the circle with
-/// many tokens.
+/// Covers more replicas than fit in an index line, more instances than a line can address, and dense regions of the
+/// token space.
 #[test]
 fn a_large_ring_answers_what_the_rules_select() {
     let mut rng = SmallRng::seed_from_u64(5);
@@ -169,8 +169,8 @@ fn a_zone_of_many_leaving_instances_is_walked_with_the_same_result() {
     }
 }
 
-/// Heartbeats, instances that come and go, clocks that are set, and time that passes: what follows step by step is what
-/// is built anew.
+/// After heartbeats, joins, leaves, clock changes and elapsed time, an incrementally updated snapshot equals one built
+/// from scratch.
 #[test]
 fn a_snapshot_that_follows_another_is_the_one_that_is_built_from_scratch() {
     for seed in 0..300 {
@@ -183,7 +183,7 @@ fn a_snapshot_that_follows_another_is_the_one_that_is_built_from_scratch() {
                 let id = format!("i{}", rng.random_range(0..8));
                 let timestamp = now as i64 + [0, 0, 0, -61, 3, 2000, -20_000][rng.random_range(0..7)];
                 let known = desc.instances.get(&*id).cloned();
-                // Few different tokens, so that some are contested.
+                // Use few distinct tokens so that some conflict.
                 let tokens = [(); 3].map(|()| rng.random_range(0..30));
                 let mut new = instance(["", "out", "a", "b"][rng.random_range(0..4)], &tokens);
                 new.state = [InstanceState::Active, InstanceState::Leaving][usize::from(rng.random_bool(0.2))];
@@ -220,7 +220,7 @@ fn a_snapshot_that_follows_another_is_the_one_that_is_built_from_scratch() {
     }
 }
 
-/// Large enough for an index of many chunks that are made anew one by one.
+/// The ring is large enough for its index to have many chunks, which are rebuilt individually.
 #[test]
 fn what_changes_in_a_large_ring_is_found_as_if_it_were_built_from_scratch() {
     for (seed, factor, aware) in [(1, 3, false), (2, 3, true), (3, 3, true), (4, 5, false)] {
@@ -249,7 +249,7 @@ fn what_changes_in_a_large_ring_is_found_as_if_it_were_built_from_scratch() {
                 }
                 (4, Some(one)) => drop(desc.instances.insert(id.into(), Instance { zone: "a".into(), ..one })),
                 (5, Some(one)) => {
-                    // Another name with the same tokens, and one that claims some of them.
+                    // A new instance with the same tokens, and another that claims some of them.
                     desc.instances.remove(&id);
                     desc.instances.insert(format!("j{step}").into(), one.clone());
                     let tokens = one.tokens[..8].into();
@@ -263,7 +263,7 @@ fn what_changes_in_a_large_ring_is_found_as_if_it_were_built_from_scratch() {
                 ring.all_replicas(key, Operation::WriteNoExtend).iter().map(|one| ring.at(*one).id.clone()).collect()
             };
             let tokens = anew.tokens_from(0).map(|(token, _)| *token);
-            // The index leaves a key that is next to a token to a walk, and answers a little before it.
+            // A key right next to a token falls back to a walk. The index resolves keys slightly before the token.
             for key in tokens.flat_map(|token| [token.wrapping_sub(1 << 12), token]) {
                 assert_eq!(ids(&snapshot, key), ids(&anew, key), "seed {seed}, step {step}, key {key}");
             }
@@ -281,7 +281,7 @@ fn owners_changed_agrees_with_asking_for_every_key() {
     let mut random = || {
         let mut desc = Desc::default();
         for index in 0..6 {
-            // All tokens are small, so the keys above the largest behave alike and the rest can be asked for.
+            // All tokens are small, so keys above the largest behave alike and the rest can be checked exhaustively.
             let mut one = instance(["a", "b", "c"][index % 3], &[(); 3].map(|()| rng.random_range(0..300)));
             one.normalize();
             desc.instances.insert(format!("i{}", index + rng.random_range(0..2)).into(), one);

@@ -1,4 +1,4 @@
-//! What the index says, beside a walk from token to token.
+//! Compares index lookups with a token-by-token walk.
 
 #![allow(clippy::unwrap_used)]
 
@@ -34,12 +34,12 @@ fn random(rng: &mut SmallRng, count: usize, below: u32) -> Vec<u32> {
     (0..count).map(|_| rng.random_range(0..below)).collect()
 }
 
-/// So many keys lie between a token and the next one that a line can tell from it, at the most.
+/// Returns the index's resolution: the most keys between a token and the next one that a line can distinguish from it.
 fn step(index: &Index) -> u32 {
     (1 << 17) / index.lines as u32 + 1
 }
 
-/// Keys on both sides of each token, near and less near, and of the borders between lines.
+/// Returns keys at several distances on both sides of each token and of each boundary between lines.
 fn edges(ring: &Topology) -> Vec<u32> {
     let index = ring.index.as_ref().unwrap();
     let step = step(index);
@@ -49,7 +49,7 @@ fn edges(ring: &Topology) -> Vec<u32> {
     tokens.chain(borders).collect()
 }
 
-/// Holds what the index says of these keys to what a walk finds. Returns how many of them it knows.
+/// Checks the index against a walk for these keys. Returns the number of keys that the index resolved.
 fn known(ring: &Topology, keys: &[u32]) -> usize {
     let (index, settled) = (ring.index.as_ref().unwrap(), ring.settled_ring());
     let mut known = 0;
@@ -119,7 +119,7 @@ fn more_instances_than_sixteen_bits_can_number_are_told_apart() {
     }
 }
 
-/// Tokens in half of the circle, so that many lines have too many.
+/// The tokens cover only half of the token space, so many lines overflow.
 #[test]
 fn an_index_that_follows_another_says_what_a_walk_finds() {
     let mut rng = SmallRng::seed_from_u64(9);
