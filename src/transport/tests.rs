@@ -1,4 +1,4 @@
-//! One suite for every transport, and what only one of them has.
+//! The shared suite for all transports, and transport-specific tests.
 
 #![allow(clippy::unwrap_used)]
 
@@ -31,7 +31,7 @@ fn in_time() -> Instant {
 
 /// A kind of network on which the suite runs.
 trait Network {
-    /// A transport at a given address of the kind, or (`None`) at a free port of a local address.
+    /// Opens a transport at `at`, or on a free local port if `at` is `None`.
     fn open(&self, at: Option<SocketAddr>, limits: Limits) -> Arc<dyn Transport>;
 
     fn open_any(&self) -> Arc<dyn Transport> {
@@ -132,7 +132,7 @@ async fn is_hung_up(stream: &mut Box<dyn Stream>) -> bool {
     }
 }
 
-/// Makes a test of each function of the suite, for each network.
+/// Generates a test for each suite function on each network.
 macro_rules! run_suite {
     ($($test:ident)*) => {
         mod over_ipv4 { $(
@@ -202,7 +202,7 @@ run_suite_over_connections! {
     a_dropped_receive_loses_no_packet
 }
 
-/// Whether the IPv6 loopback can be bound. Says why a test is skipped if not.
+/// Returns whether the IPv6 loopback can be bound. If not, prints why the test is skipped.
 fn has_ipv6() -> bool {
     let bound = std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0));
     if let Err(error) = &bound {

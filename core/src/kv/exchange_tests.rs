@@ -6,14 +6,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::*;
 use crate::kv::{BoxFuture, Decide, Entry, LwwMap, StoreKind, Watch};
 
-/// A store that asks twice, as one does against which somebody wrote in between.
+/// A store that runs the callback twice, as after a conflicting write.
 #[derive(Default)]
 struct Twice {
     actions: Mutex<Vec<String>>,
-    /// What it finds the first time, and what it had at hand before.
+    /// The value found on the first attempt, and the value cached before it.
     first: Option<Value>,
     at_hand: Option<Value>,
-    /// The asking goes on elsewhere: this is what does it.
+    /// The future that continues the callback request on another task.
     elsewhere: Mutex<Option<BoxFuture<'static, CasAction>>>,
 }
 
@@ -105,7 +105,8 @@ fn the_callback_is_asked_as_often_as_the_store_wants_and_may_borrow() {
     assert_eq!(*store.actions.lock(), ["Keep", "Keep"]);
 }
 
-/// Which kinds of action a store gets that had one value at hand and finds `first`, of a callback that gives these.
+/// Returns the kinds of action that a store receives if it has `at_hand` cached, finds `first`, and the callback
+/// returns `actions`.
 fn taken(at_hand: &Value, first: Option<Value>, actions: [CasAction; 3]) -> Vec<String> {
     let (store, mut actions) =
         (Twice { first, at_hand: Some(at_hand.clone()), ..Twice::default() }, actions.into_iter());

@@ -1,4 +1,4 @@
-//! Code of an application that panics, wherever it can.
+//! Application code that panics at every possible point.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -9,7 +9,7 @@ use crate::kv::{Admitted, Known};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Panics in the operation that it is told.
+/// A value that panics in the named operation.
 struct Bad(&'static str);
 
 impl Bad {
@@ -34,7 +34,7 @@ impl fmt::Debug for Bad {
 
 impl Drop for Bad {
     fn drop(&mut self) {
-        // A second panic while one unwinds ends any program.
+        // A second panic during unwinding aborts the process.
         if !std::thread::panicking() {
             self.at("drop");
         }
@@ -133,7 +133,7 @@ impl Drop for BadCodec {
     }
 }
 
-/// Codecs with this one, and what was told of faults.
+/// Returns a registry with this codec, and the list of reported faults.
 fn codecs(codec: &'static str) -> (Codecs, Arc<Mutex<Vec<String>>>) {
     let (codecs, told) = (Codecs::default(), Arc::<Mutex<Vec<String>>>::default());
     let tell = told.clone();
@@ -150,7 +150,7 @@ fn no_operation_of_a_value_that_panics_gets_out_and_each_is_told_under_the_key()
     {
         let (codecs, told) = codecs("");
         let value = Value::new(Bad(operation));
-        // Whatever is stored or sent is encoded once, and has a name from then on.
+        // A value is encoded once before it is stored or sent, and has a name from then on.
         codecs.for_key("bad/k").unwrap().encode(&value).unwrap();
         let other = value.clone();
         let joined = value.join(&other, now);
@@ -242,7 +242,7 @@ fn messages_are_short_whatever_the_payload_is() {
     assert_eq!(message(Box::new("ä".repeat(400))), "ä".repeat(MAX_MESSAGE / 2));
     assert_eq!(message(Box::new("static")), "static");
     assert_eq!(message(Box::new(7)), "a panic without a message");
-    // The payload is code of the application as well.
+    // The panic payload is application code too.
     assert_eq!(message(Box::new(Bad("drop"))), "a panic without a message");
 }
 

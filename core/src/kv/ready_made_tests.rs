@@ -1,4 +1,4 @@
-//! The laws of the values that are ready to use.
+//! Checks the merge laws for the built-in value types.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,10 +13,10 @@ fn at(second: u64) -> Now {
     Now { unix: Duration::from_secs(second), ..Now::read() }
 }
 
-/// What somebody does: who, when, how, to which entry.
+/// One operation: the writer, time, kind of operation and entry.
 type Step = (u8, u64, u8, u8);
 
-/// Three copies after these steps, each done to one of them, and now and then one hears of another.
+/// Returns three replicas after these steps. Each step changes one replica, and replicas occasionally merge.
 fn copies<T: Mergeable + Default>(steps: &[Step], act: impl Fn(&mut T, &str, Now, u8, &str)) -> Vec<T> {
     let mut copies = vec![T::default(), T::default(), T::default()];
     for (who, when, how, entry) in steps {
@@ -113,7 +113,7 @@ fn an_entry_is_made_again_by_who_does_not_see_that_it_was_removed() {
     let delta = read.delta(Some(&stored), at(2)).unwrap();
     stored.join(&delta, at(2));
     assert_eq!(stored.get("a").map(Counter::value), Some(1));
-    // And by two at the same time, of whom neither loses what it wrote.
+    // Two writers recreate the entry concurrently, and neither write is lost.
     let (mut here, mut there) = (MergeMap::<Counter>::new(), MergeMap::<Counter>::new());
     here.update("b", |counter| counter.add("n", 1));
     there.update("b", |counter| counter.add("m", 2));

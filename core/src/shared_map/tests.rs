@@ -4,15 +4,15 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What is done to a map.
+/// An operation on a map.
 #[derive(Clone, Debug)]
 enum Step {
     Insert(u16, u8),
     Remove(u16),
     Change(u16, u8),
-    /// To a value that is greater.
+    /// Raises an entry to a greater value.
     Raise(u16, u8),
-    /// From now on it is shared.
+    /// Clones the map, so that its nodes are shared from then on.
     Copy,
 }
 
@@ -95,7 +95,7 @@ proptest! {
             prop_assert!(map.iter().eq(plain.iter()));
             prop_assert_eq!(map.first(), plain.first_key_value());
             prop_assert_eq!(map.last(), plain.last_key_value());
-            // All of them in each case would take most of the time of all tests together.
+            // Sample the keys. Checking all of them in every case would dominate the test suite's run time.
             for key in (steps.len() as u16 % 7..301).step_by(7) {
                 prop_assert_eq!(map.get(&key), plain.get(&key));
                 prop_assert_eq!(map.last_before(&key), plain.range(..key).next_back());
@@ -152,7 +152,7 @@ proptest! {
     }
 }
 
-/// Whole inner nodes lose all that is below them here, with full neighbours on either side.
+/// This empties whole inner nodes that have full neighbours on both sides.
 #[test]
 fn any_part_of_a_map_can_be_removed() {
     let whole: SharedMap<u16, u8> = (0..600).map(|key| (key, 0)).collect();

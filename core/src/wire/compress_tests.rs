@@ -1,4 +1,4 @@
-//! Tests of the compression layer by itself: the bytes of Go both ways, damaged data, and data that becomes too much.
+//! Tests of the compression layer: compatibility with Go in both directions, corrupt data, and oversized output.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// A text, and the whole message that Go makes of it.
+/// Pairs of a text and the complete message that Go produces for it.
 const LZW: [(&str, &str); 4] = [
     ("", "0982a4416c676f00a3427566a3000302"),
     ("a", "0982a4416c676f00a3427566a400c30404"),
@@ -49,7 +49,7 @@ fn data_is_compressed_only_when_that_makes_it_shorter() {
     for compression in [Compression::Lzw, Compression::Snappy] {
         assert_eq!(encode(b"hello world", compression), None);
         assert_eq!(encode(b"", compression), None);
-        // The shortest text that gains anything, and the one before it.
+        // The shortest text that compression shrinks, and the text one byte shorter.
         let gains = |len| encode(&vec![7; len], compression).is_some();
         let first = (0..200).find(|len| gains(*len)).unwrap();
         assert!(encode(&vec![7; first], compression).unwrap().len() < first);
@@ -93,7 +93,7 @@ fn the_output_stops_at_the_limit_and_not_before() {
 
 #[test]
 fn a_bomb_is_refused_at_the_limit_and_charged() {
-    // 40 MiB and some, in a datagram.
+    // Just over 40 MiB, in one datagram.
     let plain = vec![0; (40 << 20) + 1];
     let bomb = write(0, &lzw(&plain));
     assert!(bomb.len() < 64 << 10, "{}", bomb.len());
@@ -137,7 +137,7 @@ fn our_lzw_is_that_of_the_library_until_the_dictionary_is_full() {
     }
 }
 
-/// Then the library goes on otherwise than Go, which we follow. So these are checksums of what Go writes.
+/// On long data the library's output differs from Go's, which Annulus follows. These are checksums of Go's output.
 #[test]
 fn long_data_is_compressed_as_by_go() {
     let bits = std::iter::successors(Some(1_u32), |x| {
@@ -156,7 +156,7 @@ fn long_data_is_compressed_as_by_go() {
         assert_eq!(found, sum, "{len} bytes");
         assert!(decode_to(&write(0, &packed), MAX_PACKET).unwrap() == plain[..len], "{len} bytes");
     }
-    // Where nothing is saved, it is given up soon.
+    // Compression of incompressible data is abandoned early.
     let noise: Vec<u8> = (0..100_000_u32).map(|number| (number.wrapping_mul(0x9E37_79B1) >> 24) as u8).collect();
     let after_text = [&plain[..60_000], &noise].concat();
     assert!(
@@ -164,10 +164,10 @@ fn long_data_is_compressed_as_by_go() {
     );
 }
 
-/// What Go writes when the dictionary is full with the last string: it clears it, and then says that this was the end.
+/// If the last string fills the dictionary, Go writes a clear code and then the end code.
 #[test]
 fn a_dictionary_that_is_full_at_the_end_is_cleared_as_in_go() {
-    // No two bytes come twice side by side, so each has a code of its own.
+    // No byte pair repeats, so each byte gets its own code.
     let steps = (1..64_u8).step_by(2).flat_map(|step| [step; 256]);
     let plain: Vec<u8> = steps.scan(0_u8, |at, step| Some(std::mem::replace(at, at.wrapping_add(step)))).collect();
     for (len, size, end) in [(3837, 5407, "056fc0080101"), (3838, 5410, "08a900100101"), (3839, 5411, "a90010c60202")] {

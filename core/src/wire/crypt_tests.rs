@@ -1,4 +1,4 @@
-//! Tests of the encryption layer by itself: the bytes of Go both ways, and what is refused.
+//! Tests of the encryption layer: compatibility with Go in both directions, and rejected input.
 
 #![allow(clippy::unwrap_used)]
 
@@ -6,7 +6,7 @@ use super::*;
 
 const KEY: &[u8] = b"0123456789abcdef";
 
-/// "hello" as Go encrypts it: version, what is authenticated with it, blob.
+/// "hello" as encrypted by Go: the version, the additional authenticated data and the ciphertext.
 const HELLO: [(EncryptionVersion, &[u8], &str); 3] = [
     (EncryptionVersion::V1, b"", "0192ed0773f27932656f3b4e8a131e4d30c5d20be0e4cbc3f5ed259fcb2c4076055d"),
     (EncryptionVersion::V1, b"lbl", "0146fd5340d86c3ebf99097e3f5e80b04e2a2dc2bfb3bd85e772eb237d48b7560b75"),
@@ -102,7 +102,7 @@ fn whatever_is_cut_off_or_changed_is_refused() {
     }
 }
 
-/// What a holder of the key can write as version 0: any blocks, with any padding.
+/// Encrypts arbitrary blocks with arbitrary padding as version 0, as any key holder could, and decrypts them.
 fn padded(text: &[u8]) -> Result<Vec<u8>, WireError> {
     let mut blob = sealed(text, KEY, EncryptionVersion::V1, b"");
     blob[0] = 0;
@@ -122,7 +122,7 @@ fn a_padding_that_is_not_in_order_is_refused() {
         ending(&[3, 2, 3]),
         ending(&[2, 3, 3]),
         [17; 32].to_vec(),
-        // No whole blocks.
+        // Not a whole number of blocks.
         [1; 17].to_vec(),
         [1; 31].to_vec(),
     ] {

@@ -1,25 +1,26 @@
-//! The catalogue of hostile bytes, row by row: what stands against each, and the tests that no other file has.
+//! A catalogue of malformed input. Each item gives the defence and its tests; "here" means this file.
 //!
 //! - a label header alone, of length 0, longer than the rest: refused (`tests`:
 //!   a_packet_that_ends_too_early_is_refused; `label`)
 //! - a label of 255 bytes, not UTF-8: compared as bytes, escaped when shown (`label`; here)
 //! - a label twice, or on one transport only: refused; compared before anything is answered (`tests`, `layer_tests`:
 //!   each_layer_…; `stream_tests`: only_the_dialer_sends_a_label)
-//! - a blob that is too short, cut, of another version or key or label or transport: one answer for all of them; at
-//!   most eight keys are tried (`crypt_tests`; `layer_tests`: another_key_or_label_or_transport_is_refused; `keyring`)
+//! - ciphertext that is too short, truncated, or has the wrong version, key, label or transport: the same error for
+//!   all; at most eight keys are tried (`crypt_tests`; `layer_tests`: another_key_or_label_or_transport_is_refused;
+//!   `keyring`)
 //! - a padding of 0, beyond 16, beyond the text, uneven: refused, and the plaintext is overwritten (`crypt_tests`:
 //!   a_padding_that_is_not_in_order_is_refused)
 //! - an encrypted frame of 4 GiB: refused before it is read (`layer_tests`: an_encrypted_frame_that_is_too_long_…)
 //! - a checksum of four bytes, wrong, or twice: once, outermost after decryption (`tests`: the_checksum_is_…,
 //!   each_layer_…)
-//! - LZW that explodes, without its end, of codes that nothing defined; an unknown algorithm: stops at the limit and
-//!   one; table of 4 096; empty is refused (`compress_tests`; here)
-//! - LZW that begins with no literal, or never clears its table: refused; read (here)
-//! - snappy that claims 4 GiB, a varint beyond five bytes, another length than it has: refused before anything is made
+//! - LZW that expands excessively, lacks its end code or uses undefined codes; an unknown algorithm: decoding stops one
+//!   byte past the limit; the table holds 4,096 codes; empty data is refused (`compress_tests`; here)
+//! - LZW that does not begin with a literal: refused; LZW that never clears its table: accepted (here)
+//! - snappy that declares 4 GiB or a wrong length, or has a varint of over five bytes: refused before allocation
 //!   (`compress_tests`)
 //! - snappy that copies from offset 0 or from before its beginning, literals past the end: refused (here)
-//! - a compound of 0 or 255 parts, cut, with empty parts, in a compound: leaves only; a bad part spoils no other
-//!   (`tests`: parts_of_a_compound_…, a_compound_that_is_cut_…)
+//! - a compound that has 0 or 255 parts or empty parts, or is truncated or nested: only leaf messages are returned; a
+//!   bad part does not affect the others (`tests`: parts_of_a_compound_…, a_compound_that_is_cut_…)
 //! - a packet whose layers or parts together cost too much: one budget for all of them (here)
 //! - msgpack nested deep, with lengths of 2³²−1, wrong types, keys twice or missing or unknown, negative, ext, floats,
 //!   old and new forms: depth 8, 16 keys, fixed structs (`msgpack_tests`)
@@ -27,17 +28,18 @@
 //!   fields_beyond_their_limits_are_refused, versions_are_six_bytes_or_none)
 //! - a member without address, port or versions: read here (a push/pull may leave the port out), refused by the
 //!   membership (`swim::rules`)
-//! - a name with control characters, of more than 255 bytes: refused; where it is that of the speaker and not of the
-//!   subject, it counts as empty. The catalogue says 128; names of hosts have up to 253 (here; `tests`)
-//! - a push/pull of −1, 2³¹ or a million members, a state of −1, 2³¹ or more than there is: at most 65 536 members,
-//!   made as they come (`stream_tests`: a_header_that_claims_too_much_…, a_claim_makes_no_memory)
+//! - a name with control characters or of more than 255 bytes: refused; treated as empty if it names the sender and not
+//!   the subject. The limit is not 128 because host names have up to 253 bytes (here; `tests`)
+//! - a push/pull that declares −1, 2³¹ or a million members, or a state length of −1, 2³¹ or more than is present: at
+//!   most 65,536 members, allocated as they arrive (`stream_tests`: a_header_that_claims_too_much_…,
+//!   a_claim_makes_no_memory)
 //! - a member in state 4 or −1, or twice: read, and ignored by the merge (`stream_tests`:
 //!   a_member_that_we_do_not_accept_…; here)
 //! - dskit's framing: an unknown type, cut, a wrong digest, without end: refused; a wrong digest too, which dskit lets
 //!   pass (`grafana`)
 //!
-//! What one packet or stream may make in memory is measured in `tests/decode_allocation.rs`. Rates, deadlines and what
-//! all streams may take together are the transport's. Whatever else bytes can be is for the fuzzer (`docs/testing.md`).
+//! `tests/decode_allocation.rs` measures the memory that one packet or stream can allocate. The transport enforces
+//! rates, deadlines and the total for all streams. The fuzzer covers other inputs (`docs/testing.md`).
 
 #![allow(clippy::unwrap_used)]
 
@@ -49,19 +51,18 @@ fn reason(bytes: &[u8]) -> Result<Packet, &'static str> {
     decode_packet(&Bytes::copy_from_slice(bytes), &PacketOptions::default()).map_err(|error| error.reason())
 }
 
-/// A compressed packet of this data, shorter than 64 KiB.
+/// Wraps `data`, which must be shorter than 64 KiB, in a compressed packet.
 fn packed(algorithm: u8, data: &[u8]) -> Vec<u8> {
     let head = [&[0xda][..], &(data.len() as u16).to_be_bytes()].concat();
     [&[9, 0x82, 0xa4][..], b"Algo", &[algorithm, 0xa3], b"Buf", &head, data].concat()
 }
 
-/// LZW of these codes, as an encoder would write them that never clears its table: nine bits at first, and wider when
-/// the table has grown.
+/// Packs LZW codes like an encoder that never clears its table: nine bits at first, wider as the table grows.
 fn lzw(codes: &[u16]) -> Vec<u8> {
     let (mut bits, mut next, mut width) = (Vec::new(), 257, 9);
     for (index, code) in codes.iter().enumerate() {
         bits.extend((0..width).map(|bit| code >> bit & 1));
-        // The first code after the beginning defines nothing.
+        // The first code adds no table entry.
         if index > 0 && next < 4_095 {
             next += 1;
         }
@@ -105,7 +106,7 @@ fn lzw_that_never_clears_its_table_is_read_or_refused_within_the_limit() {
 #[test]
 fn snappy_copies_only_what_is_there() {
     let data = |tail: &[u8]| [&[8][..], &[0b1100], b"\x08abc", tail].concat();
-    // Four more bytes: from four back, as it should be.
+    // A valid copy of four bytes from offset four.
     let good = reason(&packed(1, &data(&[0b001, 4]))).unwrap();
     assert_eq!(good.messages, [Message::User(Bytes::from_static(b"abc\x08abc"))]);
     for (tail, what) in [
@@ -190,7 +191,7 @@ fn what_a_member_of_an_unprintable_name_says_about_others_is_heard_without_the_n
             assert_eq!(reason(&encode_message(&said)).unwrap().messages, [expected]);
         }
     }
-    // Bytes that are no text.
+    // Bytes that are not valid UTF-8.
     let ping = encode_message(&Message::Ping(Ping {
         seq_no: 1,
         node: NodeName::from("n"),
@@ -222,8 +223,7 @@ fn a_push_pull_of_nobody_and_one_that_names_a_member_twice_are_read() {
 #[test]
 fn one_budget_spans_decompression_and_every_part() {
     use rand::SeedableRng;
-    // Each part is small enough, and so is what is decompressed; together with the names that are copied it is too
-    // much.
+    // Each part and the decompressed data are within the limits, but the copied names push the total over the budget.
     let name = NodeName::from("n".repeat(255));
     let suspect = encode_message(&Message::Suspect(Suspect { incarnation: 1, node: name.clone(), from: name }));
     let filler = Bytes::from(vec![8; COMPOUND_MAX_PART]);

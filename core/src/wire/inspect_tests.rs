@@ -1,4 +1,4 @@
-//! Tests of the explanations: which layers, which messages, and the exact byte at which something is wrong.
+//! Tests of packet inspection: the reported layers, messages and error offsets.
 
 #![allow(clippy::unwrap_used)]
 
@@ -26,7 +26,7 @@ fn unhex(hex: &str) -> Bytes {
     hex::decode(hex.replace(' ', "")).unwrap().into()
 }
 
-/// Where a packet stops: layer, offset, reason.
+/// Returns the layer, offset and reason at which decoding fails.
 fn stop(hex: &str, options: &PacketOptions) -> (&'static str, usize, String) {
     let stop = packet(&unhex(hex), options).error.unwrap();
     (stop.stage.name(), stop.offset, stop.reason)
@@ -102,7 +102,7 @@ trait Cut {
 }
 
 impl Cut for (&'static str, usize, String) {
-    /// What is cut short does not say its field.
+    /// Errors for truncated input do not name a field.
     fn cut(mut self) -> Self {
         self.2 = "truncated".to_owned();
         self

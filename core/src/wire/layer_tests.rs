@@ -1,4 +1,4 @@
-//! Tests of the layers together: Go's layered bytes both ways, keys on both sides, and bytes that were tampered with.
+//! Tests of the combined layers: compatibility with Go in both directions, key combinations, and tampered bytes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use rand::{SeedableRng, TryCryptoRng, TryRng};
 
 use super::*;
 
-/// Gives the nonce that Go happened to draw.
+/// A generator that replays the nonce that Go used.
 struct Drawn<'a>(&'a [u8]);
 
 impl TryRng for Drawn<'_> {
@@ -54,7 +54,7 @@ fn unhex(hex: &str) -> Bytes {
     hex::decode(hex).unwrap().into()
 }
 
-/// A ping and two suspicions in a compound, and what Go makes of it with ever more layers.
+/// A compound of a ping and two suspect messages, and Go's encodings of it with successively more layers.
 const INNER: &str = "0703003d001f001f0085a44e6f6465a26e32a55365714e6f2aaa536f7572636541646472a47f000001aa536f757263654e6f6465a26e31aa536f75726365506f7274cd490d0383a446726f6da26e31ab496e6361726e6174696f6e03a44e6f6465a26e320383a446726f6da26e31ab496e6361726e6174696f6e03a44e6f6465a26e32";
 const CRC_LZW: &str = "0c0998952b0982a4416c676f00a3427566da0071000f0c00d003c00783000a9172f2864c19516e64949a52260e4315aaa6bca923674c992064c8c821f5070080001937762cc3d021c41829397a84f2460e9d66491a0c1844ca889c376d5eae4ae2664c18396ec2d049f3c6cd80850d1f46dcd9f36750373186163d9a7469d3a72da5ca0808";
 const LABEL_KEY_CRC_LZW: &str = "f4036c626c01376338d00e28bc800387942bba949e7408cab06e6ef37bb682d65174163045930c8238b49f3b79b7a8d57e36785bdaaceef50ece90eeeef2e05617c9c0d5d72b3c479771f56bcac3210cc6a6f928756db95800458d9fcc3ba357b4b5f79e55d5147accab230137ce687418cf6fe33460a3cccec8348f5cc7cd00fcf8b48ba03fd90a18118390d348b391b5118e8f8dcdf8d41c26155666b16f455a14b3c1397622";
@@ -175,7 +175,7 @@ fn another_key_or_label_or_transport_is_refused() {
     assert_eq!(reason(&packet(&other_key), &both), Ok(1));
     assert_eq!(stream_reason(&request, &both, StreamSide::Accepted), Ok(()));
 
-    // The label is authenticated: it cannot be exchanged on the way.
+    // The label is authenticated, so it cannot be replaced in transit.
     let (a, b) = (labelled("aaa", keyed()), labelled("bbb", keyed()));
     let relabelled = |bytes: &Bytes| Bytes::from([b"\xf4\x03bbb", &bytes[5..]].concat());
     assert_eq!(reason(&packet(&a), &a), Ok(1));
@@ -186,7 +186,7 @@ fn another_key_or_label_or_transport_is_refused() {
     assert_eq!(stream_reason(&reply, &a, StreamSide::Dialed), Ok(()));
     assert_eq!(stream_reason(&reply, &b, StreamSide::Dialed), Err("not_decrypted"));
 
-    // What was sealed for a stream is no packet, and the reverse.
+    // Ciphertext for a stream is not accepted as a packet, or the reverse.
     let request = encode_request(&user(), &keyed(), &mut nonces());
     assert_eq!(reason(&request.slice(5..), &keyed()), Err("not_decrypted"));
     let blob = packet(&keyed());
@@ -347,7 +347,7 @@ proptest! {
         let at = at.index(damaged.len());
         damaged[at] ^= 1 << bit;
         let refused = decode_packet(&damaged.into(), &options);
-        // The version byte alone is not authenticated, on this wire.
+        // The version byte is the only part that this wire format does not authenticate.
         prop_assert!(refused.is_err() || at == options.label.header_len());
         let lax = PacketOptions { verify_incoming: false, ..options };
         prop_assert!(decode_packet(&packet, &lax).is_ok());
@@ -378,7 +378,7 @@ proptest! {
         for options in [keyed(), PacketOptions { verify_incoming: false, ..keyed() }] {
             let _ = decode_packet(&bytes, &options);
             let _ = decode(&bytes, &options, StreamSide::Accepted);
-            // And behind a key, where only a member of the cluster can put them.
+            // Repeat with the bytes encrypted, which only a cluster member could do.
             let _ = decode(&framed(&bytes), &options, StreamSide::Accepted);
         }
     }

@@ -1,11 +1,11 @@
-//! Tests of the msgpack reader and writer: every form that a peer may write, and what must be refused.
+//! Tests of the msgpack reader and writer: every form that a peer may write, and input that must be rejected.
 
 #![allow(clippy::unwrap_used)]
 
 use super::super::msgpack_write::Writer;
 use super::*;
 
-/// What the fields of this test's message can hold.
+/// A test message with a field of each type.
 #[derive(Debug, Default, PartialEq)]
 struct Probe {
     number: u32,
@@ -221,7 +221,7 @@ fn a_scan_continues_where_it_stopped() {
     assert_eq!(scanner.scan(&more, &mut budget), Ok(Some(whole.len())));
     assert_eq!(scanner.scan(&more, &mut budget), Ok(Some(whole.len())), "and says so again");
 
-    // However it was cut, each value was paid for once.
+    // Each value is charged to the budget once, however the input is split.
     let mut at_once = Budget::stream();
     assert_eq!(Scanner::new(1024, 0).scan(&more, &mut at_once), Ok(Some(whole.len())));
     assert_eq!(format!("{budget:?}"), format!("{at_once:?}"));

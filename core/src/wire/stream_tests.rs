@@ -1,4 +1,4 @@
-//! Tests of the stream decoder: pieces of any size, limits, and who says what when.
+//! Tests of the stream decoder: chunks of any size, limits, and the messages that each side may send.
 
 #![allow(clippy::unwrap_used)]
 
@@ -34,7 +34,7 @@ fn join() -> StreamMessage {
     StreamMessage::PushPull(PushPull { join: true, label: None, nodes: vec![node("n1")], user_state: Bytes::new() })
 }
 
-/// As a node without a key encodes.
+/// Encodes a message as a node without a key does.
 fn encode_stream(message: &StreamMessage, label: Option<&Label>) -> Bytes {
     let nonces = &mut StdRng::seed_from_u64(1);
     match label {
@@ -295,7 +295,7 @@ fn a_stream_cannot_be_fed_without_end() {
     let mut piece = unhex("0681a54e6f646573ce00010000");
     let refused = std::iter::from_fn(|| {
         let fed = decoder.feed(&piece).and_then(|()| decoder.poll());
-        // Members of 64 KiB each, which nobody has.
+        // Unrealistically large members of 64 KiB each.
         piece = unhex("81a16bdaffff").into_iter().chain([0; 65_535]).collect();
         Some(fed)
     })

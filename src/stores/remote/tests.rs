@@ -126,7 +126,7 @@ fn an_outage_shows_what_is_known_and_its_end_shows_it_again() {
 fn a_newer_value_of_a_linear_history_is_shown_as_it_is() {
     let (mut view, now) = (one_key(), Now::read());
     view.found(vec![pair("key", "a=5,b=5", 7)], false, now);
-    // Somebody removed b: absence in a newer version is a removal.
+    // Another writer removed b: absence in a newer version is a removal.
     assert_eq!(shown(view.found(vec![pair("key", "a=5", 8)], false, now)), ["key a=5@8"]);
 }
 

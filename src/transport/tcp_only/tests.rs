@@ -124,7 +124,7 @@ async fn who_says_nothing_or_does_not_end_is_hung_up_on() {
     let bytes = sent(b"no end");
     endless.write_all(&bytes).await.unwrap();
     until(|| transport.tcp_counters().unwrap().received_bytes == bytes.len() as u64).await;
-    // From here nothing but time can pass, so it passes at once.
+    // Only timers remain, so pause the clock and let it auto-advance.
     tokio::time::pause();
     for stream in [&mut silent, &mut endless] {
         assert_eq!(stream.read(&mut [0; 1]).await.unwrap_or(0), 0);
@@ -135,7 +135,7 @@ async fn who_says_nothing_or_does_not_end_is_hung_up_on() {
 
 #[tokio::test]
 async fn peers_that_hang_do_not_keep_packets_from_the_others() {
-    // A listener that never accepts, with a full backlog, is what a host that is gone looks like.
+    // Simulate an unreachable host with a listener that never accepts and has a full backlog.
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
     socket.listen(0).unwrap();
@@ -167,7 +167,7 @@ async fn packets_for_nobody_are_counted_as_failed() {
     assert_eq!(a.counters().snapshot().packets_out, 0);
 }
 
-/// The other side hangs up in so many of the first handshakes.
+/// Makes the peer hang up during a given number of initial handshakes.
 struct HangsUp {
     times: usize,
     dialed: AtomicUsize,

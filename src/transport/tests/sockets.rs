@@ -1,4 +1,4 @@
-//! What only real sockets have.
+//! Tests specific to real sockets.
 
 use super::*;
 
@@ -17,7 +17,7 @@ async fn a_port_in_use_is_named_with_its_protocol() {
              stop the process that has it, or choose another port (memberlist.bind_port)"
         )
     );
-    // A port of which nobody else has the TCP half.
+    // Find a port that is also free for TCP.
     let free = |port| std::net::TcpListener::bind((LOCAL, port)).is_ok();
     let (_udp, port) = std::iter::repeat_with(|| std::net::UdpSocket::bind((LOCAL, 0)).unwrap())
         .map(|udp| (udp.local_addr().unwrap().port(), udp))

@@ -1,4 +1,4 @@
-//! What every transport does, as functions of a network to do it on.
+//! Tests that every transport must pass, parameterised by network.
 
 use super::*;
 
@@ -72,7 +72,7 @@ pub(super) async fn streams_go_both_ways_and_end(network: &dyn Network) {
 pub(super) async fn a_silent_peer_ends_the_read_at_the_first_byte_deadline(network: &dyn Network) {
     let (a, b) = (network.open_any(), network.open_any());
     let (_ours, mut theirs) = stream_pair(&*a, &*b).await;
-    // From here nothing but time can pass, so it passes at once.
+    // Only timers remain, so pause the clock and let it auto-advance.
     tokio::time::pause();
     let start = Instant::now();
     let limits = ReadLimits::new(start + Duration::from_secs(10), 1000);
@@ -153,7 +153,7 @@ pub(super) async fn packets_over_their_sources_rate_are_dropped_and_members_may_
                 }
                 tokio::select! {
                     done = b.recv_packets(&mut received, 7) => done.unwrap(),
-                    // What is dropped wakes nobody.
+                    // A dropped packet wakes no task.
                     () = tokio::time::sleep(Duration::from_millis(1)) => {}
                 }
             }

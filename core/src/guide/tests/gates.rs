@@ -1,5 +1,5 @@
-//! What closes each gate of a guided move, and what it holds up. The multi store's own gates are closed in
-//! `migration::tests`; `tests/guided_gates.rs` closes gates on whole nodes.
+//! Tests the conditions that close each gate of a guided migration, and the steps that each gate blocks.
+//! `migration::tests` covers the multi store's own gates, and `tests/guided_gates.rs` covers gates on whole nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Scene {
         scene
     }
 
-    /// The gates that are closed so many seconds later.
+    /// Returns the gates that are closed `seconds` later.
     fn after(&mut self, seconds: u64) -> Vec<&'static str> {
         self.now = self.now + secs(seconds);
         let mut desc = Desc::default();

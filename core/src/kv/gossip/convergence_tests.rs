@@ -38,7 +38,7 @@ enum Step {
         node: usize,
         key: usize,
     },
-    /// Deliver a message in flight, whichever.
+    /// Deliver an arbitrary in-flight message.
     Deliver(Index),
     /// Deliver it and keep a copy in flight.
     Duplicate(Index),
@@ -254,7 +254,7 @@ proptest! {
         assert_converged(&mut Net::run(skew, &steps));
     }
 
-    /// Only who knows a key hears of its delete, where that is dated ahead; so what readers see is compared.
+    /// A deletion with a future timestamp reaches only nodes that know the key, so this compares the readers' views.
     #[test]
     fn readers_agree_after_clocks_that_were_hours_off_are_set_right(
         skew in prop::array::uniform3(0_u64..10_000_000),

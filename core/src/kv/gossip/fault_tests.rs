@@ -1,4 +1,4 @@
-//! A codec that panics: what is left out, what goes on, and what is not even looked at.
+//! A codec that panics: which values are skipped, which still work, and which are never decoded.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ type Map = LwwMap<u8>;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A codec of maps with a bug that comes and goes.
+/// A map codec with an intermittent bug.
 struct Buggy {
     inner: CborCodec<Map>,
     bug: Arc<Mutex<&'static str>>,
@@ -82,7 +82,7 @@ impl Bench {
         self.store.join(self.now, key, &Value::new(map))
     }
 
-    /// A pair of another node.
+    /// Returns a key-value pair as another node would send it.
     fn pair(&self, key: &str, name: &str) -> Bytes {
         let mut map = Map::new();
         map.insert(self.now, name, 1);
@@ -176,7 +176,7 @@ fn a_write_that_was_decided_elsewhere_is_refused_when_somebody_wrote_in_between(
     let (found, version) = contents.current("app/k");
     assert!(found.is_none() && version > 0);
     assert!(matches!(write(&mut bench.store, version, &second), Some(CasOutcome::Written { .. })));
-    // Who writes nothing has lost nothing, and who cannot write hears it.
+    // An operation that writes nothing succeeds. One that cannot write returns an error.
     assert!(matches!(bench.store.write_if(bench.now, "app/k", 0, CasAction::Keep), Ok(Some(CasOutcome::Unchanged))));
     assert!(matches!(bench.store.write_if(bench.now, "none", 0, CasAction::Keep), Err(StoreError::NoCodec { .. })));
 }

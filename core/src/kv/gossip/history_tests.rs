@@ -14,7 +14,7 @@ fn store(history_bytes: usize) -> GossipStore {
     GossipStore::new(GossipConfig { history_bytes, ..GossipConfig::default() }, codecs)
 }
 
-/// Writes an entry, and returns what the others are told.
+/// Writes an entry and returns the resulting broadcast.
 fn write(store: &mut GossipStore, now: Now, name: &str) -> Bytes {
     let write = &mut |old: Option<&Value>| {
         let mut map = old.map(|old| old.downcast_ref::<Map>().unwrap().clone()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Two stores that a test fills, and that answer the tasks of a core.
+//! Two fake stores that a test fills and that complete a core's tasks.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,15 +11,15 @@ use crate::clock::Now;
 use crate::kv::Value;
 use crate::ring::{Desc, Instance, InstanceState};
 
-/// What the two stores hold, for tasks to be answered from.
+/// The contents of the two stores.
 #[derive(Default)]
 pub(super) struct Stores(
     pub(super) [BTreeMap<String, Value>; 2],
-    /// The one that keeps neither tombstones nor keys in which nothing is alive.
+    /// The side, if any, that drops tombstones and keys without live entries.
     pub(super) Option<Side>,
 );
 
-/// No work of these tests has as many steps.
+/// A step limit that no terminating test reaches.
 const ENDLESS: usize = 2_000;
 
 impl Stores {
@@ -59,7 +59,7 @@ impl Stores {
         }
     }
 
-    /// Answers tasks until there are no more. Returns everything that was said meanwhile.
+    /// Completes tasks until none remain. Returns all outputs produced meanwhile.
     pub(super) fn work(&mut self, bench: &mut Bench) -> Vec<Output> {
         let mut said = std::mem::take(&mut bench.out);
         let mut tasks = said.iter().filter_map(task).collect::<Vec<_>>();
@@ -110,7 +110,7 @@ pub(super) fn closed(bench: &Bench) -> Vec<Cow<'static, str>> {
     bench.core.gates(bench.now).into_iter().filter(|gate| !gate.open).map(|gate| gate.name).collect()
 }
 
-/// Mirroring, with a ring of three in the primary, shown to this node and backfilled.
+/// Sets up mirroring with a three-instance ring in the primary that this node has seen and backfilled.
 pub(super) fn mirroring(require_parity: bool) -> (Bench, Stores) {
     let mut bench = Bench::comparing(MultiConfig { require_parity, ..MultiConfig::default() }, Now::read());
     let mut stores = Stores::default();
@@ -123,7 +123,7 @@ pub(super) fn mirroring(require_parity: bool) -> (Bench, Stores) {
     (bench, stores)
 }
 
-/// A comparison, with the time in which values that differ are looked at again.
+/// Runs a comparison, including the period in which differing values are rechecked.
 pub(super) fn compare_for_good(bench: &mut Bench, stores: &mut Stores) {
     for _ in 0..5 {
         bench.wait(secs(5));

@@ -1,4 +1,4 @@
-//! Copying what the other store lacks, where that store does not keep what it takes.
+//! Backfill, including into a secondary that accepts writes but does not keep them.
 
 use super::super::missing::missing;
 use super::super::*;
@@ -50,7 +50,7 @@ fn tombstones_and_emptiness_that_the_other_store_does_not_keep_are_not_waited_fo
     let report = bench.core.status(bench.now).parity.unwrap();
     assert!(report.equal && report.secondary_has_all, "{report:?}");
     assert_eq!(stores.0[Side::B.index()].keys().collect::<Vec<_>>(), ["ring", "some"]);
-    // Nor do later comparisons begin it again.
+    // Later comparisons do not restart the backfill either.
     compare_for_good(&mut bench, &mut stores);
     assert!(closed(&bench).is_empty() && bench.core.outbox_len() == 0);
 }
@@ -64,7 +64,7 @@ fn a_tombstone_of_what_is_alive_in_the_other_store_is_copied() {
     assert!(verified(&bench));
     assert_eq!(Map::of(&stores.0[Side::B.index()]["map"]), Map::of(&with_tombstone("gone")));
 
-    // Also where it removes what is there and is itself not kept.
+    // The same holds for a tombstone that removes an entry and is then not kept.
     let mut stores = Stores(Default::default(), Some(Side::B));
     stores.put(Side::A, "map", &with_tombstone("gone"));
     stores.put(Side::B, "map", &live("gone", 1));
@@ -81,7 +81,7 @@ fn what_the_other_store_takes_and_does_not_have_is_sent_again_later_and_later() 
     let mut sent = 0;
     let mut took = Vec::new();
     for second in 0..300 {
-        // The primary has it, the other store takes everything and has nothing.
+        // The primary has the key. The secondary accepts every write but stores nothing.
         while let Some((id, side, asked)) = bench.out.iter().find_map(task) {
             bench.task_done(
                 id,
@@ -167,7 +167,7 @@ fn a_key_that_cannot_be_read_is_named_and_keeps_no_other_waiting() {
                     asked += 1;
                     Err(unreadable())
                 }
-                // The other store is away at first.
+                // The secondary is down at first.
                 Task::Get { .. } if side == Side::B && second < 60 => {
                     Err(StoreError::Unavailable { store: StoreKind::Memberlist, reason: "down".into() })
                 }
@@ -204,7 +204,7 @@ fn a_key_that_a_store_leaves_unanswered_does_not_keep_the_others_waiting() {
         while let Some((id, _, task)) = tasks.pop() {
             let answer = match task {
                 Task::List { .. } => Ok(TaskResult::Keys(vec!["a".into(), "b".into(), "c".into()])),
-                // At first it answers for none.
+                // At first, the store responds for no key.
                 Task::Get { key } if &*key == "a" || second < 10 => {
                     Err(StoreError::Timeout { store: StoreKind::Consul, after: secs(2) })
                 }

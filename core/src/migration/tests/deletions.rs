@@ -1,5 +1,4 @@
-//! Whole keys that are deleted during a move stay deleted: nodes over two stores that remember nothing of a deleted
-//! key.
+//! Keys deleted during a migration stay deleted, even though neither store keeps tombstones for keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use crate::kv::{StoreError, StoreKind};
 
 const NODES: usize = 4;
 
-/// Keys that are written and stay, and keys that are written and deleted.
+/// The number of keys. Some are written and kept, others written and deleted.
 const KEYS: usize = 12;
 
 type Contents = BTreeMap<Arc<str>, Map>;
@@ -30,14 +29,14 @@ enum Ev {
     Do(Box<dyn FnOnce(&mut Moves)>),
 }
 
-/// What is wanted of a key.
+/// An operation requested on a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Want {
     Put,
     Delete,
 }
 
-/// Nodes, and etcd and Consul: of each one copy, and no memory of what was deleted.
+/// Nodes with two central stores, etcd and Consul, neither of which remembers deletions.
 struct Moves {
     rng: SmallRng,
     start: Now,
@@ -50,9 +49,9 @@ struct Moves {
     up: [bool; 2],
     ops: BTreeMap<OpId, (usize, Arc<str>, Want)>,
     unanswered: BTreeSet<OpId>,
-    /// Deletions that happened, and whose answer got lost. Their user does not insist.
+    /// Deletions that were applied but whose response was lost. Their callers do not retry.
     lost: BTreeSet<OpId>,
-    /// The fault to notice: what waited is written whether the key is there or not.
+    /// Injects the bug under test: queued writes are applied even if the key no longer exists.
     creates: bool,
     left: usize,
 }
@@ -96,7 +95,7 @@ impl Moves {
         self.push(at.saturating_sub(self.at), Ev::Do(Box::new(action)));
     }
 
-    /// A user who insists.
+    /// Starts an operation that the caller retries until it succeeds.
     fn user(&mut self, n: usize, key: &str, want: Want) {
         self.order += 1;
         let (id, key): (_, Arc<str>) = (OpId(self.order), key.into());
@@ -218,7 +217,7 @@ impl Moves {
         })
     }
 
-    /// Keys are written, and half of them deleted by another node, while the store that is not primary comes and goes.
+    /// Writes keys and deletes half of them from another node, while the secondary goes down and up.
     fn life(&mut self, round: usize, primary: Side) {
         let begin = self.at;
         for key in 0..KEYS {
@@ -250,7 +249,7 @@ impl Moves {
         self.run_until(begin + secs(25));
     }
 
-    /// What is not as it should be: keys that came back, and keys that are not in both stores.
+    /// Returns the violations: deleted keys that reappeared, and keys that are missing from a store.
     fn wrong(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         let wants: BTreeMap<_, _> = self.ops.values().map(|(_, key, want)| (key.clone(), *want)).collect();
@@ -264,7 +263,7 @@ impl Moves {
         wrong
     }
 
-    /// A whole move, there and back.
+    /// Runs a full migration and its rollback.
     fn there_and_back(seed: u64, creates: bool) -> Self {
         let mut moves = Self::new(seed, creates);
         moves.life(0, Side::A);
@@ -335,7 +334,7 @@ fn after_a_flip_what_only_the_new_primary_has_is_copied_back_only_if_it_stays() 
     assert!(matches!(&bench.tasks()[..], [(_, Side::A, Task::Join { .. })]));
 }
 
-/// A flip to gossip, and a key that the new primary has and the old one lacks: read, and to be settled.
+/// Sets up a flip to gossip with a key that only the new primary has. The key has been read but not yet reconciled.
 fn settling() -> Bench {
     let mut bench = Bench::new();
     bench.runtime(mirror(true));
@@ -344,7 +343,7 @@ fn settling() -> Bench {
     bench
 }
 
-/// Answers like two stores of which only side B has the key. Returns whether it was to be created on side A.
+/// Responds as two stores of which only side B has the key. Returns whether the core tried to create it on side A.
 fn answer(bench: &mut Bench) -> bool {
     let mut created = false;
     let mut tasks = bench.tasks();
@@ -368,12 +367,12 @@ fn answer(bench: &mut Bench) -> bool {
 fn what_is_compared_while_a_key_settles_does_not_make_it_wait_longer() {
     let mut bench = settling();
     let created = (1..=60).find(|_| {
-        // As a comparison does that finds the key missing.
+        // Request a recheck, as a comparison would on finding the key missing.
         bench.core.shared.signal(crate::migration::shared::Signal::Recheck("ring".into()));
         bench.wait(secs(1));
         answer(&mut bench)
     });
-    // The longest pause of an outbox, and the time of an attempt.
+    // The outbox's maximum backoff plus the duration of one attempt.
     assert_eq!(created, Some(32), "not before its deletion must have arrived, and not never");
 }
 

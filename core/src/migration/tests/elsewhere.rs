@@ -1,4 +1,4 @@
-//! A fleet that goes by the other store: what a node that was not told of it says.
+//! Tests how a node reports that the rest of the fleet uses the other store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ fn joiner() -> (Bench, Stores) {
     node
 }
 
-/// It is given the section.
+/// Gives the node a runtime file with the section.
 fn mirrors((bench, stores): &mut (Bench, Stores)) {
     bench.runtime(mirror(true));
     stores.work(bench);
 }
 
-/// Instances with heartbeats of so many seconds ago.
+/// Returns a ring of instances whose heartbeats are `age` seconds old.
 fn ring(now: Now, ids: &[&str], age: i64) -> Value {
     let one = |id: &&str| {
         let one = Instance { timestamp: now.unix_secs() - age, state: InstanceState::Active, ..Instance::default() };
@@ -40,8 +40,8 @@ fn ring(now: Now, ids: &[&str], age: i64) -> Value {
     Value::new(Desc { instances: ids.iter().map(one).collect(), ..Desc::default() })
 }
 
-/// Goes on for two minutes, with the rings of both stores as they are then; returns when it was told, and whether it
-/// was over at the end.
+/// Runs for two minutes, keeping both stores' rings current. Returns when the problem was reported, and whether it had
+/// cleared by the end.
 fn goes_on(
     (bench, stores): &mut (Bench, Stores),
     here: impl Fn(Now) -> Value,
@@ -65,7 +65,7 @@ fn goes_on(
 #[test]
 fn a_node_that_does_not_mirror_and_finds_others_fresh_in_its_other_store_says_so() {
     let mut node = joiner();
-    // They mirror, so that it sees them; they do not see it.
+    // The other nodes mirror, so this node sees them, but they do not see it.
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "own"], 3), |now| ring(now, &["a", "b"], 2));
     assert!((60..90).contains(&told.unwrap()), "after a heartbeat timeout: {told:?}");
     let trouble = node.0.core.troubles(node.0.now).pop().unwrap();

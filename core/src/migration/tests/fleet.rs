@@ -1,5 +1,5 @@
-//! Fleets in virtual time: a whole migration with all kinds of trouble at once, and what a fleet does in single
-//! situations. The list of what can go wrong, one by one, is in `scenarios`.
+//! Fleets in virtual time: a full migration with many simultaneous faults, and some specific situations. `scenarios`
+//! tests the faults one at a time.
 
 use rand::RngExt as _;
 
@@ -15,7 +15,7 @@ fn assert_clean(world: &World, what: &str, seed: u64) {
     assert!(world.violations.is_empty(), "{what}, seed {seed}: {} violations, {shown:#?}", world.violations.len());
 }
 
-/// The whole way: mirror on, swap with skew, sometimes half way back, with trouble at random times.
+/// Runs a full migration: mirror on, a skewed swap, sometimes a rollback halfway, and faults at random times.
 pub(super) fn migration(seed: u64, fault: Fault) -> World {
     let nodes = 3 + (seed % 3) as usize;
     let mut world = fleet(seed, nodes, fault);
@@ -30,7 +30,7 @@ pub(super) fn migration(seed: u64, fault: Fault) -> World {
         world.plan(at, move |world| world.runtime(n, runtime));
     }
     let end = flip_from + skew + 40;
-    // Trouble at the phase boundaries and anywhere else.
+    // Inject faults at phase boundaries and at random times.
     for _ in 0..4 {
         let boundary = [20, 25, flip_from, flip_from + skew / 2][world.rng.random_range(0..4)];
         let at = secs(boundary) + millis(world.rng.random_range(0..8000));
@@ -86,7 +86,7 @@ fn a_fleet_with_trouble_moves_without_losing_an_acknowledged_write() {
             assert!(node.core.status(world.now()).backfill.verified, "seed {seed}");
         }
     }
-    // The trouble really happened.
+    // Check that the faults occurred.
     assert!(late > 500 && flips > 900 && failed > 1000 && acked > 50_000, "{late} {flips} {failed} {acked}");
 }
 

@@ -53,9 +53,9 @@ fn an_instance_dated_ahead_does_not_outlive_a_flip_in_the_eyes_of_those_who_saw_
     let mut watch = watch();
     let before = ring(&[("a", 0), ("b", 0), ("fast", 400 * 86_400)]);
     assert_eq!(shown(watch.deliver(0, Some(before), now)), ["a", "b", "fast"]);
-    // In the new primary it is not: nobody takes it over.
+    // The entry is absent from the new primary and is not carried over.
     assert_eq!(shown(watch.deliver(1, Some(ring(&[("a", 1), ("b", 1)])), now)), ["a", "b"]);
-    // Its owner dates itself back, in the same store.
+    // The owner corrects its timestamp backwards, in the same store.
     watch.deliver(1, Some(ring(&[("fast", 400 * 86_400)])), now);
     let back = watch.deliver(1, Some(ring(&[("fast", 2)])), now).into_value().unwrap();
     assert_eq!(back.downcast_ref::<Desc>().unwrap().instances["fast"].timestamp, now.unix_secs() + 2);
@@ -66,7 +66,7 @@ fn a_deletion_by_the_store_that_showed_the_key_is_believed() {
     let mut watch = watch();
     deliver(&mut watch, 0, Some(Map::one("a", 5, Some(5))));
     assert_eq!(deliver(&mut watch, 0, None), None);
-    // And what comes after it starts afresh.
+    // Later values start from a clean state.
     let read = deliver(&mut watch, 0, Some(Map::one("b", 1, Some(1)))).unwrap();
     assert_eq!(read.live("a"), None);
 }
@@ -76,7 +76,7 @@ fn a_new_primary_that_does_not_have_the_key_yet_deletes_nothing() {
     let mut watch = watch();
     deliver(&mut watch, 0, Some(Map::one("a", 5, Some(5))));
     assert_eq!(deliver(&mut watch, 1, None), Some(Map::one("a", 5, Some(5))));
-    // Once it has shown the key, its deletions count.
+    // Once the store has delivered the key, its deletions take effect.
     deliver(&mut watch, 1, Some(Map::one("a", 5, Some(5))));
     assert_eq!(deliver(&mut watch, 1, None), None);
 }
@@ -94,7 +94,7 @@ fn a_late_report_of_the_old_primary_is_joined_but_deletes_nothing() {
 fn a_new_primary_that_is_lost_right_after_the_flip_shows_nothing_older() {
     let mut watch = watch();
     deliver(&mut watch, 0, Some(Map::one("a", 5, Some(5))));
-    // It was behind, and says what it had, or that it never had anything.
+    // The store was lagging, and delivers an old value or none at all.
     let lost = watch.lost(Some(Map::one("a", 3, Some(3)).value()), Now::read()).unwrap();
     assert_eq!(*Map::of(&lost), Map::one("a", 5, Some(5)));
     let lost = watch.lost(None, Now::read()).unwrap();

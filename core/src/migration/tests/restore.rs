@@ -1,4 +1,4 @@
-//! A node that starts on gossip: when it takes what the other store has, and what waits for that.
+//! A node that starts on gossip: when it restores values from the other store, and which operations wait for that.
 
 use super::super::*;
 use super::answers::{Stores, task};
@@ -22,7 +22,7 @@ fn runs(said: &[Output]) -> Option<usize> {
     said.iter().position(|output| matches!(output, Output::RunOp { side: Side::B, .. }))
 }
 
-/// Answers tasks, while side A does not.
+/// Completes tasks while side A is unresponsive.
 fn work_without_consul(bench: &mut Bench, stores: &mut Stores) -> Vec<Output> {
     let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
     let mut said = std::mem::take(&mut bench.out);

@@ -1,4 +1,4 @@
-//! What a move costs as there are more keys.
+//! How the cost of a migration grows with the number of keys.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use super::rules::Bench;
 use super::world::mirror;
 use crate::kv::Value;
 
-/// Everything is delivered, read, compared and sent; what is to be sent waits until nothing else is left to be done.
-/// After every input the durable state is kept, as the actor does it.
+/// Delivers, reads, compares and sends all keys, deferring sends until no other work remains. Saves the durable state
+/// after every input, as the actor does.
 fn copied(size: usize) {
     let mut bench = Bench::new();
     let value = Map::one("name", 1, Some(1)).value();

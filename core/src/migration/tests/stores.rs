@@ -1,4 +1,4 @@
-//! The two stores of the world: one copy with compare-and-swap, and a replica a node that gossips.
+//! The two simulated stores: a central store with compare-and-swap, and a gossip store with one replica per node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use super::map::Map;
 /// Older values of a key that are kept for stale answers.
 const KEPT: usize = 5;
 
-/// A store of one copy: Consul or etcd.
+/// A central store: Consul or etcd.
 #[derive(Default)]
 pub(crate) struct Consul {
     pub(crate) up: bool,
@@ -17,11 +17,11 @@ pub(crate) struct Consul {
     next: u64,
     /// Older values, for stale answers to watches; the newest last.
     pub(crate) history: BTreeMap<Arc<str>, Vec<Map>>,
-    /// How often it was set back to an older content.
+    /// How often the store has been restored from a snapshot.
     pub(crate) restored: u64,
 }
 
-/// All that a store of one copy goes back to.
+/// A snapshot of a central store.
 pub(crate) struct Snapshot {
     keys: BTreeMap<Arc<str>, Map>,
     index: BTreeMap<Arc<str>, u64>,
@@ -63,7 +63,7 @@ impl Consul {
         Snapshot { keys: self.keys.clone(), index: self.index.clone(), next: self.next }
     }
 
-    /// Older content with lower indexes. With `reset` the indexes begin anew, as in a cluster built from a backup.
+    /// Restores older content with lower indexes. With `reset`, indexes restart, as in a cluster built from a backup.
     pub(crate) fn restore(&mut self, snapshot: Snapshot, reset: bool) {
         self.history = snapshot.keys.iter().map(|(key, value)| (key.clone(), vec![value.clone()])).collect();
         self.keys = snapshot.keys;
@@ -79,18 +79,18 @@ impl Consul {
 /// One node's replica of the gossip store.
 #[derive(Default)]
 pub(crate) struct Replica {
-    /// Does not answer its own node (for "secondary down").
+    /// Whether the replica fails requests from its own node (for "secondary down").
     pub(crate) down: bool,
-    /// Hears and reaches nobody.
+    /// Whether the replica is cut off from all peers.
     pub(crate) cut: bool,
-    /// Hears and reaches only those of the same part.
+    /// The network partition. The replica exchanges gossip only within it.
     pub(crate) part: usize,
     pub(crate) keys: BTreeMap<Arc<str>, Map>,
     deleted: BTreeMap<Arc<str>, u64>,
 }
 
 impl Replica {
-    /// Joins; returns what was new. What is older than the key's deletion is not taken.
+    /// Merges `delta` and returns the change. Ignores entries older than the key's deletion.
     pub(crate) fn join(&mut self, key: &Arc<str>, delta: &Map) -> Option<Map> {
         let mut delta = delta.clone();
         if let Some(deleted) = self.deleted.get(key) {
@@ -121,7 +121,7 @@ impl Replica {
         self.deleted.clone()
     }
 
-    /// The process that held it is gone, and with it the replica.
+    /// Discards the replica's contents when its process ends.
     pub(crate) fn forget(&mut self) {
         self.keys.clear();
         self.deleted.clear();

@@ -1,5 +1,5 @@
-//! Keys that one of the stores can never hold, and writes that the primary refused for certain: nothing of them waits
-//! or appears anywhere.
+//! Keys that one of the stores cannot hold, and writes that the primary definitely rejected. Neither is queued or
+//! appears anywhere.
 
 use std::sync::Arc;
 
@@ -43,8 +43,7 @@ fn waiting(bench: &Bench) -> usize {
     bench.core.status(bench.now).outbox_len
 }
 
-/// Answers all that is asked of two stores of which the first has both keys, until nothing is asked any more; returns
-/// what was joined.
+/// Completes all tasks as two stores would, of which the first holds both keys. Returns the keys that were merged.
 fn serve(bench: &mut Bench) -> Vec<Arc<str>> {
     let (mut joined, mut tasks) = (Vec::new(), bench.tasks());
     while let Some((id, side, task)) = tasks.pop() {
@@ -99,7 +98,7 @@ fn one_that_is_there_already_waits_nowhere_is_named_in_a_gate_and_goes_with_its_
         assert!(gate(&bench, name).unwrap().open, "{name}");
     }
 
-    // A flip would hide it from whoever was handed it: it waits, and says why, until it is gone.
+    // A flip would hide the key from callers that have read it, so the flip reports a blocker until the key is gone.
     bench.runtime(to(StoreKind::Consul));
     assert!(bench.said(|event| matches!(event, MigrationEvent::FlipHeld { reason, .. } if reason.contains(BAD))));
     op(&mut bench, BAD, OpKind::Delete);

@@ -1,4 +1,4 @@
-//! Flips that wait for the gates, and the way back after one.
+//! Flips that wait for gates, and rollback after a flip.
 
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ fn a_node_that_has_to_be_sure_stays_says_why_and_flips_by_itself_when_the_gates_
     assert!(bench.said(|event| matches!(event, MigrationEvent::FlipHeld { .. })));
     let reason = bench.core.status(bench.now).pending_flip.unwrap().reason;
     assert!(reason.contains("is missing 0 keys, 2 instances"), "{reason}");
-    // Told once for each set of reasons, not once a comparison.
+    // Reported once per set of reasons, not once per comparison.
     bench.wait(secs(5));
     let said = stores.work(&mut bench);
     assert!(!said.iter().any(|output| matches!(output, Output::Event(MigrationEvent::FlipHeld { .. }))));
-    // What is missing arrives.
+    // The missing instance arrives.
     stores.put(Side::B, "ring", &ring(&["a", "k", "x"], bench.now));
     bench.wait(secs(5));
     stores.work(&mut bench);
@@ -33,7 +33,7 @@ fn a_node_that_has_to_be_sure_stays_says_why_and_flips_by_itself_when_the_gates_
 #[test]
 fn a_node_that_has_to_be_sure_may_leave_a_primary_that_is_away_when_the_other_has_all_that_it_saw() {
     let (mut bench, mut stores) = mirroring(true);
-    // Nothing of the primary answers from here on; the comparison needs only the other store.
+    // The primary stops responding. The comparison needs only the secondary.
     bench.wait(secs(5));
     stores.work(&mut bench);
     bench.runtime(to(StoreKind::Memberlist));
@@ -62,7 +62,7 @@ fn the_way_back_is_safe_while_the_old_store_follows_and_grows_stale_when_it_does
     bench.wait(secs(31));
     stores.work(&mut bench);
     assert_eq!(bench.core.rollback(bench.now), Rollback::Safe);
-    // Consul is away; a write waits for it.
+    // Consul is down, and a write is queued for it.
     bench.op(OpKind::Cas);
     bench.done(Side::B, Ok(OpEffect::Written(ring(&["b"], bench.now))));
     let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
@@ -72,12 +72,12 @@ fn the_way_back_is_safe_while_the_old_store_follows_and_grows_stale_when_it_does
     bench.wait(secs(40));
     let Rollback::Stale { age_ms } = bench.core.rollback(bench.now) else { panic!("not stale") };
     assert!((35_000..=45_000).contains(&age_ms), "{age_ms}");
-    // It is back and gets everything.
+    // Consul recovers and receives all queued writes.
     stores.work(&mut bench);
     bench.wait(secs(31));
     stores.work(&mut bench);
     assert_eq!(bench.core.rollback(bench.now), Rollback::Safe);
-    // Without the mirror it grows old from now on.
+    // With the mirror off, Consul's copy goes stale.
     bench.runtime(mirror(false));
     bench.wait(Duration::from_secs(9));
     assert!(matches!(bench.core.rollback(bench.now), Rollback::Stale { age_ms: 9_000..=10_000 }));

@@ -105,7 +105,7 @@ proptest::proptest! {
         let (theirs, bytes) = (proto.encode_to_vec(), raw_entry(&id, &proto.encode_to_vec()));
         let desc = decode(&block(&bytes)).unwrap();
         proptest::prop_assert_eq!(protobuf(&desc), bytes);
-        // And what it has in common with a known ring is shared, which changes nothing else.
+        // Sharing entries with a known ring does not change the decoded value.
         let again = RingCodec.decode_sharing(&block(&raw_entry(&id, &theirs)), &Value::new(desc.clone())).unwrap();
         let again = again.downcast_ref::<Desc>().unwrap();
         proptest::prop_assert_eq!(again, &desc);
@@ -183,13 +183,13 @@ fn unknown_fields_travel_with_their_entry_and_those_of_the_ring_are_joined() {
         assert_eq!(joined.instances["a"].unknown.to_bytes(), [0x68, 0x2B], "of the newer entry");
         assert_eq!(joined.unknown.to_bytes(), [0x18, 1, 0x20, 9], "of both");
     }
-    // A tie of everything else is decided by them, the same way on both sides.
+    // If everything else ties, the unknown fields decide, with the same result on both sides.
     let tie = ring(2, &[0x68, 0x2C], &[]);
     let (mut left, mut right) = (new.clone(), tie.clone());
     left.join(&tie, now);
     right.join(&new, now);
     assert_eq!(left, right);
-    // A change that holds nothing else is a change; so is its delta, and it has a name among broadcasts.
+    // A change to unknown fields alone is still a change: it has a delta, and a name in the broadcast queue.
     let change = Desc::default().clone().join(&ring_of(&[0x18, 1]), now).unwrap();
     assert_eq!((change.instances.len(), change.content()), (0, vec![String::new()]));
     assert!(!Mergeable::is_empty(&change));
@@ -214,7 +214,7 @@ fn a_ring_that_comes_in_pieces_is_the_one_that_comes_whole() {
     let proto = protobuf(&ring);
     assert!(proto.len() > 3 << 16, "{} bytes", proto.len());
     assert_eq!(decode(&block(&proto)).unwrap(), ring);
-    // All of it as bytes that repeat nothing, which is no way to divide it.
+    // Encode everything as one literal, which cannot be split into pieces.
     let whole = |proto: &[u8]| {
         let (mut block, less) = (Vec::new(), proto.len() - 1);
         put_varint(&mut block, proto.len() as u64);
@@ -223,7 +223,7 @@ fn a_ring_that_comes_in_pieces_is_the_one_that_comes_whole() {
         block
     };
     assert_eq!(decode(&whole(&proto)).unwrap(), ring);
-    // Cut off somewhere around the end of a piece: within an entry, between two, and in the head of one.
+    // Truncate near the end of a piece: inside an entry, between two entries, and in an entry's header.
     for end in ((2 << 16) - 400..(2 << 16) + 400).step_by(19) {
         let cut = &proto[..end];
         assert_eq!(decode(&block(cut)), decode(&whole(cut)), "{end} bytes");
@@ -262,7 +262,7 @@ proptest::proptest! {
         proptest::prop_assert_eq!(desc.instances["a"].unknown.size(), write(&fields).len(), "nothing is lost");
         let written = protobuf(&desc);
         proptest::prop_assert_eq!(decode(&block(&written)).unwrap(), desc);
-        // The order of different fields means nothing, that of occurrences of one does.
+        // The order of different fields is irrelevant, but the order of one field's occurrences matters.
         let mut other = fields;
         other.shuffle(&mut rand::rngs::SmallRng::seed_from_u64(shuffle));
         other.sort_by_key(|field| std::cmp::Reverse(field.0));
@@ -271,7 +271,7 @@ proptest::proptest! {
     }
 }
 
-/// The bad inputs of the catalogue that are no error: what must come out of them.
+/// Checks the decoded result of unusual inputs that are not errors.
 #[test]
 fn odd_rings_are_taken_as_they_are() {
     let odd = |instance: InstanceProto| decode(&block(&entry("a", instance))).unwrap().instances["a"].clone();
@@ -285,11 +285,11 @@ fn odd_rings_are_taken_as_they_are() {
     assert!(crate::ring::Operation::ALL.iter().all(|op| !op.serves(unknown.state)), "not ACTIVE");
     let ring = Desc { instances: [("a".into(), unknown)].into(), ..Desc::default() };
     assert_eq!(decode(&block(&protobuf(&ring))).unwrap(), ring, "kept");
-    // The same id twice: the later one. Go does the same.
+    // With a duplicate id, the later entry wins, as in Go.
     let twice =
         [entry("a", InstanceProto { timestamp: 9, ..InstanceProto::default() }), entry("a", InstanceProto::default())];
     assert_eq!(decode(&block(&twice.concat())).unwrap().instances["a"].timestamp, 0);
-    // A token of 33 bits loses the highest, in every protobuf library.
+    // A 33-bit token loses its highest bit, as in every protobuf library.
     let wide = raw_entry("a", &[0x32, 5, 0x81, 0x80, 0x80, 0x80, 0x10]);
     assert_eq!(*decode(&block(&wide)).unwrap().instances["a"].tokens, [1]);
 }
@@ -343,7 +343,7 @@ fn hostile_rings_are_refused() {
     assert!(reason(&block(&raw_entry("a", &stuffed))).contains("unknown fields"));
 }
 
-/// Whether the bytes decode; and then what was decoded is what is written and read again.
+/// Returns whether the bytes decode. If they do, also checks that the value survives a round trip.
 fn taken_whole(bytes: &[u8]) -> bool {
     let Ok(desc) = decode(bytes) else { return false };
     let written = RingCodec.encode(&Value::new(desc.clone())).unwrap();

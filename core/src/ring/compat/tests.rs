@@ -24,7 +24,7 @@ fn dskit() -> impl Codec {
     RingRules { merge: MergeStrategy::Dskit, ..RingRules::default() }.codec()
 }
 
-/// What a store with this codec holds after these updates.
+/// Returns the ring that a store with this codec holds after these updates.
 fn stored(codec: &dyn Codec, updates: &[Desc]) -> Desc {
     let empty = Value::new(Desc::default());
     let value = updates
@@ -40,13 +40,13 @@ fn the_codec_merges_by_its_strategy() {
     assert_eq!(*lattice.instances["b"].tokens, [1, 2, 3]);
     assert_eq!(*compatible.instances["b"].tokens, [1, 3]);
     assert_eq!(owner_map(&lattice), owner_map(&compatible));
-    // A tie within one second: the first to arrive stays, or the farther state wins.
+    // A tie within one second: either the first arrival or the more advanced state wins.
     let tie = [one("a", entry(2, Active, &[2])), one("a", entry(2, Joining, &[2])), one("a", entry(2, Leaving, &[2]))];
     assert_eq!(stored(&dskit(), &tie).instances["a"].state, Active);
     assert_eq!(stored(&RingCodec, &tie).instances["a"].state, Leaving);
 }
 
-/// Why the lattice is the default: dskit's result depends on the order, and what a conflict took is gone.
+/// Shows why the lattice is the default: dskit's merge depends on order, and tokens lost in a conflict stay lost.
 #[test]
 fn dskits_merge_is_no_lattice() {
     let b = one("b", entry(1, Active, &[1, 2, 3]));
@@ -65,8 +65,8 @@ type Step = (usize, usize, bool);
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Grafana's instances and ours contest tokens, change states, leave and come back; a Grafana node and one of ours
-    /// hear the same. Owners may differ for a while, and no longer after two quiet rounds of heartbeats.
+    /// Grafana and Annulus instances contest tokens, change state, leave and return. A Grafana node and an Annulus node
+    /// receive the same updates. They may disagree on owners, but not after two quiet rounds of heartbeats.
     #[test]
     fn grafana_nodes_and_ours_name_the_same_owners_after_two_rounds_of_heartbeats(
         steps in prop::collection::vec((0_usize..4, 0_usize..5, any::<bool>()), 0..30),
@@ -74,7 +74,7 @@ proptest! {
     ) {
         let states = [InstanceState::Pending, Joining, Active, Leaving, InstanceState::Left];
         let (mut theirs, mut ours) = (Desc::default(), Desc::default());
-        // What each instance remembers of itself.
+        // Each instance's local record of itself.
         let mut own: Vec<Instance> = (0..4_u32).map(|index| entry(0, Active, &[index * 10, 5, 15])).collect();
         let mut clock = 0;
         let quiet = own.len() * 2;
@@ -88,7 +88,7 @@ proptest! {
                 own[instance].tokens =
                     if contested { [5, 15, 100 + index].into() } else { [index * 10, 5, 15].into() };
             } else if grafana[instance] && let Some(held) = theirs.instances.get(&*id) {
-                // Grafana's instances publish the tokens that they find in the ring; ours those that are theirs.
+                // Grafana instances publish the tokens they find in the ring. Annulus instances publish their own.
                 own[instance].tokens = held.tokens.clone();
             }
             own[instance].timestamp = clock;

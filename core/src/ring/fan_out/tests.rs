@@ -16,7 +16,7 @@ use super::tally::{Fault, KeyVerdict, Tally};
 use super::*;
 use crate::ring::{Desc, Instance, Operation, ReplicationSet, RingInstance, RingOptions, Snapshot};
 
-/// How a call ends: `None` never.
+/// The result of a call, or `None` if it never completes.
 type End = Option<Result<(), &'static str>>;
 
 fn ring(instances: u32, options: &RingOptions) -> Arc<Snapshot> {
@@ -42,7 +42,7 @@ fn ends(end: End) -> impl Future<Output = Result<(), &'static str>> {
     }
 }
 
-/// What dskit decides about one key, and after how many answers (dskit-ring §5.1).
+/// Returns dskit's verdict for one key, and the number of responses it needs (dskit-ring §5.1).
 fn dskit(count: u16, spare: u16, answers: &[Option<Fault>]) -> (usize, Option<Fault>) {
     let (mut succeeded, mut failed) = (0, [0; 2]);
     for (number, answer) in (1..).zip(answers) {
@@ -124,14 +124,14 @@ fn a_batch_ends_when_every_key_has_a_quorum_or_one_cannot_have_it() {
     let ring = ring(3, &RingOptions::default());
     let batch = |ends: &[(&'static str, End)]| batch(&ring, &[7, 8], &ends.iter().copied().collect());
     let failed = |id: &str, error| Err(CallError::Instance { id: id.into(), error });
-    // The third one goes on.
+    // The third call is still running.
     assert_eq!(batch(&[("n01", None)]), Some((Ok(()), 1)));
     assert_eq!(batch(&[("n01", None), ("n02", None)]), None);
     assert_eq!(batch(&[("n01", Some(Err("500")))]).unwrap().0, Ok(()));
     let (result, rest) = batch(&[("n00", None), ("n01", Some(Err("500"))), ("n02", Some(Err("500")))]).unwrap();
     assert!(result == failed("n02", "500") || result == failed("n01", "500"), "{result:?}");
     assert_eq!(rest, 1);
-    // Whose fault it is depends on the third.
+    // The third response decides whether this is a client or a server error.
     assert_eq!(batch(&[("n00", None), ("n01", Some(Err("400"))), ("n02", Some(Err("500")))]), None);
     let (result, _) =
         batch(&[("n00", Some(Err("400"))), ("n01", Some(Err("400"))), ("n02", Some(Err("500")))]).unwrap();
@@ -151,7 +151,7 @@ fn all(zone_awareness: bool) -> ReplicationSet {
     ring(9, &RingOptions { zone_awareness, ..RingOptions::default() }).get_all(Operation::Read).unwrap()
 }
 
-/// Who was asked, in order; and how each of them ends.
+/// Records the instances that were called, in order, and supplies each call's result.
 #[derive(Clone, Default)]
 struct Asked(Rc<RefCell<Vec<String>>>);
 
@@ -212,7 +212,7 @@ fn a_terminal_error_ends_it_at_once() {
     assert_eq!(result.unwrap(), Err(CallError::Instance { id: "n03".into(), error: "malformed" }));
 }
 
-/// One zone of three may be missing, whole.
+/// One whole zone out of three may be missing.
 #[test]
 fn zones_answer_as_a_whole() {
     let set = all(true);
@@ -234,8 +234,7 @@ fn zones_answer_as_a_whole() {
     }
 }
 
-/// Whatever the order of the answers: with as many failures as are tolerated there is an answer, with more there is
-/// none.
+/// In any response order, the call succeeds with the tolerated number of failures and fails with more.
 #[test]
 fn a_quorum_depends_on_who_fails_and_not_on_when() {
     let rng = &mut SmallRng::seed_from_u64(9);

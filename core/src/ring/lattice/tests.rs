@@ -15,7 +15,7 @@ fn now() -> Now {
 fn joined(a: &Desc, b: &Desc) -> Desc {
     let mut joined = a.clone();
     let change = joined.join(b, now());
-    // The change is what differs from before, no more and no less.
+    // The delta holds exactly the entries that changed.
     let differs = |id: &std::sync::Arc<str>| a.instances.get(id) != joined.instances.get(id);
     let expected: Vec<_> = joined.instances.keys().filter(|id| differs(id)).cloned().collect();
     let reported: Vec<_> = change.iter().flat_map(|change| change.instances.keys().cloned()).collect();
@@ -77,9 +77,9 @@ fn a_delta_takes_every_small_ring_to_every_other() {
                 continue;
             };
             let result = joined(old, &delta);
-            // Everything of the new ring is in, or something newer that the old one had already.
+            // The result holds every entry of the new ring, or a newer entry from the old ring.
             assert_eq!(joined(&result, new), result);
-            // And what the new ring lacks is gone for good.
+            // Entries missing from the new ring are permanently removed.
             for (id, gone) in old.live().filter(|(id, _)| !new.instances.contains_key(id)) {
                 let tombstone = &result.instances[id];
                 assert!(tombstone.state.is_left() && tombstone.timestamp > gone.timestamp);
@@ -181,7 +181,7 @@ proptest! {
         split in any::<prop::sample::Index>(),
     ) {
         let all = updates.iter().fold(Desc::default(), |sum, update| joined(&sum, update));
-        // Another order, some twice, then whatever is missing.
+        // Apply updates in a different order with duplicates, then the remaining ones.
         let mut other = order.iter().fold(Desc::default(), |sum, at| joined(&sum, at.get(&updates)));
         for update in updates.iter().rev() {
             other = joined(&other, update);
@@ -195,7 +195,7 @@ proptest! {
         prop_assert_eq!(other.digest(), all.digest());
     }
 
-    /// A heartbeat has a way of its own. Beside an entry that is no news it takes that of all others.
+    /// A single entry takes the heartbeat fast path. Adding an unchanged entry forces the general path.
     #[test]
     fn one_entry_alone_is_joined_as_it_is_among_others(
         ring in any_ring(),
@@ -216,7 +216,7 @@ proptest! {
         prop_assert_eq!(alone, among);
     }
 
-    /// The same with the rules of a ring, by which entries dated ahead yield.
+    /// The same with the ring's admission rules, under which entries with future timestamps yield.
     #[test]
     fn one_entry_alone_meets_the_rules_as_it_does_among_others(
         (ring, update) in (any_ring(), any_entry()),

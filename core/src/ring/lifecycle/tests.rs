@@ -13,16 +13,16 @@ mod shutdown;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// One instance with a store in virtual time. The store keeps tombstones, as all of ours do.
+/// One instance and a store in virtual time. Like all Annulus stores, the store keeps tombstones.
 struct World {
     now: Now,
     start: Now,
     core: Lifecycle,
     store: Desc,
-    /// The store fails, and whether it wrote nonetheless.
+    /// Whether store operations fail, and whether a failed write is applied anyway.
     down: bool,
     writes_when_down: bool,
-    /// When each edit ran, and which.
+    /// Each edit that ran, with its time.
     edits: Vec<(Duration, Action)>,
     told: Vec<Output>,
 }
@@ -68,7 +68,7 @@ impl World {
                 let joined = codec.join(&stored, &delta, self.now).unwrap().value;
                 self.store = joined.downcast_ref::<Desc>().unwrap().clone();
             }
-            // What an edit wants is what is stored afterwards: its entries are newer than what was there.
+            // The edit's entries are newer than the stored ones, so they must be stored unchanged.
             for (id, entry) in &new.instances {
                 assert_eq!(self.store.instances.get(id), Some(entry));
             }
@@ -77,7 +77,7 @@ impl World {
         (if self.down { Err("down".into()) } else { Ok(stored) }, findings)
     }
 
-    /// Lets time pass, from deadline to deadline.
+    /// Advances time from one deadline to the next.
     fn pass(&mut self, duration: Duration) {
         let end = self.now + duration;
         let mut steps = 0;
@@ -185,7 +185,7 @@ fn tokens_from_the_file_make_a_complete_instance_active_at_once_and_are_topped_u
 fn a_restart_takes_up_the_entry_that_it_finds_in_each_state() {
     let restart = |found: Instance| {
         let found = Instance { read_only: true, read_only_updated_timestamp: 40, versions: [(1, 1)].into(), ..found };
-        // Tokens of the file do not count when the ring has an entry.
+        // The tokens file is ignored when the ring has an entry.
         let tokens = vec![100, 101, 102, 103];
         let config = LifecycleConfig { tokens, join_after: SECOND * 3600, versions: [(1, 2)].into(), ..config() };
         let mut world = World::new(config, ring([("me", found)]));
@@ -215,7 +215,7 @@ fn a_restart_takes_up_the_entry_that_it_finds_in_each_state() {
 
 #[test]
 fn a_restart_while_joining_goes_on_to_active() {
-    // With the heartbeat of this very second, too: the entry that is written must be later.
+    // The new entry must be newer, even if the existing heartbeat is from the current second.
     for timestamp in [500, 1000, 1500] {
         let mut world = World::new(config(), ring([("me", entry(Joining, timestamp, &[1, 2, 3, 4]))]));
         world.pass(SECOND);
@@ -239,7 +239,7 @@ fn tokens_that_somebody_else_takes_while_joining_are_replaced() {
     let first = world.own().tokens.clone();
     // The other has a smaller id and so the better claim.
     world.store.instances.insert("a".into(), entry(Joining, 1000, &[first[0], first[2]]));
-    // Of this one they are ours.
+    // Against this larger id, the local instance has the better claim.
     world.store.instances.insert("z".into(), entry(Joining, 1000, &[first[1]]));
     world.pass(SECOND * 10);
     let second = world.own().tokens.clone();
@@ -284,7 +284,7 @@ fn what_is_observed_missing_or_changed_is_repaired_at_once_and_again_after_a_pau
     assert_eq!(world.edits.len(), edits + 1, "two instances with the same id must not race");
     world.pass(SECOND * 2);
     assert_eq!(world.own().tokens.len(), 4, "repaired before the heartbeat is due");
-    // A watch that lags shows what we wrote before.
+    // A lagging watch delivers an earlier write of this instance.
     let edits = world.edits.len();
     let old = Instance { timestamp: 5, state: Pending, ..world.own().clone() };
     world.give(Input::Observed { desc: ring([("me", old)]) });
@@ -348,7 +348,7 @@ fn readiness_needs_an_active_entry_for_a_while_and_then_stays() {
     world.down = true;
     world.pass(SECOND * 600);
     assert!(world.core.is_ready(world.now));
-    // Whoever leaves must be given nothing more, whatever the store knows of it.
+    // A leaving instance must receive no more work, regardless of its state in the store.
     world.give(Input::Shutdown);
     assert!(world.core.not_ready_reason(world.now).unwrap().contains("is leaving the ring"));
     assert_eq!(world.told.iter().filter(|told| **told == Output::Ready).count(), 1);
@@ -382,9 +382,9 @@ fn the_long_dead_are_forgotten_while_a_majority_of_the_ring_lives() {
     };
     assert_eq!(forgets(&[("dead", 700), ("b", 1), ("c", -500)]), ["dead"]);
     assert_eq!(forgets(&[("stale", 500), ("b", 1), ("c", 1)]), [""; 0]);
-    // We count, too.
+    // The local instance counts too.
     assert_eq!(forgets(&[("dead", 700), ("b", 1)]), ["dead"]);
-    // Half of them gone is more likely our clock or our view.
+    // If half of the instances look dead, the local clock or view is the likelier cause.
     assert_eq!(forgets(&[("dead", 700), ("b", 100), ("c", 100)]), [""; 0]);
     assert_eq!(forgets(&[("dead", 700), ("b", 100)]), [""; 0]);
     assert_eq!(forgets(&[("dead", 700)]), [""; 0]);
@@ -400,7 +400,7 @@ fn states_go_forward_only_within_one_registration() {
         if second == 60 {
             world.give(Input::Shutdown);
         }
-        // Damage on the way changes nothing about it.
+        // Corruption along the way does not change the outcome.
         if second % 7 == 3 {
             world.store.instances.remove("me");
             world.observe();
@@ -432,7 +432,7 @@ fn a_live_instance_keeps_its_tokens_against_a_merge_that_takes_them() {
 fn a_core_that_died_in_any_phase_is_resumed_where_it_was() {
     let config =
         LifecycleConfig { join_after: SECOND * 7, observe_period: SECOND * 9, final_sleep: SECOND * 11, ..config() };
-    // Without a crash, then with one at each second, its write in flight lost.
+    // Run without a crash, then with a crash at each second that loses the write in flight.
     let mut ends = Vec::new();
     for crash in 0..60 {
         let mut world = World::new(config.clone(), Desc::default());

@@ -88,7 +88,7 @@ fn a_key_goes_to_the_next_partition_that_is_active() {
     assert_eq!(nobody.partition_for_key(7), None);
     assert_eq!(PartitionRing::new(&PartitionRingDesc::default()).partition_for_key(7), None);
 
-    // The next ring is made of this one, and is the same as one made anew.
+    // A ring derived from this one equals a ring built from scratch.
     let changed = ring(&[(0, Active, 1), (1, Active, 5), (2, Deleted, 5), (3, Inactive, 5), (4, Active, 5)]);
     let (updated, anew) = (both.updated(&changed), PartitionRing::new(&changed));
     assert!(keys().all(|key| updated.partition_for_key(key) == anew.partition_for_key(key)));
@@ -182,7 +182,7 @@ fn a_partition_is_read_from_those_of_its_owners_who_serve() {
     assert_eq!(ring.all_replicas(&instances, Operation::Read).unwrap_err().0, 1);
     assert_eq!(ring.all_replicas(&instances, Operation::Reporting).unwrap().len(), 2);
 
-    // Where instances own several, one of each zone is enough.
+    // If instances own several partitions, one instance per zone is enough.
     let instances = self::instances(&[
         ("a-0", "a", up, false),
         ("a-10", "a", up, false),
@@ -245,7 +245,7 @@ fn a_partition_waits_for_its_owners_and_goes_when_nobody_needs_it() {
     let without = other.reconcile(Some(&ring), 1301).unwrap();
     assert!(!without.partitions.contains_key(&0));
 
-    // What a compare-and-swap stores of it, and what comes of it when the partition is made again in the same second.
+    // Check the result of a compare-and-swap, and of recreating the partition in the same second.
     let now = Now { unix: Duration::from_secs(1301), ..Now::read() };
     let delta = without.delta(Some(&ring), now).unwrap();
     ring.join(&delta, now);
@@ -265,7 +265,7 @@ fn an_instance_that_owns_several_is_an_owner_for_each() {
         ring.live_owners().map(|(id, owner)| (id.to_string(), owner.partition)).collect::<Vec<_>>()
     };
     assert_eq!(owners(&ring), [("a/3".to_owned(), 3), ("a/4".to_owned(), 4)]);
-    // With other settings it gives up what it is not to own any more, and leaves that of others alone.
+    // With new settings, the instance releases partitions that it should no longer own and leaves other owners alone.
     let ring = owned(ring, &[("a/x", 9), ("ab/4", 4)]);
     let now = PartitionKeeper::new(PartitionConfig::new("a", 5)).reconcile(Some(&ring), 1000).unwrap();
     assert_eq!(owners(&now), [("a".to_owned(), 5), ("a/x".to_owned(), 9), ("ab/4".to_owned(), 4)]);

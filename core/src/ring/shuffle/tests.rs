@@ -26,7 +26,7 @@ fn instance(rng: &mut impl Rng, zone: u32, registered: i64) -> Instance {
     one
 }
 
-/// So many instances in three zones.
+/// Returns a ring with this many instances in three zones.
 fn ring(rng: &mut impl Rng, instances: u32) -> Desc {
     let all = (0..instances).map(|number| (format!("n{number:03}").into(), instance(rng, number % 3, 1000)));
     Desc { instances: all.collect(), ..Desc::default() }
@@ -80,8 +80,7 @@ fn a_larger_shard_contains_the_smaller_ones_and_is_spread_over_the_zones() {
     }
 }
 
-/// Whatever happened to the ring: who was in the shard in the last hour, and still is there, is in the one to read
-/// from.
+/// After any ring changes, the read shard includes every remaining instance that was in the shard in the last hour.
 #[test]
 fn a_look_back_finds_all_who_were_written_to() {
     let rng = &mut SmallRng::seed_from_u64(5);
@@ -107,7 +106,7 @@ fn a_look_back_finds_all_who_were_written_to() {
             }
             let ring = snapshot(&desc, round % 2 == 0);
             written.push(ids(&ring.shuffle_shard("tenant", 6)));
-            // Asked for twice, and from the second time on for a later moment, as it is known then.
+            // Query the same time twice, then later times using the cached shard.
             for later in [0, 0, 7, 299] {
                 let read = ids(&ring.shuffle_shard_with_lookback("tenant", 6, at(3600), at(now + later)));
                 for shard in &written {
@@ -122,7 +121,7 @@ fn a_look_back_finds_all_who_were_written_to() {
     }
 }
 
-/// A shard answers as a ring does in which there is nobody else.
+/// A shard behaves like a ring that contains only the shard's members.
 #[test]
 fn a_key_of_a_shard_has_the_owners_of_a_ring_with_its_members_alone() {
     let rng = &mut SmallRng::seed_from_u64(6);
@@ -200,7 +199,7 @@ fn shards_that_nobody_asks_for_are_dropped_when_their_topologies_take_too_much()
     assert!(known.young.contains_key("b") && !known.young.contains_key("a") && !known.old.contains_key("a"));
 }
 
-/// However many tenants there are, and in however many sizes each asks.
+/// The cache is bounded for any number of tenants and shard sizes.
 #[test]
 fn what_is_kept_is_bounded_and_what_is_in_use_stays() {
     let shards = Shards::new(7);

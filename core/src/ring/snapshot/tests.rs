@@ -96,10 +96,10 @@ fn a_heartbeat_further_ahead_than_clocks_differ_is_no_sign_of_life_until_time_ge
         judged(&snapshot.with_health(&desc, at(1001))),
         [("fast".into(), true, false), ("near".into(), true, false)]
     );
-    // Judged by the clock, not by the time that stands still in an outage: then those who live are ahead of that.
+    // Compare with the real clock. The health clock stops during an outage, so live instances would be ahead of it.
     let outage = snapshot.with_times(&desc, at(0), at(1001), &Sightings::default());
     assert_eq!(judged(&outage), [("fast".into(), true, false), ("near".into(), true, false)]);
-    // The end of time.
+    // The largest possible timestamp.
     let desc = ring([("a", instance("", &[1])), ahead("fast", i64::MAX)]);
     assert_eq!(judged(&Snapshot::build(&desc, &options(3, false), at(1000))), [("fast".into(), false, true)]);
 }
@@ -189,7 +189,7 @@ fn ownership_adds_up_to_one_in_each_zone() {
         ("b", instance("z", &[half + (1 << 30)])),
         ("c", instance("y", &[77])),
         ("d", instance("y", &[])),
-        // Claims what a has, and loses it.
+        // Claims a's token and loses the conflict.
         ("e", instance("z", &[0])),
     ]);
     let shares = Snapshot::build(&desc, &options(1, true), at(0)).ownership();
@@ -209,7 +209,7 @@ fn owners_changed_counts_the_keys_whose_replicas_differ() {
     assert_eq!(before.owners_changed(&build(&new)), 1500);
     assert_eq!(build(&new).owners_changed(&before), 1500);
     assert_eq!(before.owners_changed(&build(&Desc::default())), 1 << 32);
-    // Neither health nor address is ownership.
+    // Changes of health or address do not change ownership.
     let mut moved = old;
     change_all(&mut moved, |one| (one.timestamp, one.addr) = (0, "elsewhere".into()));
     assert_eq!(before.owners_changed(&build(&moved)), 0);
@@ -242,7 +242,7 @@ fn a_zone_that_leaves_as_a_whole_stops_no_writes() {
     for key in 0..1200 {
         let written = ours.get(key, Operation::Write).unwrap();
         assert_eq!((written.len(), written.max_errors()), (2, 0));
-        // Whoever reads from two of three meets somebody who was written to.
+        // A read from two of three replicas overlaps the write set.
         let read = ours.get(key, Operation::Read).unwrap();
         assert_eq!((read.len(), read.max_errors()), (3, 1));
         assert!(written.ids().all(|id| read.ids().any(|other| other == id)));

@@ -41,7 +41,7 @@ fn ten_and_fifty_nodes_that_join_one_seed_all_know_each_other() {
     }
 }
 
-/// So many nodes join one seed at the same moment, and it needs a while for each: more than it lets wait at a time.
+/// Joins `count` nodes to one slow seed at the same moment, which is more than the seed queues at a time.
 fn storm(count: usize, user_state_takes: Duration, limit: Duration) {
     let mut net = Net::unjoined(4, count, &SwimConfig::lan());
     net.user_state_takes = user_state_takes;
@@ -51,7 +51,7 @@ fn storm(count: usize, user_state_takes: Duration, limit: Duration) {
         net.input(node, Input::UpdateMeta(meta.clone()));
     }
     net.join_all_to_first();
-    // Looked at now and then: it takes longer than all else.
+    // Check only occasionally, because the check costs more than the simulation.
     while !net.nodes.iter().all(|node| node.swim.alive_count() == count) {
         assert!(net.elapsed() < limit, "{:?}", net.nodes.iter().map(|node| node.swim.alive_count()).min());
         net.run(Duration::from_millis(50));
@@ -275,7 +275,7 @@ fn user_state_travels_with_push_pull_both_ways() {
     net.nodes[1].user_state = Bytes::from_static(b"one");
     net.join_all_to_first();
     net.run(secs(1));
-    // With the join, and once more when the node that joined asks who else came.
+    // Once for the join, and again when the joiner checks for members that joined meanwhile.
     assert_eq!(net.nodes[0].states, [true, false].map(|join| (Bytes::from_static(b"one"), join)));
     assert_eq!(net.nodes[1].states, [true, false].map(|join| (Bytes::from_static(b"zero"), join)));
 }
@@ -419,7 +419,7 @@ fn a_node_that_joins_two_clusters_makes_them_one() {
         net.input(12, Input::Join { id: 1, seeds: vec![left] });
         net.run(secs(15));
         net.input(12, Input::Join { id: 2, seeds: vec![right] });
-        // Gossip alone misses one here and there: only half of the nodes pass on what the other half knows.
+        // Gossip alone occasionally misses a node, because only half of the nodes forward the other half's members.
         let most = |net: &Net| net.nodes.iter().filter(|node| node.swim.alive_count() == 13).count() > 9;
         net.until(secs(5), "most on both sides heard of the other", most);
     }

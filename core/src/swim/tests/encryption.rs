@@ -73,11 +73,11 @@ fn a_cluster_with_key_label_and_compression_works_and_says_nothing_in_the_clear(
                 assert!(bytes.len() <= config.packet_budget, "a packet of {} bytes", bytes.len());
             }
             let start = frame.map_or(7, |frame| frame + 6);
-            // The same packet may go to several: what is the same in the clear may be the same when it is encrypted.
+            // One packet may go to several peers, so a nonce may repeat for the same plaintext.
             let known = nonces.insert(bytes.slice(start..start + 12), bytes.clone());
             assert!(known.is_none_or(|known| known == *bytes), "a nonce comes with one packet");
-            // Without a key, the version byte is the type of a ping, and one nonce in some hundred begins like a map
-            // without fields.
+            // Without a key, the version byte reads as the ping type, and one nonce in a few hundred starts like an
+            // empty map.
             let heard = decode_packet(bytes, &eavesdropper).map_or(Vec::new(), |packet| packet.messages);
             assert!(heard.iter().all(says_nothing), "{heard:?}");
             if let Some(frame) = frame {
@@ -148,7 +148,7 @@ fn a_running_cluster_changes_its_key_in_three_rounds_and_nobody_is_ever_suspecte
         assert_eq!(node.swim.stats().packets_refused, Default::default());
         assert_eq!(node.swim.stats().push_pulls_failed, 0);
     }
-    // The old key is worth nothing any more.
+    // The old key is no longer accepted.
     let outside =
         net.add("outside", 7_500, &config(PacketOptions { keyring: ring(&[&old]), ..PacketOptions::default() }));
     let seed = net.nodes[0].addr;

@@ -1,4 +1,4 @@
-//! What others can fill or forge: the allow-list, new names, the full table, incarnations; and leaving while joining.
+//! Limits on remote input (the allow-list, new names, a full member table, incarnations), and leaving during a join.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::wire::{Key, Keyring, PacketOptions, StreamDecoder, StreamSide, encode
 
 const A: MemberState = MemberState::Alive;
 
-/// Only messages make it do anything.
+/// Returns a configuration without periodic activity, so that the node only reacts to messages.
 fn quiet() -> SwimConfig {
     let zero = Duration::ZERO;
     SwimConfig { probe_interval: zero, gossip_interval: zero, push_pull_interval: zero, ..SwimConfig::lan() }
@@ -81,7 +81,7 @@ fn an_announcement_of_an_address_that_nobody_can_dial_is_refused_and_counted_by_
     assert_eq!(told.len(), 8, "{told:?}");
     let again = one.packet(Message::Alive(at("unspecified", "0.0.0.0", 2)));
     assert!(again.is_empty(), "told once a minute: {again:?}");
-    // A push/pull with such a member brings the others.
+    // The other members in the same push/pull are still merged.
     let nowhere = PushNode { addr: WireIp::from(std::net::IpAddr::from([0, 0, 0, 0])), ..numbered(1) };
     one.push_pull(vec![nowhere, numbered(2)]);
     assert!(one.state("new-1").is_none() && one.state("new-2").is_some());
@@ -127,7 +127,7 @@ fn new_names_from_strangers_are_taken_at_a_bounded_rate_and_known_members_are_no
     assert_eq!(refused(&one, "too_many_new_members"), 50);
     one.packet(Message::Alive(Alive { meta: Bytes::from_static(b"changed"), ..alive("known", 2, 2) }));
     assert_eq!(one.state("known"), Some((A, 2)));
-    // A second later there is room for a second's worth of names, those that were refused before among them.
+    // A second later, another second's quota of names is accepted, including names that were rejected before.
     one.now = one.now + Duration::from_secs(1);
     one.push_pull((1..NEW_NAMES_BURST + 500).map(numbered).collect());
     assert_eq!(one.swim.members().len() as u32, 1 + NEW_NAMES_BURST + NEW_NAMES_PER_SECOND);
@@ -192,7 +192,7 @@ fn a_conflict_about_a_name_is_told_once_a_minute_and_always_counted() {
     assert_eq!([conflict(&mut one, 7), conflict(&mut one, 7), conflict(&mut one, 99)], [1, 0, 1]);
 }
 
-/// Begins a join with one seed that is sent our state and has not answered.
+/// Starts a join with one seed, which has been sent the local state and has not responded.
 fn joining() -> (One, ExchangeId) {
     let mut one = One::new();
     one.swim.handle(one.now, Input::Join { id: 1, seeds: vec![addr(2)] });
@@ -225,7 +225,7 @@ fn a_node_that_leaves_while_it_joins_says_goodbye_to_the_seed_whether_that_answe
         assert_eq!(goodbyes(&outputs, addr(2)), 1, "{outputs:?}");
         assert_eq!(one.state("seed").is_some(), known);
         assert!(outputs.iter().any(|o| matches!(o, Output::JoinDone { .. })));
-        // With nobody else to tell it is over; with a cluster it is when the goodbye was gossiped.
+        // Without peers, the leave completes at once. In a cluster, it completes once the leave message is gossiped.
         assert_eq!(outputs.contains(&Output::LeaveDone), !known);
     }
 }
@@ -261,7 +261,7 @@ fn a_cluster_learns_at_once_that_a_node_left_in_the_middle_of_its_join() {
         let joiner = net.add("joiner", 7777, &SwimConfig::lan());
         let to = net.nodes[0].addr;
         net.input(joiner, Input::Join { id: 1, seeds: vec![to] });
-        // Its request is on the way, and nobody knows it yet.
+        // The join request is in flight, and no member knows the joiner yet.
         net.input(joiner, Input::Leave);
         net.until(Duration::from_secs(4), "the joiner has left", |net| net.nodes[joiner].leaves == 1);
         net.nodes[joiner].up = false;
@@ -279,7 +279,7 @@ fn a_cluster_learns_at_once_that_a_node_left_in_the_middle_of_its_join() {
 fn a_state_that_no_peer_would_take_is_left_out_and_counted_and_the_members_are_sent() {
     let key = Key::new(&[7; 16]).unwrap();
     let encrypted = PacketOptions { keyring: Keyring::new([key]).unwrap(), ..PacketOptions::default() };
-    // With encryption the members count too: what alone would just fit does not fit with them.
+    // With encryption, the member list counts towards the limit, so a state that would just fit alone is too large.
     for (packet, len, sent) in [
         (PacketOptions::default(), MAX_USER_STATE, true),
         (PacketOptions::default(), MAX_USER_STATE + 1, false),

@@ -148,7 +148,7 @@ fn a_relayed_ping_passes_the_ack_on_with_the_requesters_number() {
     assert_eq!(*to, addr(3));
     let Message::Ping(ping) = &messages[0] else { panic!("{messages:?}") };
     let seq_no = ping.seq_no;
-    // At four fifths of the probe timeout the requester hears that there is no answer yet ...
+    // At four fifths of the probe timeout, the requester receives a nack ...
     assert!(sent(&one.tick(Duration::from_millis(399))).is_empty());
     let nack = sent(&one.tick(Duration::from_millis(1)));
     assert_eq!(nack, [(addr(2), vec![Message::Nack(Nack { seq_no: 77 })])]);
@@ -198,7 +198,7 @@ fn a_silent_member_is_asked_for_by_others_and_by_stream_and_then_suspected() {
         panic!("{streams:?}")
     };
     assert_eq!((*to, *timeout), (addr(target), Duration::from_millis(500)));
-    // All three helpers say that they cannot reach it: then it is not us.
+    // All three helpers send nacks, so the local node is not at fault.
     for _ in 0..3 {
         one.packet(Message::Nack(Nack { seq_no }));
     }
@@ -286,7 +286,7 @@ fn every_member_is_probed_before_any_is_probed_twice_in_a_row_of_rounds() {
     assert_eq!(last.len(), 10);
 }
 
-/// How the probe's target is reached, as far as by a detour.
+/// Returns the fallback path by which the probe target is reached, if any.
 fn detour(one: &One, host: u8) -> Option<(ProbeWay, u32)> {
     let name = format!("n{host}").as_str().into();
     one.swim.detours().get(&name).map(|detour| (detour.way, detour.times))
@@ -298,7 +298,7 @@ fn a_member_that_answers_through_others_or_by_stream_only_is_told_from_one_that_
     let helped = |one: &mut One| {
         let (seq_no, target) = next_ping(one);
         one.tick(Duration::from_millis(500));
-        // There are two members, so the other one was asked to help, and its packet brings the ack.
+        // There are two members, so the other one relays the ping and forwards the ack.
         let helper = 5 - target;
         let bytes = encode_message(&ack(seq_no));
         one.swim.handle(one.now, Input::Packet { from: addr(helper), bytes });
@@ -317,7 +317,7 @@ fn a_member_that_answers_through_others_or_by_stream_only_is_told_from_one_that_
     assert_eq!(one.swim.stats().probes_failed, 0);
     assert!(one.swim.stats().probes_saved_by_helpers >= 2);
 
-    // By stream: neither we nor the other member got a packet.
+    // Over a stream: neither the local node nor the helper received a packet.
     loop {
         let (seq_no, target) = next_ping(&mut one);
         if target != first {
@@ -336,7 +336,7 @@ fn a_member_that_answers_through_others_or_by_stream_only_is_told_from_one_that_
     }
     assert_eq!(detour(&one, first), Some((ProbeWay::Stream, 1)), "another way begins anew");
 
-    // Its own packet ends it, however late.
+    // A packet from the target itself ends the fallback, however late it arrives.
     while detour(&one, first).is_some() {
         let (seq_no, pinged) = next_ping(&mut one);
         one.tick(Duration::from_millis(500));

@@ -1,4 +1,4 @@
-//! What the queues of broadcasts cost as they, and what is in them, grow.
+//! How the cost of the broadcast queues grows with the number and size of broadcasts.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ fn a_broadcast_about_many_entries_costs_what_they_are_and_not_their_square() {
             assert_eq!(queue.len(), 1);
         })
     });
-    // None of them makes another one superfluous: each has one name of its own.
+    // No broadcast invalidates another, because each has one unique name.
     assert_near_linear("large broadcasts that overlap", [20, 40, 80], |size| {
         let mut queue = Broadcasts::new();
         let all: Vec<_> = (0..size).map(|own| about((0..200).chain([1000 + own]), own as u64)).collect();

@@ -1,4 +1,4 @@
-//! Messages at random, which must arrive as they were sent, and bytes of no meaning at all, which must be survived.
+//! Random messages must survive a round trip, and random bytes must not cause a panic.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -18,7 +18,7 @@ fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..=max).prop_map(Bytes::from)
 }
 
-/// A source that is there: one that is zero throughout is none.
+/// Generates an optional source that is not all zeros, because an all-zero source means none.
 fn source() -> impl Strategy<Value = Option<Source>> {
     proptest::option::of((address(), 1u16.., name()).prop_map(|(addr, port, node)| Source { addr, port, node }))
 }
@@ -31,7 +31,7 @@ fn ack() -> impl Strategy<Value = Ack> {
     (any::<u32>(), bytes(300)).prop_map(|(seq_no, payload)| Ack { seq_no, payload })
 }
 
-/// Messages whose end shows in their bytes: all but those of the application.
+/// Generates self-delimiting messages, which is all but user messages.
 fn protocol_message() -> impl Strategy<Value = Message> {
     let accused = || (any::<u32>(), name(), name());
     prop_oneof![

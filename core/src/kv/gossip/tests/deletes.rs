@@ -1,4 +1,4 @@
-//! Deleted keys, and clocks that disagree about when.
+//! Key deletion, including under clock skew.
 
 use super::*;
 
@@ -176,7 +176,7 @@ fn keys_created_while_all_clocks_were_ahead_are_taken_written_and_deleted_after_
         node.take(now, &here);
         assert_eq!(entries(&node.0, KEY), None);
     }
-    // One that has forgotten it, like the one that was not told, creates it anew, and nobody takes that for deleted.
+    // A node that has forgotten the deletion, or never saw it, can recreate the key. No node treats it as deleted.
     let later = now + 8 * MINUTE;
     let mut tick = now;
     while tick.mono < later.mono {
@@ -219,7 +219,7 @@ fn the_delete_of_a_node_whose_clock_is_off_holds_and_so_does_what_others_delete_
                     node.0.handle(at, Input::Tick);
                 }
             }
-            // Who has not heard of it for four minutes learns it, and does not bring the key back.
+            // A node that missed the deletion for four minutes learns of it and does not bring the key back.
             let late = now + 4 * MINUTE;
             right.take(late, &other);
             off.take(late, &other);

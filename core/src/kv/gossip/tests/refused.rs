@@ -1,4 +1,4 @@
-//! What is not taken: odd messages, too many keys, too large values.
+//! Input that the store rejects: malformed messages, too many keys and oversized values.
 
 use bytes::BytesMut;
 
@@ -25,7 +25,7 @@ fn what_is_wrong_with_messages_is_counted_by_reason() {
     assert_eq!((stats.received, stats.received_invalid, stats.states), (6, 5, 1));
     assert_eq!((stats.invalid_key, stats.invalid_value, stats.invalid_pair, stats.dropped), (2, 1, 3, 0));
     assert_eq!(store.list(""), [KEY]);
-    // What is gossiped elsewhere under a codec that we have is remembered by name.
+    // The store remembers the names of keys that peers gossip with a locally known codec.
     let codec = store.describe()[0].codec.clone();
     assert_eq!(store.contents().unknown_keys(now.mono, &codec), [Arc::<str>::from("other")]);
     assert!(store.contents().unknown_keys(now.mono, "ringDesc").is_empty());
@@ -132,7 +132,7 @@ fn what_has_no_room_is_refused_by_name_and_what_is_there_goes_on() {
         matches!(&outcome, Err(StoreError::Refused { reason, .. }) if reason.contains("1000 bytes")),
         "{outcome:?}"
     );
-    // Of another node's, it is left out and named, once.
+    // A key from another node is skipped and reported once.
     for name in ["app/second", "app/third"] {
         other.join(now, name, &Value::new(many(0, 30))).unwrap();
     }
@@ -140,11 +140,11 @@ fn what_has_no_room_is_refused_by_name_and_what_is_there_goes_on() {
     deliver(&mut full, now, &broadcasts(&mut other));
     let named = std::iter::from_fn(|| full.poll_output()).filter(|output| matches!(output, Output::NoRoom { .. }));
     assert_eq!((named.count(), full.stats().dropped, full.list("app/")), (1, 2, vec!["app/first".to_owned()]));
-    // Small changes go on, also many: what a value has grown by is not what it was written.
+    // Any number of small changes still succeed, because the limit counts growth and not bytes written.
     for round in 0..100 {
         insert(&mut full, now, "app/first", "name-0", round);
     }
-    // And what was deleted makes room, once it is forgotten.
+    // A deleted key frees its capacity once its tombstone expires.
     full.delete(now, "app/first").unwrap();
     let later = now + MINUTE * 11;
     full.handle(later, Input::Tick);

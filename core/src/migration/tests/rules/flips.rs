@@ -1,4 +1,4 @@
-//! Flips: what is carried over, and what becomes of operations in flight.
+//! Flips: carry-over of values, and operations in flight.
 
 use super::*;
 
@@ -50,7 +50,7 @@ fn who_read_a_new_key_in_the_moment_of_the_flip_goes_on_seeing_it() {
     assert!(bench.read(None).is_none(), "now it would be there");
 }
 
-/// A mirroring core that knows the key and was told to flip; with the question to the old primary.
+/// Returns a mirroring core that knows the key and has started a flip, and its pending request to the old primary.
 fn surveying() -> (Bench, TaskId) {
     let mut bench = Bench::dual();
     bench.deliver(Side::A, delta("a"));
@@ -182,7 +182,7 @@ fn an_operation_that_hangs_on_the_old_primary_runs_on_the_new_one_after_a_while(
     assert_eq!(bench.core.next_deadline(), Some(bench.now.mono + secs(2)));
     bench.wait(secs(2));
     assert_eq!(bench.runs_on(), Some(Side::B));
-    // The end of the first run does not count any more.
+    // The result of the first attempt is now ignored.
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     assert_eq!(bench.reply(), None);
     bench.done(Side::B, Ok(OpEffect::Unchanged));
@@ -223,7 +223,7 @@ fn a_value_from_the_old_primary_that_a_reader_sees_after_the_flip_goes_to_the_ne
     assert_eq!((bench.join().1, bench.join().2), (Side::B, map("late")));
 }
 
-/// A core that has flipped while A had not answered a write of known δ.
+/// Returns a core that flipped while a write with a known delta was unanswered on A.
 fn flipped_with_intent() -> Bench {
     let mut bench = Bench::new();
     bench.op(OpKind::Cas);

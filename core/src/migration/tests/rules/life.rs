@@ -1,4 +1,4 @@
-//! Runtime configuration, restarts, shutdown, and what is told to readers and operators.
+//! Runtime configuration, restarts, shutdown, and reports to readers and operators.
 
 use super::*;
 

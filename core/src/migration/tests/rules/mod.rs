@@ -1,4 +1,4 @@
-//! Each rule of the multi store on its own: inputs in, outputs out.
+//! Tests each rule of the multi store in isolation by feeding inputs to a core and checking its outputs.
 
 mod flips;
 mod life;
@@ -14,7 +14,7 @@ use super::world::{millis, mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 
-/// A core, its clock, and what it said.
+/// A core with its clock and recorded outputs.
 pub(super) struct Bench {
     pub(super) core: MultiCore,
     pub(super) now: Now,
@@ -46,7 +46,7 @@ impl Bench {
         Self::comparing(MultiConfig { parity_period: Duration::from_secs(100_000), ..config }, now)
     }
 
-    /// With the comparison that the configuration asks for.
+    /// Creates a bench that keeps the configured parity comparison period.
     pub(super) fn comparing(config: MultiConfig, now: Now) -> Self {
         let mut bench = Self { core: MultiCore::new(config, now), now, out: Vec::new() };
         bench.collect();
@@ -57,7 +57,7 @@ impl Bench {
         Self::with(MultiConfig::default())
     }
 
-    /// Mirroring on, and its backfill of nothing through.
+    /// Creates a bench with mirroring on and an empty backfill completed.
     pub(super) fn dual() -> Self {
         let mut bench = Self::new();
         bench.runtime(mirror(true));
@@ -73,7 +73,7 @@ impl Bench {
         }
     }
 
-    /// Outputs from here on are those of this input and what follows.
+    /// Clears the recorded outputs and handles `input`.
     pub(super) fn input(&mut self, input: Input) {
         self.out.clear();
         self.core.handle(self.now, input);
@@ -113,7 +113,7 @@ impl Bench {
         self.out.iter().filter_map(task).collect()
     }
 
-    /// The only task, a join; its id, side and δ.
+    /// Returns the ID, side and delta of the only task, which must be a join.
     fn join(&self) -> (TaskId, Side, Map) {
         match &self.tasks()[..] {
             [(id, side, Task::Join { delta, .. })] => (*id, *side, Map::of(delta).clone()),
@@ -121,7 +121,7 @@ impl Bench {
         }
     }
 
-    /// `Some(true)`: answered with success.
+    /// Returns `Some(true)` if the operation was answered with success.
     fn reply(&self) -> Option<bool> {
         self.out.iter().find_map(|output| match output {
             Output::Reply { verdict, .. } => Some(matches!(verdict, Verdict::Done)),
@@ -136,7 +136,7 @@ impl Bench {
         })
     }
 
-    /// What a reader gets who finds this in the primary.
+    /// Returns the value that a reader gets when the primary holds `found`.
     pub(super) fn read(&mut self, found: Option<Value>) -> Option<Value> {
         let side = self.view().primary;
         self.core.read(self.now, &key(), side, found)

@@ -6,7 +6,7 @@ fn unanswered() -> StoreError {
     StoreError::Timeout { store: StoreKind::Consul, after: secs(20) }
 }
 
-/// A mirroring core whose primary left the deletion of a key unanswered; with the question that it asks later.
+/// Returns a mirroring core whose primary did not respond to a key deletion, and the core's follow-up request.
 fn unconfirmed() -> (Bench, TaskId) {
     let mut bench = Bench::dual();
     bench.deliver(Side::A, delta("a"));
@@ -18,7 +18,7 @@ fn unconfirmed() -> (Bench, TaskId) {
     (bench, id)
 }
 
-/// The question whether the old primary has the key, if it is asked now.
+/// Returns the pending request, if any, that checks whether the old primary has the key.
 fn asked(bench: &Bench) -> Option<TaskId> {
     bench.tasks().into_iter().find_map(|(id, side, task)| match task {
         Task::Exists { .. } => {
@@ -84,7 +84,7 @@ fn a_key_that_was_written_since_is_not_asked_for_any_more() {
     bench.wait(secs(60));
     assert_eq!(asked(&bench), None);
 
-    // Also when only the other store could take it.
+    // The same holds if only the secondary accepted the deletion.
     let (mut bench, id) = unconfirmed();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("again") });

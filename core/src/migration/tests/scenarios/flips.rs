@@ -1,11 +1,11 @@
-//! Flips that do not go together, are taken back, or meet other changes.
+//! Flips that are skewed, rolled back, or concurrent with other changes.
 
 use rand::RngExt as _;
 
 use super::super::world::Want;
 use super::*;
 
-/// All nodes flip within a time; the figures, and the time between the first flip and the last over all runs.
+/// Flips all nodes within `skew`. Reports the statistics, and the time from first to last flip over all runs.
 fn skewed(scenario: &'static str, skew: u64) {
     let spread = Cell::new(Duration::ZERO);
     let all = seeds(scenario, |seed| {
@@ -81,7 +81,7 @@ pub(super) fn two_coordinators_that_nodes_hear_in_different_orders() {
         let mut world = fleet(seed, 3, FAULT.get());
         for n in 0..3 {
             world.plan(secs(MIRROR), move |world| world.runtime(n, mirror(true)));
-            // What the two want, each node hears with delays of its own.
+            // Each node receives the two coordinators' settings with its own delays.
             for round in 0..6 {
                 for primary in [Memberlist, Consul] {
                     let at = secs(FLIP + 3 * round) + world.upto(4000);
@@ -155,7 +155,7 @@ pub(super) fn a_clock_that_is_two_hours_off_on_one_node() {
     let all = seeds("clock two hours off on one node", |seed| {
         let mut world = moving(seed, 3, 5000);
         let wrong = any(&mut world);
-        // Ahead or behind; from the start, or it jumps somewhere on the way, and sometimes back.
+        // The clock is ahead or behind, either from the start or after a jump. Sometimes it jumps back.
         let off = if seed % 2 == 0 { (secs(7200), Duration::ZERO) } else { (Duration::ZERO, secs(7200)) };
         let at = if seed % 4 < 2 { Duration::ZERO } else { secs(5) + world.upto(20_000) };
         world.plan(at, move |world| {
@@ -165,7 +165,7 @@ pub(super) fn a_clock_that_is_two_hours_off_on_one_node() {
         if seed % 3 == 0 {
             world.plan(secs(FLIP + 6), move |world| world.nodes[wrong].clock = Default::default());
         }
-        // It adds and removes instances, and others remove what it added.
+        // The skewed node adds and removes instances, and other nodes remove instances that it added.
         let other = (wrong + 1) % 3;
         world.plan(secs(6), move |world| {
             world.put(wrong, RING, "by-the-wrong-clock");

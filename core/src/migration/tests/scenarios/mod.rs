@@ -1,9 +1,9 @@
-//! What can go wrong in a migration, one named test for each, from at least two hundred seeds.
+//! Migration fault scenarios. Each has a named test that runs at least 200 seeds.
 //!
-//! Every run moves a fleet of real cores from one store to the other in virtual time, does one kind of harm to it, and
-//! ends with quiet, after which both stores must hold every acknowledged write. All along a checker looks whether an
-//! acknowledged write is nowhere, a live instance is marked as left, or a reader sees less than before. Each test also
-//! asserts that the harm was done, by counters.
+//! Each run migrates a fleet of real cores between stores in virtual time and injects one kind of fault. After a final
+//! quiet period, both stores must hold every acknowledged write. Throughout, a checker looks for lost acknowledged
+//! writes, live instances marked as left, and readers that see an older value than before. Each test also uses counters
+//! to assert that the fault occurred.
 //!
 //! - Nodes flip 0, 10, 100, 600 s apart: `flips::nodes_flip_together`, `…_within_10_seconds`, `…_100_seconds`,
 //!   `…_600_seconds`
@@ -32,7 +32,7 @@
 //! - Nodes die in the teardown, and start with the old static configuration or the new one:
 //!   `teardown::nodes_die_at_every_point_of_the_teardown`
 //! - A Go node in the fleet: `other_kind::a_go_node_in_the_fleet`
-//! - The known faults, put back one at a time: `put_back`
+//! - Known bugs, reintroduced one at a time: `put_back`
 
 mod flips;
 mod gossip;
@@ -55,7 +55,7 @@ use crate::kv::StoreKind::{Consul, Memberlist};
 /// A key that is written once.
 pub(crate) const STATIC: &str = "collectors/partitions";
 
-/// When mirroring is turned on, and when the flip begins, where a scenario does not say otherwise.
+/// The default times at which mirroring is enabled and the flip begins.
 const MIRROR: u64 = 8;
 const FLIP: u64 = 16;
 
@@ -68,11 +68,11 @@ pub(crate) fn config() -> MultiConfig {
 }
 
 thread_local! {
-    /// The fault that this thread's scenarios have put back: see `put_back`.
+    /// The bug reintroduced in this thread's scenarios. See `put_back`.
     static FAULT: Cell<Fault> = const { Cell::new(Fault::None) };
 }
 
-/// A fleet that runs on Consul, with a key that is written once and then by nobody.
+/// Builds a fleet on Consul, with one key that is written only once.
 pub(crate) fn fleet(seed: u64, nodes: usize, fault: Fault) -> World {
     fleet_with(seed, nodes, fault, &config(), secs(5))
 }
@@ -91,7 +91,7 @@ fn fleet_with(seed: u64, nodes: usize, fault: Fault, config: &MultiConfig, heart
     world
 }
 
-/// A fleet that moves: mirror on node by node, the flips within `skew` milliseconds.
+/// Builds a migrating fleet: nodes enable the mirror one by one, then flip within `skew` milliseconds of each other.
 fn moving(seed: u64, nodes: usize, skew: u64) -> World {
     let mut world = fleet(seed, nodes, FAULT.get());
     moves(&mut world, skew);
@@ -107,7 +107,7 @@ fn moves(world: &mut World, skew: u64) {
     }
 }
 
-/// Everything is over: nothing may have gone wrong, and all nodes must be where they should.
+/// Finishes the run. Checks that there were no violations and that every node uses `primary`.
 fn ends(mut world: World, primary: Side) -> World {
     world.settle(true);
     for n in 0..world.nodes.len() {
@@ -126,10 +126,10 @@ fn any(world: &mut World) -> usize {
     world.rng.random_range(0..count)
 }
 
-/// The figures of all scenarios that ran in this process.
+/// The statistics of all scenarios that ran in this process.
 static FIGURES: Mutex<BTreeMap<&'static str, Tally>> = Mutex::new(BTreeMap::new());
 
-/// Runs a scenario from its seeds. Fails with the first seed whose run is not clean; returns what happened.
+/// Runs a scenario with each seed and returns the statistics. Fails at the first seed with a violation.
 fn seeds(scenario: &'static str, run: impl Fn(u64) -> World) -> Tally {
     let mut all = Tally::default();
     for seed in 0..SEEDS {
@@ -217,8 +217,8 @@ const ALL: &[(&str, fn())] = &[
     ("a_go_node_in_the_fleet", other_kind::a_go_node_in_the_fleet),
 ];
 
-/// Runs all scenarios one after the other and adds up: `cargo test -p annulus-core --lib totals -- --ignored
-/// --nocapture`.
+/// Runs all scenarios in sequence and sums their statistics:
+/// `cargo test -p annulus-core --lib totals -- --ignored --nocapture`.
 #[test]
 #[ignore = "runs every scenario once more, to add up what happened"]
 fn totals() {

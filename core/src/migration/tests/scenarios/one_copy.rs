@@ -1,4 +1,4 @@
-//! The store of one copy, late, down, set back, or without the place of a watch; and keys that only it has.
+//! Central store faults (late responses, outages, restores, lost watch positions), and keys that only that store has.
 
 use super::*;
 use crate::kv::StoreKind::Etcd;
@@ -8,9 +8,9 @@ use crate::migration::MigrationEvent;
 pub(super) fn two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_left() {
     let all = seeds("late answers of Consul", |seed| {
         let mut world = moving(seed, 4, 20_000);
-        // And many more, in every second run.
+        // Every second run has many more late responses.
         world.late_permille = [20, 200][(seed % 2) as usize];
-        // Instances come all the time: a late mirror write that knows nothing of them must not remove them.
+        // Instances join continuously. A late mirror write that predates them must not remove them.
         for second in 6..FLIP + 24 {
             let n = any(&mut world);
             world.plan(secs(second), move |world| {
@@ -31,7 +31,7 @@ pub(super) fn two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_le
     assert!(all.count("late answer") > 1000 && all.false_left == 0, "{all:?}");
 }
 
-/// The phases' boundaries: mirror on, the backfill, the flip, within its skew, mirror off and on, the way back.
+/// Phase boundaries: mirror on, backfill, start of the flip, during the flip, mirror off and on, rollback.
 const BOUNDARIES: [u64; 10] = [7, 8, 9, 15, 16, 17, 19, 25, 33, 34];
 
 fn down_at_each_boundary(scenario: &'static str, down: [bool; 2]) -> Tally {
@@ -52,12 +52,12 @@ fn down_at_each_boundary(scenario: &'static str, down: [bool; 2]) -> Tally {
             world.consul_down(at, lasts);
         }
         if !down[1] {
-            // A store that is down says so. One that says nothing is waited for, by its client's timeout.
+            // A store that is down fails at once. An unresponsive one would block until the client's timeout.
             world.late_permille = 0;
             // From the second heartbeat after the mirror is on.
             heartbeats_stay_fresh_in_gossip(&mut world, 17, 25);
         }
-        // Writes that are on their way when it goes down.
+        // Writes that are in flight when the store goes down.
         for n in 0..3 {
             world.plan(at - millis(8), move |world| {
                 world.put(n, RING, &format!("last-{n}"));
@@ -68,13 +68,13 @@ fn down_at_each_boundary(scenario: &'static str, down: [bool; 2]) -> Tally {
     })
 }
 
-/// Looks each second, while everything is mirrored, whether a node's own heartbeat grows old in its gossip store.
+/// Checks every second, while mirroring is on, that each node's own heartbeat stays fresh in its gossip store.
 fn heartbeats_stay_fresh_in_gossip(world: &mut World, from: u64, until: u64) {
     for second in from..until {
         world.plan(secs(second), |world| {
             for n in 0..world.nodes.len() {
                 let ring = world.raw(n, Side::B, RING).unwrap_or_default();
-                // Its period, and the time that an unanswered write is waited for.
+                // The heartbeat period plus the timeout for an unanswered write.
                 if world.age(&ring, n) > secs(5 + 3) {
                     world.violations.push(format!("at {:?} node {n} has not been heard of in gossip", world.at));
                 }
@@ -103,7 +103,7 @@ pub(super) fn both_stores_are_down_at_each_phase_boundary() {
     assert!(all.count("Consul down") == SEEDS && all.count("gossip store of a node down") == 3 * SEEDS, "{all:?}");
 }
 
-/// Consul goes back to what it was some seconds before, in one of the phases.
+/// Restores Consul to a snapshot from a few seconds earlier, in one of the phases.
 fn set_back(scenario: &'static str, reset: bool) -> Tally {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 6000);
@@ -118,7 +118,7 @@ fn set_back(scenario: &'static str, reset: bool) -> Tally {
                 world.restore_consul(snapshot, reset);
             });
         });
-        // Written once, and in the snapshot or not.
+        // A one-off write that may or may not be in the snapshot.
         let n = any(&mut world);
         let once = at - age + world.upto(u64::try_from(age.as_millis()).unwrap());
         world.plan(once.saturating_sub(secs(1)), move |world| {
@@ -150,7 +150,7 @@ pub(super) fn etcd_compacts_while_it_is_watched() {
         let etcd = MultiConfig { primary: Etcd, ..config() };
         let mut world = fleet_with(seed, 3, FAULT.get(), &etcd, secs(5));
         moves(&mut world, 6000);
-        // Up to another one in every run, after which nobody writes the key any more.
+        // Each run stops at a different one of these times. The key is not written after that.
         let losses = [4, MIRROR, FLIP - 3, FLIP, FLIP + 14];
         for second in losses.into_iter().take(1 + (seed % 5) as usize) {
             let n = any(&mut world);

@@ -1,4 +1,4 @@
-//! The known faults, put back one at a time: scenarios must fail.
+//! Reintroduces known bugs one at a time and checks that scenarios detect them.
 
 use std::panic::catch_unwind;
 
@@ -14,7 +14,7 @@ fn noticed_by(fault: Fault, scenarios: &[(&'static str, fn())]) -> Vec<&'static 
     names
 }
 
-/// How many of the first seeds notice a fault.
+/// Returns how many of the first seeds detect a bug.
 fn noticed(fault: Fault, run: impl Fn(u64, Fault) -> World) -> usize {
     noticed_in(20, fault, run)
 }
@@ -23,8 +23,8 @@ fn noticed_in(seeds: u64, fault: Fault, run: impl Fn(u64, Fault) -> World) -> us
     (0..seeds).filter(|seed| !run(*seed, fault).violations.is_empty()).count()
 }
 
-/// `cargo test -p annulus-core --lib every_fault -- --ignored --nocapture 2>/dev/null` tells which scenarios notice
-/// which fault.
+/// To list the scenarios that detect each bug, run
+/// `cargo test -p annulus-core --lib every_fault -- --ignored --nocapture 2>/dev/null`.
 #[test]
 #[ignore = "runs every scenario with every fault"]
 fn every_fault_is_noticed_by_some_scenario() {
@@ -50,7 +50,7 @@ fn a_blind_overwrite_is_noticed() {
 
 #[test]
 fn a_backfill_that_removes_by_absence_is_noticed() {
-    // Seldom: others must have joined by gossip, or by their mirror, between this node's two reads.
+    // This is rare: other instances must join, through gossip or their mirror, between this node's two reads.
     assert!(noticed_in(240, Fault::RemovalByAbsence, migration) >= 1);
     assert_eq!(noticed_by(Fault::RemovalByAbsence, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
 }
@@ -70,7 +70,7 @@ fn a_mirror_that_waits_for_the_primary_is_noticed() {
     assert_eq!(noticed_by(Fault::MirrorOnlyAfterSuccess, &[("Consul down", scenario)]).len(), 1);
 }
 
-/// A swap with the mirror off, in which the first node to flip writes what nobody writes again.
+/// Runs a swap with the mirror off, in which the first node to flip makes a one-off write.
 fn written_by_the_first(seed: u64, fault: Fault) -> World {
     let mut world = fleet(seed, 3, fault);
     for n in 0..3 {

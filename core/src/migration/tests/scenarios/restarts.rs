@@ -1,4 +1,4 @@
-//! Nodes that end: restarts in every phase, processes killed and actors that die at every step.
+//! Restarts in every phase, and process kills and actor crashes at every step.
 
 use super::super::world::{Death, SPREAD};
 use super::*;
@@ -8,10 +8,10 @@ pub(super) fn waiting(seed: u64) -> MultiConfig {
     MultiConfig { wait_for_runtime: true, seed, ..config() }
 }
 
-/// A second in each phase: before, mirroring, within the skew of the flip, flipped, within the skew of the way back.
+/// A time in each phase, in seconds: before mirroring, mirroring, during the flip, flipped, during the rollback.
 const PHASES: [u64; 5] = [3, 12, 20, 30, 40];
 
-/// Every node is killed and started once in each phase; `stale` milliseconds is what the runtime file is missing for.
+/// Kills and restarts every node once in each phase. The runtime file is missing for `stale` milliseconds.
 fn restarted(scenario: &'static str, boot: impl Fn(u64) -> MultiConfig, stale: u64) -> Tally {
     seeds(scenario, |seed| {
         let mut world = fleet(seed, 3, FAULT.get());
@@ -50,14 +50,14 @@ pub(super) fn every_node_restarts_once_in_every_phase() {
 
 #[test]
 pub(super) fn every_node_restarts_with_the_stale_static_configuration() {
-    // It does not wait for its runtime file, which is not there for a while: it begins on the wrong store, without
-    // mirror.
+    // The node does not wait for its temporarily missing runtime file, so it starts on the wrong store with the mirror
+    // off.
     let stale = |seed| MultiConfig { seed, ..config() };
     let all = restarted("every node restarts with the stale static configuration", stale, 6000);
     assert_eq!(all.count("process killed"), 15 * SEEDS);
 }
 
-/// A node dies over one input after another: the seed says in which phase, and after how many inputs.
+/// Crashes a node while it handles an input. The seed selects the phase and the input.
 fn dies(scenario: &'static str, death: impl Fn(u64) -> Death) -> Tally {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 2000);
@@ -85,13 +85,13 @@ pub(super) fn an_actor_dies_at_every_step() {
     assert!(all.count("actor restarted") > SEEDS * 9 / 10 && all.taken == 0, "{all:?}");
 }
 
-/// All nodes are killed at once, at one of these times, and start again within some seconds; the store of one copy is
-/// away meanwhile, for so long from the first start on.
+/// Kills all nodes together at one of `times` and restarts them within seconds. The central store is down meanwhile,
+/// until one of the `away` durations after the first restart.
 fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Tally {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 4000);
         let crash = secs(times[(seed % 3) as usize]) + world.upto(1000);
-        // Of the one that is up to date when the mirror works: nobody's heartbeat brings this key back.
+        // Write a key that only the mirror keeps up to date. No heartbeat will recreate it.
         world.plan(crash - secs(2), |world| {
             world.put(1, STATIC, "last");
         });
@@ -105,10 +105,10 @@ fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Tal
             let (config, file) = (waiting(seed ^ n as u64), world.upto(1000));
             world.plan(at, move |world| world.boot(n, config, file));
         }
-        // Gossip loses packets, and a node that joins another in the middle of it hears of the rest from that one.
+        // Gossip loses packets, and a node that joins a peer midway learns the rest from that peer.
         world.run_until(crash + secs(20));
         if away.is_zero() {
-            // Nobody writes it again, so nothing else has brought it.
+            // The key is never rewritten, so no other path can have restored it.
             for n in 0..3 {
                 let primary = world.nodes[n].core.view().primary;
                 let there = world.raw(n, primary, STATIC).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Runtime files that say nothing, or nonsense.
+//! Runtime files that are empty, missing or invalid.
 
 use rand::RngExt as _;
 
@@ -15,7 +15,7 @@ pub(super) fn the_runtime_file_is_empty_half_written_missing_or_invalid() {
             let at = secs(1) + world.upto(34_000);
             world.plan(at, move |world| bad_file(world, n, kind));
         }
-        // A node starts anew while its file is not there, or is invalid: it does nothing until it is.
+        // A node that restarts with a missing or invalid file does nothing until the file is valid.
         let n = any(&mut world);
         let at = secs(FLIP + 6) + world.upto(4000);
         let boot = MultiConfig { wait_for_runtime: true, seed, ..config() };

@@ -1,4 +1,4 @@
-//! The last step: one node after the other is restarted on gossip alone, and nodes die on the way.
+//! The last migration step: a rolling restart onto gossip alone, with crashes along the way.
 
 use super::super::world::{Death, SPREAD, Static};
 use super::restarts::waiting;
@@ -9,7 +9,7 @@ use crate::migration::Input;
 const TEARDOWN: u64 = 26;
 const TURN: u64 = 10;
 
-/// How old a heartbeat in gossip may be: its period, two restarts, and what a drain takes.
+/// The maximum age of a heartbeat in gossip: one period, two restarts and one drain.
 const FRESH: Duration = Duration::from_secs(24);
 
 /// Where in the teardown a node dies.
@@ -17,16 +17,15 @@ const FRESH: Duration = Duration::from_secs(24);
 enum Dies {
     /// Before the rollout gets to it, so it comes back with its old static configuration.
     Before,
-    /// While it hands on what waits, and it comes back as it was.
+    /// While draining its queued writes. It restarts with the old static configuration.
     DrainingOld,
-    /// The same, but its new static configuration was there already.
+    /// While draining, but it restarts with the new static configuration.
     DrainingNew,
     /// On gossip alone.
     After,
 }
 
-/// Ends a node in peace and starts it on gossip alone. One that dies meanwhile and comes back as it was has another
-/// turn.
+/// Gracefully restarts a node on gossip alone. Repeats if the node crashes and comes back with its old configuration.
 fn roll(world: &mut World, n: usize) {
     let life = world.nodes[n].life;
     if world.nodes[n].alive {
@@ -48,7 +47,7 @@ fn section_gone(world: &mut World) {
     (0..world.nodes.len()).for_each(|n| world.section_gone(n));
 }
 
-/// A fleet that has moved is torn down, and the section goes at this time.
+/// Tears down a migrated fleet and removes the runtime file section at `section_goes`.
 fn torn_down(seed: u64, section_goes: u64) -> World {
     let mut world = moving(seed, 4, 2000);
     let first = any(&mut world);
@@ -81,13 +80,13 @@ fn torn_down(seed: u64, section_goes: u64) -> World {
     }
     let rolled = TEARDOWN + 4 * TURN;
     world.plan(secs(section_goes), section_gone);
-    // The flags go, too: one more restart of each, without a section.
+    // Remove the flags too, which restarts each node once more without a section.
     for n in 0..4 {
         world.plan(secs(rolled + 6 + 5 * n as u64), move |world| roll(world, n));
     }
     let over = rolled + 28;
     for second in FLIP + 6..over {
-        // Written once, wherever a node believes it has to.
+        // A one-off write to whichever store the node considers primary.
         let (n, at) = (any(&mut world), secs(second) + world.upto(900));
         world.plan(at, move |world| {
             world.put(n, STATIC, &format!("in-second-{second}"));
@@ -107,7 +106,7 @@ fn torn_down(seed: u64, section_goes: u64) -> World {
     world
 }
 
-/// No instance ages for a node that reads gossip.
+/// Checks that no instance's heartbeat goes stale on a node that reads gossip.
 fn nothing_ages_in_gossip(world: &mut World) {
     for reader in 0..world.nodes.len() {
         let Some(ring) = world.raw(reader, Side::B, RING).filter(|_| world.nodes[reader].alive) else { continue };
@@ -133,7 +132,7 @@ pub(super) fn nodes_die_at_every_point_of_the_teardown() {
     }
 }
 
-/// Why the section goes last: a node that dies comes back on the old store, with nothing to tell it otherwise.
+/// Shows why the section is removed last: without it, a crashed node restarts on the old store and stays there.
 #[test]
 fn a_section_that_goes_before_the_rollout_ends_is_noticed() {
     let noticed = |seed: &u64| !torn_down(*seed, TEARDOWN - 4).violations.is_empty();

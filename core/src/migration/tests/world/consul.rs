@@ -1,4 +1,4 @@
-//! The store of one copy: compare-and-swap, late answers, stale answers, going back to a snapshot.
+//! The central store: compare-and-swap, late and stale responses, and snapshot restores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,9 +54,9 @@ impl World {
     }
 
     pub(super) fn cas_write(&mut self, at: Call, attempt: u32, index: u64, key: &Arc<str>, value: Map, delta: Map) {
-        // On its way already: it happens also when the caller, or the actor, is gone.
+        // The write is already in flight, so it is applied even if the caller or the actor is gone.
         if !self.consul.up {
-            // The store went away: half of the writes happened before it did.
+            // The store went down. Half of these writes were applied first.
             self.tally.fault("write of unknown outcome");
             if self.rng.random_bool(0.5) && self.consul.index(key) == index {
                 self.write_consul(key, value);
@@ -81,7 +81,7 @@ impl World {
         self.done(at, Ok(OpEffect::Written(delta.value())));
     }
 
-    /// A write that was computed from what is there.
+    /// Stores a value that was computed from the current one.
     pub(super) fn write_consul(&mut self, key: &Arc<str>, value: Map) {
         if let Some(old) = self.consul.keys.get(key)
             && !value.covers(old)
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// The store goes back to an older content with lower indexes; watches are told what is there now.
+    /// Restores older content with lower indexes, and notifies watches of the restored values.
     pub(crate) fn restore_consul(&mut self, snapshot: Snapshot, reset: bool) {
         self.tally.fault(if reset { "index reset" } else { "snapshot restored" });
         let before: Vec<_> = self.consul.keys.keys().cloned().collect();

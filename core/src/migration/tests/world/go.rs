@@ -1,8 +1,8 @@
-//! A node of another kind in the fleet: one that mirrors as Grafana's multi client does.
+//! A simulated Go node, which mirrors as Grafana's multi client does.
 //!
-//! It reads and writes its primary. After a write it overwrites the other store with the whole value that it wrote,
-//! some time later and only the latest. In Consul that replaces what is there; in memberlist, what the value lacks
-//! becomes a tombstone. A flip only swaps.
+//! The node reads and writes its primary. Some time after a write, it overwrites the secondary with the latest whole
+//! value. In Consul that replaces the stored value. In memberlist, entries missing from the value become tombstones. A
+//! flip only swaps the stores.
 
 use super::nodes::put;
 use super::{Ev, Map, RING, Side, World, millis};
@@ -16,12 +16,12 @@ pub(crate) struct Go {
     mirror: bool,
     /// The longest time from its write to its mirror write, in milliseconds.
     delay: u64,
-    /// What it will write over the other store, and which one that is.
+    /// The pending mirror write: its target store and value.
     waiting: Option<(Side, Map)>,
 }
 
 impl World {
-    /// Makes a node one of the other kind. Its own writes are not checked: no promise of Annulus speaks of them.
+    /// Turns node `n` into a Go node. Its writes are not checked, because Annulus makes no guarantees about them.
     pub(crate) fn make_go(&mut self, n: usize, delay: u64) {
         self.nodes[n].watch.clear();
         self.nodes[n].go = Some(Go { primary: Side::A, mirror: false, delay, waiting: None });

@@ -88,7 +88,7 @@ impl World {
         (0..self.nodes.len()).filter(peer).collect()
     }
 
-    /// Peers that one broadcast reaches: each packet is lost with 20 %.
+    /// Returns the peers that one broadcast reaches, with 20% packet loss.
     pub(crate) fn reached(&mut self, n: usize) -> Vec<usize> {
         let all = self.connected(n);
         let count = all.len();
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// A node that has started asks somebody for everything.
+    /// Makes a newly started node request a peer's full state.
     pub(super) fn join_gossip(&mut self, n: usize) {
         self.nodes[n].joined = true;
         let peers = self.connected(n);
@@ -141,7 +141,7 @@ impl World {
         self.plan(at + lasts, move |world| world.nodes[n].replica.cut = false);
     }
 
-    /// Gossip falls into two halves that do not hear each other.
+    /// Partitions the gossip cluster into two halves.
     pub(crate) fn split(&mut self, at: Duration, lasts: Duration) {
         self.plan(at, |world| {
             world.tally.fault("gossip split in half");

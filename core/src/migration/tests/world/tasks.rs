@@ -10,7 +10,7 @@ use crate::kv::{Mergeable as _, StoreError};
 impl World {
     pub(super) fn exec(&mut self, node: usize, life: u64, id: TaskId, side: Side, task: Task) {
         if self.nodes[node].life != life && self.rng.random_bool(0.5) {
-            // The actor that asked is gone; its request may have left all the same.
+            // The requesting actor is gone, although its request may already have been sent.
             return;
         }
         if !self.nodes[node].alive && side == Side::B {
@@ -31,7 +31,7 @@ impl World {
             self.tally.fault("refused by a store that is down");
         }
         if side == Side::A && self.rng.random_range(0..1000) < self.late_permille {
-            // It happened, but the answer comes after the limit.
+            // The operation was applied, but its response arrives after the timeout.
             self.tally.fault("late answer");
             after = secs(2);
             result = Err(StoreError::Timeout { store, after });
@@ -73,7 +73,7 @@ impl World {
 
     fn mirror_write(&mut self, node: usize, side: Side, key: &Arc<str>, delta: &Map) {
         if self.fault == Fault::BlindOverwrite {
-            // This node's idea of the whole value, over whatever is there.
+            // Overwrite the stored value with this node's view of the whole value.
             let mut whole = self.nodes[node].seen.get(key).cloned().unwrap_or_default();
             whole.merge(delta);
             match side {
@@ -93,11 +93,11 @@ impl World {
         }
     }
 
-    /// What memberlist's compare-and-swap does with a value that lacks something: it becomes a tombstone, stamped now.
+    /// Emulates memberlist's compare-and-swap: entries missing from `whole` become tombstones with the current time.
     pub(super) fn overwrite_replica(&mut self, n: usize, key: &Arc<str>, whole: &Map) {
         let there = self.raw(n, Side::B, key);
         if let Some(mut change) = whole.delta(there.as_ref(), self.now_of(n)) {
-            // Older entries of the new value lose against what is there.
+            // Older entries in the new value lose to the stored ones.
             if let Some(there) = &there {
                 change.entries().retain(|name, entry| !there.has(name, entry));
             }

@@ -17,8 +17,8 @@ fn a_clock_that_goes_back_does_not_make_changes_lose() {
     assert_eq!(world.own().state, Left);
 }
 
-/// How old the own heartbeat looks to others, whose clocks are right, at most, in ten minutes after our clock went back
-/// by two hours; `other` keeps beating.
+/// Returns the maximum age of the local heartbeat, as seen by peers with correct clocks, in the ten minutes after the
+/// local clock jumps back two hours. `other` keeps sending heartbeats.
 fn oldest_after_a_jump(own_clock_was_right: bool) -> i64 {
     const JUMP: u64 = 7200;
     let mut world = World::new(config(), Desc::default());
@@ -58,7 +58,7 @@ fn a_clock_that_goes_back_by_hours_does_not_make_heartbeats_lose() {
 
 #[test]
 fn an_instance_dates_its_own_entry_back_when_its_clock_is_right_again() {
-    // Four hundred days ahead in its last life; the others are as they should be.
+    // The clock was 400 days ahead before the restart. The other instances' clocks are correct.
     const AHEAD: i64 = 400 * 86_400;
     let others = |own: i64| {
         ring([
@@ -73,7 +73,7 @@ fn an_instance_dates_its_own_entry_back_when_its_clock_is_right_again() {
         let mut world = World::new(config(), store);
         world.pass(SECOND);
         assert!((1000..=1001).contains(&world.own().timestamp), "{state}: {}", world.own().timestamp);
-        // Somebody who still has it writes it back: it is repaired at once.
+        // A peer writes the old entry back, and it is repaired at once.
         if state == Active {
             world.store = others(AHEAD);
             world.observe();
@@ -81,7 +81,7 @@ fn an_instance_dates_its_own_entry_back_when_its_clock_is_right_again() {
             assert!(world.own().timestamp < 1010);
         }
     }
-    // When it is most of the others that are ahead, our own clock is behind, and the entry stays ahead with them.
+    // If most other instances are ahead, the local clock is behind, so the entry keeps its later timestamp.
     let mut store = others(AHEAD);
     for id in ["a", "b"] {
         store.instances.get_mut(id).unwrap().timestamp += AHEAD;

@@ -1,4 +1,4 @@
-//! What others do to an instance: they have its tokens, its id, or are dead.
+//! How an instance reacts to other instances that hold its tokens, use its id, or are dead.
 
 use super::*;
 
@@ -26,7 +26,7 @@ impl World {
         self.store.instances.insert(id.into(), entry);
     }
 
-    /// Time passes in which nothing of ours runs.
+    /// Advances time while the local process is suspended.
     fn freeze(&mut self, duration: Duration) {
         self.now = self.now + duration;
     }
@@ -44,7 +44,7 @@ fn tokens_of_a_file_that_living_instances_have_are_drawn_anew_before_they_are_us
         assert_eq!(redrawn(&world), [GivenUp { tokens: 3, to: vec![other.into()] }]);
         assert!(world.told.contains(&Output::SaveTokens(world.own().tokens.to_vec())));
     }
-    // The next life under another name goes on with the tokens of the one that is dead, or going.
+    // An instance that restarts under a new name keeps the tokens of its dead or leaving predecessor.
     for old in [entry(Active, 900, &tokens(1, 4)), entry(Leaving, 990, &tokens(1, 4))] {
         let mut world = World::new(config.clone(), ring([("z", old)]));
         world.pass(SECOND);
@@ -76,7 +76,7 @@ fn of_two_that_serve_with_the_same_tokens_the_one_that_readers_pass_over_draws_o
 
 #[test]
 fn two_cores_that_start_with_one_file_end_with_tokens_of_their_own() {
-    // Each has a store of its own until both serve; then the stores are joined again and again.
+    // Each instance has its own store until both are serving. The stores are then merged repeatedly.
     let start = |id: &str, seed| {
         let config = LifecycleConfig { id: id.into(), tokens: tokens(1, 4), ..config() };
         let mut world = World::new(config.clone(), Desc::default());
@@ -125,7 +125,7 @@ fn a_redraw_that_fails_is_done_when_the_store_is_back_and_an_instance_that_goes_
 #[test]
 fn an_instance_that_owns_nothing_is_not_ready_and_says_whose_tokens_it_has() {
     let mut world = World::new(LifecycleConfig { tokens: tokens(1, 4), ..config() }, Desc::default());
-    // Dead, so nobody gives way; and its id is smaller.
+    // The other instance has the smaller id but is dead, so neither gives up its tokens.
     world.store.instances.insert("a".into(), entry(Active, 500, &tokens(1, 4)));
     world.pass(SECOND);
     world.observe();
@@ -154,7 +154,7 @@ fn somebody_who_writes_our_entry_again_and_again_is_told_of_and_who_came_later_k
     steal(&mut world);
     assert_eq!(rivals(&world).first(), Some(&("rival:1".to_owned(), false)));
 
-    // It was there when we came, and goes on. The news of its heartbeats may have been late, and looked dead.
+    // The other process was there first and keeps running. Delayed heartbeats may have made it look dead.
     for timestamp in [995, 5] {
         let there =
             Instance { addr: "rival:1".into(), registered_timestamp: 5, ..entry(Active, timestamp, &tokens(1, 4)) };
@@ -167,7 +167,7 @@ fn somebody_who_writes_our_entry_again_and_again_is_told_of_and_who_came_later_k
         assert_eq!(rivals(&world).first(), Some(&("rival:1".to_owned(), true)), "{:?}", world.told);
     }
 
-    // We came back, and somebody new takes our place from an address that we never had.
+    // After a restart, a new process takes over the id from an address that this instance never had.
     let before = Instance { addr: "old:1".into(), registered_timestamp: 5, ..entry(Active, 995, &tokens(1, 4)) };
     let mut world = World::new(config(), ring([("me", before)]));
     world.pass(SECOND);
@@ -203,7 +203,8 @@ fn a_restart_at_another_address_and_old_copies_of_ours_are_no_rivals() {
     let mut world = World::new(config(), ring([("me", before.clone())]));
     world.pass(SECOND);
     assert_eq!(&*world.own().addr, "me:1");
-    // Members that write whole values over others': our last life, a LEFT, an older heartbeat, nothing.
+    // Members that overwrite whole values may write the entry from before the restart, LEFT, an older heartbeat, or no
+    // entry.
     for round in 0..20 {
         let own = world.own().clone();
         let copy = match round % 4 {
@@ -232,14 +233,14 @@ fn somebody_who_writes_our_heartbeats_from_our_own_address_is_told_of() {
     assert_eq!(rivals(&world).first(), Some(&("me:1".to_owned(), false)));
 }
 
-/// An instance that forgets others after two minutes, with these others beating, watched for a while.
+/// Builds an instance that auto-forgets after two minutes and has observed heartbeats from `others` for a while.
 fn forgetful(others: &[&str]) -> World {
     let mut world = World::running(LifecycleConfig { auto_forget_unhealthy_periods: 2, ..config() });
     live(&mut world, others, 30);
     world
 }
 
-/// Lets the others beat for so many seconds.
+/// Sends heartbeats from `others` for `seconds` seconds.
 fn live(world: &mut World, others: &[&str], seconds: u32) {
     for second in 0..seconds {
         if second % 5 == 0 {
@@ -260,13 +261,13 @@ fn forgotten(world: &World, ids: &[&str]) -> usize {
 fn a_node_that_was_frozen_for_minutes_forgets_nobody_whatever_it_sees_first() {
     let others = ["a", "b", "c", "d"];
     let mut world = forgetful(&others);
-    // Gossip said so before, and has no chance to take it back yet.
+    // Gossip reported the member as gone earlier and has not yet been able to correct that.
     world.give(Input::Members { gone: ["a".into()].into(), live: BTreeSet::new() });
     world.freeze(SECOND * 600);
     world.pass(SECOND);
     world.observe();
     assert_eq!(forgotten(&world, &others), 0, "nobody is fresh");
-    // Then the heartbeats that waited come in, one after the other.
+    // The delayed heartbeats then arrive one by one.
     live(&mut world, &others[..3], 10);
     assert_eq!(forgotten(&world, &others), 0, "most are fresh, and the rest had no time");
     live(&mut world, &others, 300);
@@ -304,7 +305,7 @@ fn the_dead_are_forgotten_without_a_majority_when_gossip_says_so_or_when_nothing
     live(&mut world, &new, 15);
     assert_eq!(forgotten(&world, &old), 3);
 
-    // One that is dead by its heartbeat, came back as a member, and beats again.
+    // An instance with an expired heartbeat rejoins as a member and resumes its heartbeats.
     let mut world = forgetful(&["a"]);
     world.give(Input::Members { gone: ["a".into()].into(), live: BTreeSet::new() });
     world.give(Input::Members { gone: BTreeSet::new(), live: ["a".into()].into() });

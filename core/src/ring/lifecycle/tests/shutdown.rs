@@ -11,7 +11,7 @@ fn a_shutdown_leaves_sleeps_with_heartbeats_and_unregisters() {
     assert_eq!(world.own().state, Leaving);
     assert!(world.now.unix_secs() - world.own().timestamp <= 6);
     assert!(!world.core.is_finished());
-    // Asked again, it does not begin again.
+    // A second shutdown request does not restart the shutdown.
     world.give(Input::Shutdown);
     world.pass(SECOND);
     assert_eq!((world.own().state, world.own().tokens.len()), (Left, 0));
@@ -45,7 +45,7 @@ fn a_shutdown_ends_in_bounded_time_without_the_store() {
         assert!(world.core.unwritten().unwrap().contains("removed"), "giving up is no success");
         assert_eq!(world.told.iter().filter(|told| **told == Output::Finished).count(), 1);
     }
-    // Before anything was asked of the store there is nothing to take back.
+    // Before the first store request, there is nothing to undo.
     let mut world = World::new(config(), Desc::default());
     world.give(Input::Shutdown);
     assert!(world.core.is_finished() && world.edits.is_empty());
