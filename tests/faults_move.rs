@@ -260,7 +260,7 @@ async fn what_only_gossip_has_of_a_joiner_closes_the_gate_although_its_heartbeat
         if joiner.ring(RING).unwrap().own().unwrap().state == InstanceState::Pending {
             break;
         }
-        // Simulate a busy machine.
+        // The machine was too busy to inject the fault in time. Retry with a longer delay.
         proxy.set(Fault::None);
         fleet.take("node-3").leave().await;
         time.fetch_add(20, Ordering::Relaxed);

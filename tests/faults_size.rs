@@ -249,7 +249,7 @@ async fn large_updates_of_a_stranger_do_not_keep_a_node_from_answering() {
     fleet.stop().await;
 }
 
-/// Returns the node's reports of values omitted from push/pull.
+/// Returns the keys that the node omits from push/pull.
 fn left_out(node: &Node) -> Vec<String> {
     let problems = node.problems().into_iter().filter(|problem| problem.code == "push_pull_left_out");
     problems.map(|problem| problem.subject).collect()

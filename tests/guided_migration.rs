@@ -99,7 +99,7 @@ fn when_the_leader_dies_anybody_goes_on_and_nothing_is_lost() {
             flags.update("flags", set).await.unwrap();
         };
         cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
-        // Stop at a point that depends on the seed.
+        // Kill the node at a point that depends on the seed.
         for number in 0..=seed * 3 {
             cluster.run(write(cluster.node(1), number));
             cluster.advance(SECOND);

@@ -1,7 +1,7 @@
-//! Nodes of Annulus in a cluster of Alertmanager, which uses memberlist without anything on top but its own data.
+//! Runs Annulus nodes in an Alertmanager cluster, which uses plain memberlist with its own payloads.
 //!
-//! What servers say to each other is theirs: nodes of ours get a silence from one of them and bring it, unchanged, to
-//! another that has never been in its cluster.
+//! Annulus treats those payloads as opaque. Its nodes receive a silence from one server and deliver it unchanged to
+//! another that has never been in the same cluster.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -32,12 +32,12 @@ fn core(name: &str, at: &Loopback, config: SwimConfig) -> CoreNode {
     CoreNode::start(name, at.ip(), 0, config, Bytes::new())
 }
 
-/// The option that lets a server join through a member.
+/// Returns the flag that makes a server join through this member.
 fn peer(addr: SocketAddr) -> String {
     format!("--cluster.peer={addr}")
 }
 
-/// Waits until something that came in speaks of a silence with this comment, and returns it.
+/// Waits for a received payload that contains a silence with this comment, and returns it.
 async fn carrying(what: &str, came: impl Fn() -> Vec<Bytes>, comment: &str) -> Bytes {
     let has = |bytes: &&Bytes| bytes.windows(comment.len()).any(|window| window == comment.as_bytes());
     until(what, async || came().len(), |_| came().iter().any(|bytes| has(&bytes))).await;
@@ -54,7 +54,7 @@ async fn members_join_both_ways_and_carry_silences(version: Release) {
     ours.sees(&["ours", &name]).await;
     version.passed(Scenario::JoinsUs, begin.elapsed());
 
-    // The courier lives in the cluster of another server.
+    // The courier is a member of another server's cluster.
     let elsewhere = Alertmanager::start(version, &c, &[]).await.unwrap();
     let there = elsewhere.name().await;
     let compressing = PacketOptions { compression: Compression::Lzw, ..PacketOptions::default() };
@@ -87,7 +87,7 @@ async fn members_join_both_ways_and_carry_silences(version: Release) {
     elsewhere.has_silence("the last silence").await;
     version.passed(Scenario::PushPull, begin.elapsed());
 
-    // And with a join.
+    // The same through a join.
     let newcomer = Alertmanager::start(version, &e, &[peer(courier.addr())]).await.unwrap();
     newcomer.has_silence(&long).await;
 }
@@ -163,7 +163,7 @@ async fn a_killed_member_is_noticed_as_soon_as_among_servers(version: Release) {
 
 async fn a_suspected_member_that_lives_refutes(version: Release) {
     let [a, b, c] = std::array::from_fn(|_| Loopback::lease());
-    // Suspicions of twelve seconds: time enough to come back, however busy the machine.
+    // A twelve-second suspicion leaves enough time to refute it, even on a busy machine.
     let Some(server) = Alertmanager::start_probing(version, &a, Duration::from_secs(3), &[]).await else { return };
     let name = server.name().await;
     let patient = SwimConfig { suspicion_mult: 60, ..swim_config() };
@@ -209,7 +209,7 @@ async fn other_labels_are_refused_on_both_sides() {
             assert!(outsider.join(server.addr()).await.is_err(), "{name} joined the server");
             assert_eq!(outsider.alive(), [name]);
         }
-        // A server with another label tries to join us when it starts, and then every second.
+        // A server with another label tries to join at startup and then every second.
         let stranger = Alertmanager::start(version, &d, &[label("two"), peer(ours.addr())]).await.unwrap();
         assert!(ours.join(stranger.addr()).await.is_err(), "we joined the stranger");
         until("the stranger was refused", async || stranger.log(), |log| log.contains("memberlist: Failed to join"))
@@ -228,7 +228,7 @@ async fn all_versions_and_annulus_live_in_one_cluster() {
     let begin = Instant::now();
     let mut servers = Vec::new();
     for (version, at) in [(V025, &c), (V028, &d), (SID, &e)] {
-        // Each joins through another of ours.
+        // Each version joins through a different Annulus node.
         let seed = if version == V028 { third.addr() } else { ours.addr() };
         let Some(server) = Alertmanager::start(version, at, &[peer(seed)]).await else { return };
         servers.push((version, server));

@@ -1,4 +1,4 @@
-//! Batches as dskit's `DoBatch` ends them: the same keys, replicas and errors, in the same order.
+//! Compares batch results with dskit's `DoBatch`, given the same keys, replicas and errors in the same order.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Write as _;
@@ -54,7 +54,7 @@ impl Batch {
         Self { ring, keys, errors }
     }
 
-    /// As dskit's program reads it; `None` where the ring has too few instances for a quorum.
+    /// Formats the batch as input for the dskit program. Returns `None` if the ring has too few instances for a quorum.
     fn line(&self) -> Option<String> {
         let key = |key: &u32| {
             let set = self.ring.get(*key, Operation::Write).ok()?;
@@ -64,7 +64,7 @@ impl Batch {
         Some(json!({ "keys": keys?, "errors": self.errors }).to_string())
     }
 
-    /// Who failed it, if anybody did, when the instances answer in this order.
+    /// Runs the batch with responses in this order, and returns the instance that failed it, if any.
     fn run(&self, order: &[String]) -> Option<String> {
         let mut answers = HashMap::new();
         let mut batch = self
@@ -116,8 +116,8 @@ fn a_batch_ends_as_dskit_ends_it() {
         assert_eq!(ours.is_some(), theirs.is_some(), "{line} {order:?}");
         failed += usize::from(ours.is_some());
         if ours != theirs {
-            // Where the caller's errors and others together are too many, dskit waits for all to answer, and we do not:
-            // then another one may have the last word.
+            // If client errors and other errors exceed the limit only in sum, dskit waits for all responses and Annulus
+            // does not. They may then report different instances.
             let statuses: Vec<u16> = batch.errors.values().copied().collect();
             assert!(statuses.contains(&400) && statuses.contains(&503), "{line} {order:?}: {ours:?}, not {theirs:?}");
             earlier += 1;

@@ -1,5 +1,4 @@
-//! A minute of coming and going: members of several programs join, leave, are killed and return, and in the end all
-//! views agree.
+//! Members of several programs join, leave, are killed and return for a minute. All views must then converge.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -18,14 +17,14 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// How long members come and go.
+/// The duration of the churn.
 const CHURN: Duration = Duration::from_secs(60);
-/// At most so many members.
+/// The maximum number of members.
 const SIZE: usize = 10;
-/// Where all listen that come back to where they were: each has an address to itself.
+/// The port of members that restart at the same address. Each has its own IP address.
 const PORT: u16 = 7946;
 
-/// Whoever may come and go.
+/// The kinds of member.
 enum Someone {
     Core(CoreNode),
     Node(Node),
@@ -34,7 +33,7 @@ enum Someone {
     Alertmanager(Alertmanager),
 }
 
-/// One of those who are there.
+/// A running member.
 struct Member {
     name: String,
     addr: SocketAddr,
@@ -52,12 +51,12 @@ impl Member {
             Someone::Node(node) => drop(node.join(vec![seed]).await.unwrap()),
             Someone::Go(peer) => peer.join(seed).await.unwrap(),
             Someone::Serf(agent) => drop(agent.join(seed).unwrap()),
-            // It was told when it started, and knows no other way.
+            // Alertmanager accepts seeds only at startup.
             Someone::Alertmanager(_) => {}
         }
     }
 
-    /// Waits until it sees exactly these as alive.
+    /// Waits until this member sees exactly these members as alive.
     async fn sees(&self, members: &[&Self]) {
         let mut names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         names.sort_unstable();
@@ -103,8 +102,8 @@ impl Member {
     }
 }
 
-/// Starts [`SIZE`] members, lets them come and go for [`CHURN`], and waits until all views agree. `start` starts the
-/// member of a number; `seed` is one of those who are there, if anybody is.
+/// Starts [`SIZE`] members, churns them for [`CHURN`], and waits until all views agree. `start` takes a member's number
+/// and the address of a running member, if there is one.
 ///
 /// Returns how long the views took to agree.
 async fn churn(start: impl AsyncFn(usize, Option<SocketAddr>) -> Member) -> Duration {
@@ -114,7 +113,7 @@ async fn churn(start: impl AsyncFn(usize, Option<SocketAddr>) -> Member) -> Dura
         come(&mut members, number, &start).await;
     }
 
-    // The same story each time, as far as processes and networks have one.
+    // A fixed seed repeats the same sequence, apart from process and network timing.
     let mut random = StdRng::seed_from_u64(20_260_101);
     let (begin, mut left, mut killed, mut started) = (Instant::now(), 0, 0, 0);
     while begin.elapsed() < CHURN {
@@ -165,14 +164,14 @@ fn homes() -> [Loopback; SIZE] {
     std::array::from_fn(|_| Loopback::lease())
 }
 
-/// A node of ours, where it was before.
+/// Starts a core node at its previous address.
 fn core(name: &str, at: &Loopback, config: &SwimConfig, meta: impl Into<Bytes>) -> Member {
     let node = CoreNode::start(name, at.ip(), PORT, config.clone(), meta);
     Member::new(name, node.addr(), Someone::Core(node))
 }
 
-/// A whole node with the timings of [`Settings::fast`], where it was before: its configuration does not say how soon a
-/// killed member's name is free for another address.
+/// Starts a whole node with the timings of [`Settings::fast`] at its previous address. The node configuration has no
+/// setting for how soon another address may reclaim a dead member's name.
 async fn whole_node(number: usize, name: &str, at: &Loopback) -> Member {
     let mut config = fleet::config(number + 1);
     config.node.id = name.to_owned();
@@ -203,9 +202,9 @@ async fn after_a_minute_of_churn_with_memberlist_all_views_agree() {
         dead_reclaim_time: Duration::from_secs(1),
         ..SwimConfig::lan()
     };
-    // These come back at other ports: a killed member's name is soon free for another address.
+    // These members restart on other ports, so a dead member's name must be reclaimable quickly.
     let settings = Settings::fast().with("dead-reclaim-time", "1s");
-    // Half of them ours.
+    // Half of the members are Annulus nodes.
     let took = churn(async |number, _| {
         let (name, at) = (format!("member-{number}"), &homes[number]);
         match number % 4 {
@@ -263,7 +262,7 @@ async fn after_a_minute_of_churn_with_alertmanager_all_views_agree() {
             odd => {
                 let seed: Vec<String> = seed.iter().map(|addr| format!("--cluster.peer={addr}")).collect();
                 let server = Alertmanager::start(versions[odd / 2 % 3], at, &seed).await.unwrap();
-                // It makes up another name each time.
+                // Alertmanager generates a new name on each start.
                 Member::new(server.name().await, server.addr(), Someone::Alertmanager(server))
             }
         }

@@ -1,6 +1,6 @@
-//! Nodes of Annulus in a cluster of Grafana's dskit, over the transport of its databases: members, rings, removals, and
-//! states of several megabytes. `tests/grafana.rs` has what is no question of either side's wire, and
-//! `tests/mixed_migration.rs` a migration.
+//! Runs Annulus nodes in a dskit cluster over dskit's TCP transport: membership, rings, removals and multi-megabyte
+//! state. `tests/grafana.rs` covers behaviour that does not depend on the wire format, and `tests/mixed_migration.rs`
+//! covers migration.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use annulus_testkit::interop::matrix::{Peer, Scenario, passed};
 use annulus_testkit::{PortLease, figure};
 use futures_util::{FutureExt as _, StreamExt as _};
 
-/// A value that only Annulus has.
+/// A value type that dskit does not know.
 type Flags = LwwMap<serde_json::Value>;
 
 fn record(scenario: Scenario, took: Duration) {
@@ -53,8 +53,8 @@ async fn members_join_both_ways_and_are_one_ring() {
     one_ring(&[&one, &two], &[&first], &["node-1", "node-2", "theirs-1"]).await;
     same_owners(&two, &first).await;
 
-    // Ours tell each other heartbeats in few bytes, and what dskit has no codec for. Grafana's are never given any of
-    // that.
+    // Annulus nodes exchange compact heartbeats and values that dskit has no codec for. dskit peers must receive
+    // neither.
     let switch = |flags: &mut Flags| {
         flags.insert(Now::read(), "dark-mode", true.into());
         Ok::<_, std::convert::Infallible>(())
@@ -85,7 +85,7 @@ async fn states_are_exchanged_both_ways_also_large_ones() {
     all_have(&[&one], &[&first], "small", &small).await;
     let large = many(800);
 
-    // Nobody gossips about it any more when somebody comes.
+    // Let the broadcasts finish before the next node joins.
     heartbeats(&one, 4).await;
     let begin = Instant::now();
     let two = node(2, &[first.gossip()], |_| {}).await;
@@ -142,7 +142,7 @@ async fn what_either_removes_is_gone_and_stays_gone() {
     let deletion = begin.elapsed();
     assert_eq!(rings(&one).list().await.unwrap(), ["ring"]);
 
-    // Exchanged states bring nothing back, nor do those that come later and had none of it.
+    // Neither push/pull nor members that join later bring removed entries back.
     heartbeats(&one, 3).await;
     let two = node(2, &[first.gossip()], |_| {}).await;
     let second = dskit("theirs-2", &[]).await.unwrap();
@@ -195,7 +195,7 @@ async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere() {
     let begin = Instant::now();
     let two = node(2, &[leaver.gossip()], |_| {}).await;
     assert_ne!(gossip(&two), before);
-    // The name of one that had failed would be refused at another address.
+    // Had the member been marked dead instead of left, its name would be rejected at a new address.
     is_at(&[&one], &[&witness, &leaver], "node-2", gossip(&two)).await;
     record(Scenario::OurRestart, begin.elapsed());
     while let Some(event) = events.next().now_or_never().flatten() {
@@ -206,7 +206,7 @@ async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere() {
     two.stop().await;
 }
 
-/// dskit probes every five seconds, and nobody can change that. With three members a suspicion lasts twenty.
+/// dskit's probe interval is fixed at five seconds. With three members, a suspicion lasts twenty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_member_is_noticed() {
     let Some(victim) = dskit("victim", &[]).await else { return };
@@ -252,11 +252,11 @@ async fn an_instance_returns_with_its_tokens_after_a_kill() {
     let tokens = format!("-tokens-file={}", directory.path().join("tokens").display());
     let Some(witness) = dskit("witness", &[]).await else { return };
     let other = node(2, &[witness.gossip()], |_| {}).await;
-    // As the databases do it by themselves: a new name for each start, since the old one may not be given up yet.
+    // Use a new name on each start, as the Grafana databases do, because the old one may still be taken.
     let through = format!("-memberlist.join={}", gossip(&other));
     let options = [&through, &tokens, "-memberlist.randomize-node-name=true"];
     let victim = dskit("theirs-1", &options).await.unwrap();
-    // One that no outgoing connection takes while the node is away.
+    // Use a port that no outgoing connection can take while the node is down.
     let port = PortLease::new(1).release()[0];
     let one = node(1, &[witness.gossip()], |config| config.memberlist.bind_port = port).await;
     let ids = ["node-1", "node-2", "theirs-1", "witness"];
@@ -278,7 +278,7 @@ async fn an_instance_returns_with_its_tokens_after_a_kill() {
     let last = active("node-1").unwrap().1;
     one.stop().await;
     let begin = Instant::now();
-    // At the address it had: dskit keeps that of a member whose death it does not know yet.
+    // Restart at the same address, because dskit keeps a member's address until it detects its death.
     let one = node(1, &[witness.gossip()], |config| config.memberlist.bind_port = port).await;
     until("our instance is back", async || back(active("node-1"), last)).await;
     one_ring(&[&one, &other], &[&witness, &victim], &ids).await;
@@ -298,7 +298,7 @@ async fn another_label_or_none_is_refused_on_both_sides() {
         let stranger = node(number, &[], |config| config.memberlist.cluster_label = label.to_owned()).await;
         let option = format!("-memberlist.cluster-label={label}");
         let their_stranger = dskit("stranger", &[&option]).await.unwrap();
-        // Ours calls, and is not answered; theirs calls, and is not answered.
+        // Joins fail in both directions.
         assert!(stranger.join(vec![peer.gossip()]).await.is_err(), "we joined dskit with {label:?}");
         assert!(peer.join(&stranger).await.is_err(), "dskit joined us with {label:?}");
         assert!(one.join(vec![their_stranger.gossip()]).await.is_err(), "we joined a stranger with {label:?}");

@@ -5,7 +5,7 @@ use annulus_testkit::interop::matrix::{self, Peer, Scenario};
 #[test]
 fn the_page_has_a_result_for_everything_that_is_tested_and_for_nothing_else() {
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
-        // The table is being written.
+        // The table is being regenerated.
         return;
     }
     let page = std::fs::read_to_string(matrix::page()).unwrap();

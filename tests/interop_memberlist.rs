@@ -1,4 +1,4 @@
-//! Mixed clusters of Annulus and of memberlist itself: HashiCorp's library and Grafana's fork of it.
+//! Tests mixed clusters of Annulus and memberlist, with both HashiCorp's library and Grafana's fork.
 
 use std::time::{Duration, Instant};
 
@@ -43,10 +43,11 @@ fn with(packet: PacketOptions) -> SwimConfig {
     SwimConfig { packet, ..fast() }
 }
 
-/// Long suspicions, for tests in which nobody may be given up: a busy machine can hold a process up for seconds.
+/// A suspicion multiplier for tests in which no member may be declared dead. A busy machine can stall a process for
+/// seconds.
 const PATIENT: u32 = 60;
 
-/// A node of ours on any port of an address.
+/// Starts a core node on any free port of this address.
 fn core(name: &str, at: &Loopback, config: SwimConfig) -> CoreNode {
     CoreNode::start(name, at.ip(), 0, config, format!("meta of {name}"))
 }
@@ -62,10 +63,10 @@ async fn we_see_meta(node: &CoreNode, name: &str, meta: &str) {
         .await;
 }
 
-/// Messages in packets and over streams and to everyone, from each to the other. Returns how long packets and streams
-/// took.
+/// Exchanges packet, stream and broadcast messages in both directions. Returns the time taken by packets and by
+/// streams.
 async fn exchange_messages(node: &CoreNode, peer: &GoPeer, tag: &str) -> (Duration, Duration) {
-    // Whoever is joined takes over the state of the other only after it has answered.
+    // The target of a join merges the joiner's state only after it has responded.
     let known = async || peer.names().await;
     until(&format!("{} knows {}", peer.name(), node.name()), known, |all| all.iter().any(|n| n == node.name())).await;
     let begin = Instant::now();
@@ -140,7 +141,7 @@ async fn members_join_both_ways_and_tell_each_other_everything(library: Library)
 
 async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere(library: Library) {
     let [a, b, c] = [Loopback::lease(), Loopback::lease(), Loopback::lease()];
-    // Only the name of a member that left is free at once.
+    // Only a member that left frees its name immediately.
     let Some(witness) = GoPeer::start(library, "witness", &a, Settings::fast().with("dead-reclaim-time", "0s")).await
     else {
         return;
@@ -181,7 +182,7 @@ async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere(library: Librar
     let leaver = core("leaver", &b, fast());
     assert_ne!(leaver.addr(), before);
     leaver.join(witness.addr()).await.unwrap();
-    // A name that had failed would be refused with another address.
+    // Had the member been marked dead, its name would be rejected at a new address.
     for peer in [&witness, &theirs] {
         let there = ("leaver".to_owned(), leaver.addr().to_string(), "meta of leaver".to_owned());
         until("the name is taken over", async || peer.members().await, |all| all.contains(&there)).await;
@@ -199,7 +200,7 @@ async fn a_killed_member_is_noticed_as_soon_as_among_peers(library: Library) {
     let version = victim.version().to_owned();
     let record = |scenario, took| passed(library.peer(), &version, scenario, took);
 
-    // Each death is noticed by two nodes of the same kind.
+    // Two nodes of the same implementation detect each death.
     let (mut victim_of_peers, peer_1, peer_2) = tokio::join!(
         async { start("victim", &at[1]).await.unwrap() },
         async { start("peer-1", &at[2]).await.unwrap() },
@@ -239,7 +240,7 @@ async fn a_killed_member_is_noticed_as_soon_as_among_peers(library: Library) {
     let (by_us, among_them, by_them) = tokio::join!(by_us, both(&peer_1, &peer_2), both(&peer_3, &peer_4));
     Deaths { by_us, by_them, among_them }.are_noticed_in_time(&fast(), record);
 
-    // The names of the dead are taken over a second later, at another port.
+    // A second later, new members on other ports reclaim the dead members' names.
     let begin = Instant::now();
     let returned = start("victim", &at[0]).await.unwrap();
     returned.join(our_1.addr()).await.unwrap();
@@ -261,7 +262,7 @@ async fn a_killed_member_is_noticed_as_soon_as_among_peers(library: Library) {
 
 async fn a_suspected_member_that_lives_refutes(library: Library) {
     let [a, b, c] = [Loopback::lease(), Loopback::lease(), Loopback::lease()];
-    // Time enough to be suspected and to come back, however busy the machine.
+    // Allow enough time to refute a suspicion, even on a busy machine.
     let patient = SwimConfig { suspicion_mult: PATIENT, ..fast() };
     let settings = Settings::fast().with("suspicion-mult", PATIENT);
     let Some(theirs) = GoPeer::start(library, "theirs", &a, settings.clone()).await else { return };
@@ -278,7 +279,7 @@ async fn a_suspected_member_that_lives_refutes(library: Library) {
     let took = peer_refutes(&[&witness, &ours], "theirs", || theirs.pause(), || theirs.resume()).await;
     record(Scenario::TheirRefutation, took);
 
-    // Only the peer can suspect: the witness is gone, and the peer says so.
+    // Remove the witness so that only the peer can raise the suspicion, which it reports.
     witness.leave().await;
     theirs.sees(&["ours", "theirs"]).await;
     let newcomer = core("newcomer", &b, fast());
@@ -317,7 +318,7 @@ async fn other_labels_are_refused_on_both_sides(library: Library) {
     passed(library.peer(), peer.version(), Scenario::Label, begin.elapsed());
 }
 
-/// A key of this many bytes, for us and for a command line.
+/// Returns a key of this length, as a `Key` and as a command-line argument.
 fn key(len: usize, fill: u8) -> (Key, String) {
     let bytes = vec![fill; len];
     (Key::new(&bytes).unwrap(), base64::engine::general_purpose::STANDARD.encode(&bytes))
@@ -408,7 +409,7 @@ async fn compressed_and_plain_members_understand_each_other(library: Library) {
             }
         };
         let Some(peer) = GoPeer::start(library, "theirs", &a, settings).await else { return };
-        // HashiCorp's library has never heard of snappy.
+        // HashiCorp's library does not support snappy.
         let ours = match library {
             Library::Hashicorp => [Compression::None, Compression::Lzw],
             Library::Grafana => [Compression::Lzw, Compression::Snappy],
@@ -433,7 +434,7 @@ async fn both_libraries_and_annulus_live_in_one_cluster() {
     let Some(grafana) = GoPeer::start(Library::Grafana, "grafana", &b, Settings::fast()).await else { return };
     let [ours, third] = [core("ours", &c, fast()), core("third", &d, fast())];
     let begin = Instant::now();
-    // A chain, so that everyone learns of somebody by somebody else.
+    // Join in a chain, so that every member learns of some peer indirectly.
     ours.join(hashicorp.addr()).await.unwrap();
     grafana.join(ours.addr()).await.unwrap();
     third.join(grafana.addr()).await.unwrap();

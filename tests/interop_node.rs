@@ -1,5 +1,5 @@
-//! Whole nodes of Annulus, as a server embeds them, in clusters of other programs: a ring whose instances know each
-//! other only through a member that has never heard of rings.
+//! Runs whole Annulus nodes, as a server embeds them, in other programs' clusters. The ring's instances find each other
+//! only through a member that does not support rings.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use annulus_testkit::interop::release::Release;
 use annulus_testkit::interop::until;
 use futures_util::{FutureExt as _, StreamExt as _};
 
-/// A member that is no node of ours.
+/// A member that is not an Annulus node.
 enum Other {
     Go(GoPeer),
     Alertmanager(Alertmanager),
@@ -61,7 +61,7 @@ impl Other {
     }
 }
 
-/// A node on an address of its own that knows only one member.
+/// Starts a node on its own address with a single seed.
 async fn node(number: usize, at: &Loopback, seed: SocketAddr, customise: impl Fn(&mut Config)) -> Node {
     let mut config = fleet::config(number);
     config.memberlist.bind_addr = vec![at.ip()];
@@ -69,7 +69,7 @@ async fn node(number: usize, at: &Loopback, seed: SocketAddr, customise: impl Fn
     config.memberlist.gossip_interval = Some(Duration::from_millis(100));
     config.memberlist.probe_interval = Some(Duration::from_millis(500));
     config.memberlist.probe_timeout = Some(Duration::from_millis(200));
-    // Whoever is left alone waits for confirmations that cannot come. With this there are none to wait for.
+    // A lone survivor would wait for suspicion confirmations that cannot arrive. This multiplier requires none.
     config.memberlist.suspicion_mult = Some(2);
     customise(&mut config);
     let meta = format!("meta of {}", config.node.id);
@@ -98,7 +98,7 @@ async fn a_ring_lives_in_the_cluster_of(peer: Peer, version: &str, mut other: Ot
     let [at_first, at_second, at_third] = [&first, &second, &third].map(|node| node.gossip_addr().unwrap());
     other.sees(&[other.addr(), at_first, at_second, at_third]).await;
     if let Other::Go(peer) = &other {
-        // Behind it is what nodes of ours say to each other.
+        // The rest of the metadata is for other Annulus nodes.
         let ours = |(name, at, meta): &(String, String, String)| {
             name == "node-1" && *at == at_first.to_string() && meta.starts_with("meta of node-1")
         };
@@ -134,7 +134,7 @@ async fn a_ring_lives_in_a_cluster_of_hashicorps_memberlist() {
     with_go(Library::Hashicorp, Settings::fast(), |_| {}).await;
 }
 
-/// With all that configuration can put around the gossip.
+/// Enables every configurable layer around gossip.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ring_lives_in_a_cluster_of_grafanas_memberlist_under_a_label_encrypted_and_compressed() {
     const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
@@ -147,14 +147,14 @@ async fn a_ring_lives_in_a_cluster_of_grafanas_memberlist_under_a_label_encrypte
     .await;
 }
 
-/// Both ends of a rotation, from the settings of a node.
+/// The keys before and after a rotation, in configuration format.
 const OLD_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 const NEW_KEY: &str = "ZmVkY2JhOTg3NjU0MzIxMGZlZGNiYTk4NzY1NDMyMTA=";
 
 fn with_key(text: &str) -> impl Fn(&mut Config) {
     move |config| {
         config.memberlist.encryption_keys = vec![Secret::new(text)];
-        // Nobody may be given up, and a busy machine can hold a process up for seconds.
+        // No member may be declared dead, and a busy machine can stall a process for seconds.
         config.memberlist.suspicion_mult = Some(60);
     }
 }
@@ -186,7 +186,7 @@ async fn nodes_change_their_keys_while_they_run(library: Library) {
             until(&what, meta, |meta| meta.as_deref() == Some(step.as_bytes())).await;
         }
     }
-    // Whoever comes with the new key is let in by the peer, and finds the others; who comes with the old one is not.
+    // The peer admits a node with the new key, which then finds the others. It rejects a node with the old key.
     let third = node(3, &d, peer.addr(), with_key(NEW_KEY)).await;
     ring_is_complete(&[&first, &second, &third]).await;
     passed(library.peer(), peer.version(), Scenario::NodeKeyRotation, begin.elapsed());

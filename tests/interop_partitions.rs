@@ -1,8 +1,6 @@
-//! Rings of partitions that nodes of Annulus and of Grafana's dskit keep together: who owns what, where keys and
-//! tenants go, and what becomes of it when nodes start again.
+//! Tests partition rings shared by Annulus and dskit: ownership, placement of keys and tenants, and restarts.
 //!
-//! Takes a quarter of a minute: dskit looks at its partitions once a second, and its compare-and-swaps wait a second
-//! when two meet.
+//! Takes about 15 s: dskit checks its partitions once a second, and waits a second after a compare-and-swap conflict.
 
 use annulus::ring::Operation;
 use annulus::ring::partition::{PartitionError, PartitionRingDesc, PartitionState};
@@ -25,7 +23,7 @@ async fn partitions_of_both_are_one_ring() {
     route_alike(&one, &third).await;
     route_alike(&two, &fourth).await;
 
-    // Who is asked to read a partition is told by the instance ring.
+    // The instance ring determines which owners serve reads of a partition.
     let reader = partitions(&one);
     let theirs_owner =
         || reader.replicas(4, Operation::Read).map(|set| set.ids().map(str::to_owned).collect::<Vec<_>>());
@@ -34,7 +32,7 @@ async fn partitions_of_both_are_one_ring() {
     })
     .await;
 
-    // Each changes one of the other's.
+    // Each implementation changes a partition of the other.
     assert!(partitions(&two).change_state(3, PartitionState::Inactive).await.unwrap());
     fourth.tell("/partition-state?partition=1&to=PartitionInactive").await;
     let refused = partitions(&one).change_state(2, PartitionState::Pending).await.unwrap_err();
@@ -46,7 +44,7 @@ async fn partitions_of_both_are_one_ring() {
     all_see(&[&one, &two], &[&third, &fourth], &seen(all)).await;
     route_alike(&two, &third).await;
 
-    // Owners that leave stay owners for their return.
+    // Owners that leave stay registered so that they can return.
     let seeds = [one.gossip_addr().unwrap()];
     assert!(two.leave().await.unfinished.is_empty());
     fourth.leave().await;
@@ -65,7 +63,7 @@ async fn a_node_without_partitions_passes_them_on_and_shows_them() {
         entry.value.downcast_ref::<PartitionRingDesc>().map(|ring| ring.live().count())
     };
     until("the node has dskit's partition", async || kept().await == Some(1)).await;
-    // Who joins through it alone has them from it.
+    // A node that joins only through that member receives the partitions from it.
     let other = node(8, &[stranger.gossip_addr().unwrap()], true).await;
     let both = seen([(1, "ACTIVE", "theirs-1"), (8, "ACTIVE", "node-8")]);
     all_see(&[&other], &[&first], &both).await;

@@ -1,9 +1,8 @@
-//! Scenarios that the tests of dskit and memberlist go through among their own members, with nodes of Annulus among
-//! them: those of which no other test here has a mixed cluster. `docs/interop.md` lists all of theirs, and where each
-//! is held.
+//! Runs scenarios from the dskit and memberlist test suites in mixed clusters, where no other test here does.
+//! `docs/interop.md` lists all their scenarios and the tests that cover each.
 //!
-//! Takes a quarter of a minute: dskit dates by the second and waits for the next one when two changes meet, and a
-//! goodbye of its takes four.
+//! Takes about 15 s: dskit's timestamps have one-second resolution, so it waits for the next second when two changes
+//! conflict, and it takes four seconds to leave.
 
 use std::time::Duration;
 
@@ -20,17 +19,17 @@ use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::sync::watch;
 
-/// What an instance goes through. After the last it is gone.
+/// An instance's states in order. After the last, it is removed.
 const STATES: [&str; 4] = ["PENDING", "JOINING", "ACTIVE", "LEAVING"];
 
-/// State and last heartbeat of an instance, as a node of ours shows them; `None` when it is not there.
+/// Returns an instance's state and last heartbeat as an Annulus node sees them, or `None` if it is absent.
 fn we_show(node: &Node, id: &str) -> Option<(String, i64)> {
     let desc = node.ring(RING).unwrap().desc();
     let there = desc.instances.get(id).filter(|it| it.state != InstanceState::Left);
     there.map(|it| (it.state.to_string(), it.timestamp))
 }
 
-/// The same as dskit shows them.
+/// Returns an instance's state and last heartbeat as dskit sees them.
 async fn they_show(peer: &DskitPeer, id: &str) -> Option<(String, i64)> {
     peer.ring(RING_KEY).await.remove(id).map(|it| (it.state.to_owned(), it.timestamp))
 }
@@ -42,8 +41,8 @@ async fn both_show(node: &Node, peer: &DskitPeer, id: &str, state: &str) {
     until(&format!("dskit sees {id} as {state}"), theirs).await;
 }
 
-/// Looks for ever at what both show of an instance. It may only go forward, in its states and in its heartbeats, and
-/// stays away when it is gone.
+/// Polls both views of an instance forever. Its state and heartbeat may only advance, and it must not reappear after
+/// removal.
 async fn only_goes_forward(node: &Node, peer: &DskitPeer, id: &str) {
     let mut last: [Option<(usize, i64)>; 2] = [None, None];
     loop {
@@ -82,7 +81,7 @@ async fn states_of_either_are_seen_in_their_order_and_no_older_one_comes_back() 
         }
         walker.leave().await;
     };
-    // Ours waits in JOINING and in LEAVING until its application lets it go on.
+    // The Annulus instance stays in JOINING and in LEAVING until its application releases it.
     let (gate, opened) = watch::channel(false);
     let hand_over = move |_: RangeChange| {
         let mut opened = opened.clone();
@@ -106,7 +105,7 @@ async fn states_of_either_are_seen_in_their_order_and_no_older_one_comes_back() 
     let all = async {
         tokio::join!(theirs, ours);
         one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
-        // Exchanged states bring neither back.
+        // Push/pull brings neither instance back.
         heartbeats(&one, 2).await;
     };
     tokio::select! {
@@ -116,19 +115,19 @@ async fn states_of_either_are_seen_in_their_order_and_no_older_one_comes_back() 
     }
     one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
 
-    // Who takes no new tenants, as before it is taken down, says so to dskit, too.
+    // dskit also sees when an instance becomes read-only, as it does before a scale-down.
     one.ring(RING).unwrap().set_read_only(true).await.unwrap();
     until("dskit sees that we take reads only", async || first.ring(RING_KEY).await["node-1"].read_only).await;
     one.stop().await;
 }
 
-/// The key of a ring that all write at once.
+/// The key of a ring that all members write concurrently.
 const TOGETHER: &str = "together";
 
-/// Some instances of it.
+/// A subset of that ring's instances.
 type Part = [(String, Vec<u32>)];
 
-/// Writes each of these instances by a compare-and-swap of its own, all at once.
+/// Writes the instances concurrently, with one compare-and-swap each.
 async fn we_write(node: &Node, part: &Part) {
     let writes = part.iter().map(|(id, tokens)| async move {
         write(node, TOGETHER, &Tokens::from([(id.clone(), tokens.clone())])).await;
@@ -140,7 +139,7 @@ async fn they_write(peer: &DskitPeer, part: &Part) {
     join_all(part.iter().map(|(id, tokens)| put(peer, TOGETHER, id, tokens))).await;
 }
 
-/// Takes each of them out in the same way.
+/// Removes the instances concurrently, with one compare-and-swap each.
 async fn we_remove(node: &Node, part: &Part) {
     let removals = part.iter().map(|(id, _)| async move {
         let without = |old: Option<Desc>| {
@@ -186,7 +185,7 @@ async fn nothing_is_lost_of_what_all_write_at_once_while_others_join_through_a_l
     all_have(&nodes, &peers, TOGETHER, &all).await;
     all_have(&nodes, &peers, "large", &large).await;
 
-    // Each takes out what another one wrote.
+    // Each member removes the instances that another wrote.
     tokio::join!(
         we_remove(&one, parts[3]),
         we_remove(&three, parts[0]),
@@ -199,20 +198,20 @@ async fn nothing_is_lost_of_what_all_write_at_once_while_others_join_through_a_l
     join_all(nodes.map(Node::stop)).await;
 }
 
-/// How many keys a node has, deleted ones that it remembers included.
+/// Returns the node's number of keys, including tombstones.
 fn keys(node: &Node) -> f64 {
     let metrics = node.metrics();
     let count = metrics.lines().find_map(|line| line.strip_prefix("memberlist_client_kv_store_count "));
     count.unwrap().parse().unwrap()
 }
 
-/// What dskit's store says of a key; null when it has forgotten it.
+/// Returns dskit's store entry for a key, or null once dskit has forgotten it.
 async fn entry(peer: &DskitPeer, key: &str) -> Value {
     peer.tell("/memberlist").await["Store"][format!("collectors/{key}")].clone()
 }
 
-/// With dskit a key stays deleted for as long as it remembers the delete, whoever writes it meanwhile: a second here.
-/// We remember deletes for longer, as one that comes later than that is not taken.
+/// dskit ignores writes to a deleted key while it remembers the deletion, which is one second here. Annulus remembers
+/// deletions for longer, because it rejects a deletion that arrives after that period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_key_may_be_written_again_by_either() {
     let Some(first) = dskit("theirs-1", &["-memberlist.obsolete-entries-timeout=1s"]).await else { return };
@@ -230,7 +229,7 @@ async fn a_deleted_key_may_be_written_again_by_either() {
     until("dskit hears what we deleted", async || deleted(&first, "by-us").await).await;
     until("we hear what dskit deleted", async || rings(&one).get("by-dskit").await.unwrap().is_none()).await;
 
-    // Ours is a new key at once, and dskit takes it for one when it has forgotten the delete.
+    // Annulus treats the key as new immediately. dskit does so once it has forgotten the deletion.
     write(&one, "by-us", &new).await;
     all_have(&[&one], &[], "by-us", &new).await;
     let has_it = async || entry(&first, "by-us").await["Deleted"] == false && their_ring(&first, "by-us").await == new;
@@ -262,11 +261,11 @@ async fn a_name_that_is_used_twice_is_told_and_stays_with_the_first() {
     let twin = dskit("twin", &["-memberlist.nodename=node-1", &through]).await.unwrap();
     let text = told(&one, "name_taken").await.text;
     assert!(text.contains("node-1") && text.contains(&twin.gossip().to_string()), "{text}");
-    // It is in the ring all the same: that it is no member shows nowhere else.
+    // The duplicate still appears in the ring. Only the member list excludes it.
     one_ring(&[&one, &two], &[&witness, &twin], &["node-1", "node-2", "twin", "witness"]).await;
     is_at(&[&one, &two], &[&witness], "node-1", gossip(&one)).await;
 
-    // Its goodbye is one in the name of the first, which says that it is still there.
+    // The duplicate's leave message carries the first member's name, so the first member refutes it.
     twin.leave().await;
     one_ring(&[&one, &two], &[&witness], &everyone).await;
     heartbeats(&two, 2).await;
@@ -290,7 +289,7 @@ async fn seeds_that_start_again_with_nothing_get_everything_back_from_the_others
     put(&first, "kept", "kept", &kept["kept"]).await;
     all_have(&[&one, &two], &[&first, &second], "kept", &kept).await;
 
-    // Both are killed, and come back where they were without anybody to join.
+    // Both are killed and restart at the same addresses, without seeds.
     drop(first);
     one.stop().await;
     let port = format!("-memberlist.bind-port={}", seeds[0].port());

@@ -1,7 +1,7 @@
-//! Nodes of Annulus among agents of Serf.
+//! Runs Annulus nodes in a cluster of Serf agents.
 //!
-//! Serf puts its own messages on top of memberlist. What a node must say to be shown rightly by `serf members`
-//! (versions, tags, a word before its goodbye) is in `support/interop/serf.rs`, and in docs/interop.md.
+//! Serf adds its own messages to memberlist. To appear correctly in `serf members`, a node must send versions, tags and
+//! a leave intent. See `testkit/src/interop/serf.rs` and `docs/interop.md`.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,7 @@ for_each_version! {
 /// The port of every agent.
 const PORT: u16 = 7946;
 
-/// A node of ours, with a role that agents can show.
+/// Starts a core node with a role tag that agents can display.
 fn core(name: &str, at: &Loopback, config: SwimConfig) -> CoreNode {
     CoreNode::start(name, at.ip(), 0, config, tags(&[("role", name)]))
 }
@@ -44,7 +44,7 @@ fn with(packet: PacketOptions) -> SwimConfig {
     SwimConfig { packet, ..swim_config() }
 }
 
-/// Tells all agents, one by one, that this node is about to leave, and then leaves.
+/// Sends a leave intent to each agent, then leaves.
 async fn leave(node: &CoreNode, agents: &[&Serf]) {
     let said: Vec<_> = node.messages().into_iter().chain(node.states()).collect();
     let intent = leave_intent(node.name(), highest_clock(&said) + 1);
@@ -65,7 +65,8 @@ async fn we_see_tags(node: &CoreNode, name: &str, wanted: &[(&str, &str)]) {
     until(&what, async || node.member(name).map(|m| m.meta.clone()), |meta| *meta == Some(tags(wanted))).await;
 }
 
-/// A user event each way in packets, then each way in a state and over streams. Returns how long each took.
+/// Exchanges user events in both directions, first in packets, then in state and over streams. Returns the time for
+/// each.
 async fn exchange(node: &CoreNode, agent: &Serf, tag: &str) -> (Duration, Duration) {
     let clock = || highest_clock(&[node.messages(), node.states()].concat()) + 1;
     let begin = Instant::now();
@@ -95,10 +96,10 @@ async fn members_join_both_ways_and_tell_each_other_everything(version: Release)
     agent.shows("ours", "alive").await;
     version.passed(Scenario::JoinsUs, begin.elapsed());
 
-    // While there is nobody else: this preset sends each event twice in all, and nodes of ours do not pass it on.
+    // Do this before others join: this profile sends each event only twice, and Annulus nodes do not forward it.
     let (packets, to_agent) = exchange(&ours, &agent, "1").await;
     version.passed(Scenario::PacketMessages, packets);
-    // Agents send no user messages over streams, they only listen for them.
+    // Agents receive user messages over streams but never send them.
     version.passed(Scenario::StreamMessages, to_agent);
 
     let third = core("third", &c, swim_config());
@@ -119,7 +120,7 @@ async fn members_join_both_ways_and_tell_each_other_everything(version: Release)
     we_see_tags(&third, "theirs", &[("zone", "b")]).await;
     version.passed(Scenario::Metadata, begin.elapsed());
 
-    // The events that it remembers come with its state; ours reach it with a state that knows one.
+    // The agent's state carries its recent events. Annulus delivers an event by including it in its own state.
     let begin = Instant::now();
     let newcomer = core("newcomer", &d, swim_config());
     let clock = highest_clock(&[ours.messages(), ours.states()].concat()) + 1;
@@ -157,8 +158,8 @@ async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere(version: Releas
     theirs.shows("leaver", "left").await;
     version.passed(Scenario::OurLeave, begin.elapsed());
     ours.sees_state("leaver", MemberState::Left).await;
-    // Asked now and not in the end: the goodbye may still be on its way when the name is back at the same incarnation,
-    // and is then believed until it is refuted, as among agents alone.
+    // Check now, not at the end. The leave message may still be in flight when the name returns at the same
+    // incarnation. Agents then believe it until it is refuted, as in a cluster of agents alone.
     for agent in [&witness, &theirs] {
         assert!(!agent.saw_failure_of("leaver"), "{}", agent.log());
     }
@@ -241,7 +242,7 @@ async fn a_killed_member_is_noticed_as_soon_as_among_agents(version: Release) {
 
 async fn a_suspected_member_that_lives_refutes(version: Release) {
     let [a, b, c] = std::array::from_fn(|_| Loopback::lease());
-    // Whose suspicions last half a minute: time enough to come back, however busy the machine.
+    // This profile's 30-second suspicions leave enough time to refute, even on a busy machine.
     let Some(theirs) = Serf::start(version, "theirs", &a, PORT, &["-profile=wan"]).await else { return };
     let patient = SwimConfig { suspicion_mult: 60, ..swim_config() };
     let [ours, witness] = [("ours", &b), ("witness", &c)].map(|(name, at)| core(name, at, patient.clone()));
@@ -262,7 +263,7 @@ async fn a_suspected_member_that_lives_refutes(version: Release) {
     assert!(!theirs.saw_failure_of("ours"), "{}", theirs.log());
 }
 
-/// A key of this many bytes, for us and for a command line.
+/// Returns a key of this length, as a `Key` and as a command-line argument.
 fn key(len: usize, fill: u8) -> (Key, String) {
     let bytes = vec![fill; len];
     (Key::new(&bytes).unwrap(), base64::engine::general_purpose::STANDARD.encode(&bytes))
@@ -303,7 +304,7 @@ async fn keys_of_all_sizes_work_and_other_keys_are_refused_on_both_sides(version
 async fn keys_are_rotated_in_a_running_cluster(version: Release) {
     let [a, b, c] = std::array::from_fn(|_| Loopback::lease());
     let ((old, old_text), (new, new_text)) = (key(16, 1), key(32, 2));
-    // Long suspicions: nobody may be given up here, and a busy machine can hold a process up for seconds.
+    // Use long suspicions: no member may be declared dead, and a busy machine can stall a process for seconds.
     let options = ["-profile=wan", "-encrypt", &old_text];
     let Some(agent) = Serf::start(version, "theirs", &a, PORT, &options).await else { return };
     let other = Serf::start(version, "other", &b, PORT, &options).await.unwrap();
@@ -317,7 +318,7 @@ async fn keys_are_rotated_in_a_running_cluster(version: Release) {
     for (step, option, text) in
         [("add", "-install", &new_text), ("use", "-use", &new_text), ("remove", "-remove", &old_text)]
     {
-        // Ours first where it must read what they are about to write, and last where they still write what it reads.
+        // Annulus must install a key before the agents use it, and remove a key only after they stop using it.
         let (first, change) = match step {
             "add" => (true, keys.add(new.clone())),
             "use" => (false, keys.use_key(&new)),
@@ -327,7 +328,7 @@ async fn keys_are_rotated_in_a_running_cluster(version: Release) {
         if first {
             ours.set_keys(keys.clone());
         }
-        // It reports failure: a node that is no agent never answers the query that this is. Both agents obey.
+        // The command reports failure because only agents answer its query. Both agents still apply the change.
         let answer = agent.run(&["keys", option, text]);
         let report = String::from_utf8_lossy(&answer.stderr).into_owned() + &String::from_utf8_lossy(&answer.stdout);
         assert!(report.contains("2/3"), "{step}: {report}");
@@ -386,7 +387,7 @@ async fn both_versions_and_annulus_live_in_one_cluster() {
     for version in [V09, V010] {
         version.passed(Scenario::MixedVersions, begin.elapsed());
     }
-    // Not each event reaches everyone: this preset sends it twice, and nodes of ours do not pass it on.
+    // An event may miss some members: this profile sends it only twice, and Annulus nodes do not forward it.
     let say = async || {
         old.try_run(&["event", "-coalesce=false", "to-all", "payload"]).unwrap();
         new.events()

@@ -1,7 +1,7 @@
-//! TLS between nodes of Annulus and members on Grafana's dskit, which have it in the same transport: who is let in, who
-//! is not, and what either side says then.
+//! Tests TLS between Annulus and dskit on dskit's TCP transport: which peers are accepted, and how each side reports a
+//! rejection.
 //!
-//! dskit asks nobody for a certificate who dials it, but shows its own when it dials a node of ours.
+//! dskit does not request client certificates, but presents its own when it connects to an Annulus node.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -34,7 +34,7 @@ fn record(scenario: Scenario, took: Duration) {
     passed(Peer::Dskit, &dskit_peer::version(), scenario, took);
 }
 
-/// How many handshakes a node counted, `done` or `failed`, by direction and kind or reason.
+/// Returns a node's count of `done` or `failed` handshakes, by direction and by kind or reason.
 fn count(node: &Node, which: &str, direction: &str, what: &str) -> u64 {
     let (name, label) = if which == "done" { ("handshakes", "kind") } else { ("handshake_failures", "reason") };
     let line = format!("annulus_tls_{name}_total{{direction=\"{direction}\",{label}=\"{what}\"}} ");
@@ -48,7 +48,7 @@ async fn failed(node: &Node, direction: &str, reason: &str) {
     until_seen(&format!("a handshake failed, {direction}: {reason}"), || node.metrics(), counted).await;
 }
 
-/// Waits until all see one ring of exactly these instances.
+/// Waits until all members see the same ring with exactly these instances.
 async fn one_ring(node: &Node, peers: &[&DskitPeer], ids: &[&str]) {
     until_seen(&format!("we see {ids:?}"), || ring_text(node), async || ours(node).keys().eq(ids)).await;
     for peer in peers {
@@ -56,7 +56,7 @@ async fn one_ring(node: &Node, peers: &[&DskitPeer], ids: &[&str]) {
     }
 }
 
-/// Neither joins the other. What each says of it.
+/// Asserts that neither can join the other, and returns both errors.
 async fn apart(node: &Node, peer: &DskitPeer) -> (String, String) {
     let we = node.join(vec![peer.gossip()]).await.unwrap_err().to_string();
     let it = peer.join(node).await.unwrap_err();
@@ -78,7 +78,7 @@ async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
     until("dskit dials us and shows its certificate", async || count(&one, "done", "in", "full") > 5).await;
     record(Scenario::Tls, begin.elapsed());
 
-    // It trusts nobody who signed us, and nobody whom we trust signed it.
+    // Neither side trusts the other's CA.
     let begin = Instant::now();
     let foreign = MemberFiles::of(&another);
     let stranger = dskit("stranger", &foreign.flags()).await.unwrap();
@@ -86,7 +86,7 @@ async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
     assert!(we.contains("the peer's certificate is not signed by the authorities in"), "{we}");
     assert!(it.contains("certificate signed by unknown authority"), "{it}");
     failed(&one, "in", "refused").await;
-    // Where it trusts us, it is we who refuse it, and say so.
+    // Once the peer trusts the node's CA, the node is the one that rejects the connection and reports it.
     foreign.trust(&[&authority]);
     let stranger = dskit("stranger", &foreign.flags()).await.unwrap();
     apart(&one, &stranger).await;
@@ -120,7 +120,7 @@ async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
     let (we, _) = apart(&one, &stranger).await;
     assert!(we.contains("the peer's certificate is not valid now"), "{we}");
     failed(&one, "in", "expired").await;
-    // Ours ends while it runs: a node would not start with it.
+    // The certificate must expire while the node runs, because a node does not start with an expired one.
     ended.show(authority.certificate(&["127.0.0.1"], SystemTime::now() + Duration::from_secs(6)));
     let two = node(2, |config| ended.apply(config)).await;
     let has_ended = async || problem(&two, "certificate_expires").is_some_and(|it| it.text.contains("expired at"));
@@ -142,7 +142,7 @@ async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
     record(Scenario::TlsMissing, begin.elapsed());
     two.stop().await;
 
-    // While our file is written, the certificate that it held stays, for those who come as well.
+    // While the file is being rewritten, the node keeps its previous certificate, including for new peers.
     let begin = Instant::now();
     let text = std::fs::read_to_string(files.path("cert")).unwrap();
     std::fs::write(files.path("cert"), &text[..text.len() / 2]).unwrap();

@@ -1,8 +1,7 @@
-//! Zone-aware routing in a cluster of nodes of ours and of Grafana's dskit: three zones, a zone that is cut off, and
-//! bridges that are killed.
+//! Tests zone-aware routing in a mixed Annulus and dskit cluster of three zones, with a partitioned zone and killed
+//! bridges.
 //!
-//! It takes a minute: a zone that is cut off must be missed before it comes back, and dskit probes every five seconds,
-//! whatever it is told.
+//! Takes a minute: the partition must be detected before it heals, and dskit's probe interval is fixed at five seconds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,7 +19,7 @@ use NodeRole::{Bridge, Member};
 
 const LABEL: &str = "zones";
 
-/// A member with its line.
+/// An Annulus node and its link to the zone network.
 struct Ours(Node, #[expect(dead_code, reason = "open as long as the node lives")] ZoneLine);
 struct Theirs(DskitPeer, ZoneLine);
 
@@ -41,10 +40,10 @@ async fn node(number: usize, zone: &str, role: NodeRole, seed: SocketAddr, lines
     Ours(node, line)
 }
 
-/// The same of dskit's; `None` where there is no Go.
+/// Starts a dskit peer in a zone. Returns `None` if Go is not installed.
 async fn dskit(id: &str, zone: &str, role: NodeRole, seed: Option<SocketAddr>, lines: &ZoneLines) -> Option<Theirs> {
     let line = lines.to(zone).await;
-    // It tells only the port that it advertises.
+    // The peer reports only its advertised port, so choose the bind port here.
     let port = PortLease::new(1).release()[0];
     let mut arguments = vec![
         format!("-id={id}"),
@@ -57,7 +56,7 @@ async fn dskit(id: &str, zone: &str, role: NodeRole, seed: Option<SocketAddr>, l
         format!("-memberlist.bind-port={port}"),
         "-memberlist.advertise-addr=127.0.0.1".to_owned(),
         format!("-memberlist.advertise-port={}", line.addr().port()),
-        // What gossip brings is not to be brought by these.
+        // Keep push/pull rare, so that it does not deliver the updates that gossip should.
         "-memberlist.pullpush-interval=20s".to_owned(),
         "-memberlist.rejoin-interval=20s".to_owned(),
         "-memberlist.zone-aware-routing.enabled=true".to_owned(),
@@ -70,7 +69,7 @@ async fn dskit(id: &str, zone: &str, role: NodeRole, seed: Option<SocketAddr>, l
     Some(Theirs(peer, line))
 }
 
-/// Waits until all see an instance in the ring, or do not.
+/// Waits until all members see the instance as present or absent, according to `is_there`.
 async fn all_see(nodes: &[&Ours], peers: &[&Theirs], id: &str, is_there: bool) {
     let what = if is_there { "sees" } else { "does not see" };
     for Ours(node, _) in nodes {
@@ -82,18 +81,18 @@ async fn all_see(nodes: &[&Ours], peers: &[&Theirs], id: &str, is_there: bool) {
     }
 }
 
-/// Somebody of theirs writes an instance into the ring.
+/// Adds an instance to the ring through a dskit peer.
 async fn put(Theirs(peer, _): &Theirs, id: &str) {
     let token: u32 = id.bytes().map(u32::from).sum();
     peer.tell(&format!("/put?key={RING_KEY}&id={id}&addr=127.0.0.1:1&tokens={token}")).await;
 }
 
-/// One of ours takes it out again.
+/// Removes an instance through an Annulus node.
 async fn forget(Ours(node, _): &Ours, id: &str) {
     assert!(node.ring(RING).unwrap().forget(id).await.unwrap(), "{id} is there");
 }
 
-/// How often dskit chose members, and how often it did so without regard to zones.
+/// Returns how often dskit selected peers, and how often it ignored zones when doing so.
 async fn choices(Theirs(peer, _): &Theirs) -> [f64; 2] {
     let metrics = peer.metrics().await;
     ["", "_skipped"].map(|kind| {
@@ -115,7 +114,7 @@ async fn zones_are_told_alike_by_both_and_nothing_is_lost_with_a_bridge_or_a_zon
     let c_member = node(3, "zone-c", Member, seed, &lines).await;
     let (nodes, peers) = ([&a_bridge, &b_member, &c_member], [&a_member, &b_bridge, &c_bridge]);
 
-    // Each reads from the other's metadata where it is.
+    // Each implementation reads the other's zone and role from its metadata.
     let places: BTreeMap<&str, [&str; 2]> = [
         ("a-member", ["zone-a", "member"]),
         ("b-bridge", ["zone-b", "bridge"]),
@@ -146,7 +145,7 @@ async fn zones_are_told_alike_by_both_and_nothing_is_lost_with_a_bridge_or_a_zon
     all_see(&nodes, &peers, "news-a", false).await;
     passed(Peer::Dskit, &dskit_peer::version(), Scenario::Zones, begin.elapsed());
 
-    // Ours is the only bridge of its zone. If dskit did not take it for one, it would never keep to zones.
+    // The zone's only bridge is an Annulus node. dskit routes by zone only if it recognises that bridge.
     until("dskit keeps to zones", async || {
         let before = choices(&a_member).await;
         until("it goes on choosing", async || choices(&a_member).await[0] > before[0] + 20.0).await;
@@ -154,7 +153,7 @@ async fn zones_are_told_alike_by_both_and_nothing_is_lost_with_a_bridge_or_a_zon
     })
     .await;
 
-    // A zone that is cut off, until it is missed.
+    // Partition a zone until the others detect it.
     lines.cut_off("zone-c");
     put(&b_bridge, "news-b").await;
     put(&c_bridge, "news-c").await;
@@ -173,7 +172,7 @@ async fn zones_are_told_alike_by_both_and_nothing_is_lost_with_a_bridge_or_a_zon
         until_seen("all are members again", || live_members(node), async || live_members(node).len() == 6).await;
     }
 
-    // The only bridge of a zone goes: first ours, then theirs.
+    // Remove a zone's only bridge: first an Annulus node, then a dskit peer.
     let begin = Instant::now();
     a_bridge.0.stop().await;
     let nodes = [&b_member, &c_member];

@@ -1,5 +1,5 @@
-//! The promise: how a node comes to its cluster, and under which name and address, is as it was configured; and where
-//! that does not work, it says so or ends. Mostly in virtual time.
+//! Checks that a node joins its cluster with the configured seeds, name and address, and reports a problem or exits if
+//! it cannot. Runs mostly in virtual time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
     panic!("not within five minutes: {what}");
 }
 
-/// Why a node ended by itself.
+/// Waits for the node to fail and returns the cause.
 async fn cause(node: &Node) -> String {
     match tokio::time::timeout(Duration::from_secs(60), node.closed()).await {
         Ok(Exit::Failed { cause, .. }) => cause,
@@ -65,7 +65,7 @@ async fn a_node_that_must_join_at_once_ends_when_too_few_seeds_answer() {
         let said = cause(&alone).await;
         assert!(said.contains("joined only 0 of the 1 seeds") && said.contains("10.0.0.9:7946"), "{said}");
 
-        // Itself and the first.
+        // The two are the node itself and the first node.
         let second = start(&network, 3, &[1, 3, 9], fast(2));
         second.joined().await.unwrap();
         assert_eq!(live_members(&second).len(), 2);
@@ -92,11 +92,11 @@ async fn seeds_for_later_are_contacted_once_the_first_join_is_over() {
             }
         };
         let first = start(&network, 1, &[], |_| ());
-        // It begins alone, as nobody is to be joined at first.
+        // It starts alone, because it has no initial seeds.
         let second = start(&network, 2, &[], later(&[1]));
         until("the two find each other", || live_members(&first).len() == 2 && live_members(&second).len() == 2).await;
         assert_eq!(second.seeds().iter().map(|seed| seed.seed.clone()).collect::<Vec<_>>(), [addr(1).to_string()]);
-        // Those of the first join are not asked any more.
+        // The initial seeds are not contacted again.
         let third = start(&network, 3, &[1], later(&[2]));
         until("the third has both", || live_members(&third).len() == 3).await;
         until("the seeds are those for later", || third.seeds()[0].address == Some(addr(2))).await;
@@ -125,14 +125,14 @@ async fn a_node_may_have_a_new_name_among_the_members_at_each_start() {
         assert!(live_members(&first).contains(&name) && second.id() == "node-2");
         second.stop().await;
 
-        // Nobody waits for the death of the one before.
+        // The restart does not wait for the previous process to be declared dead.
         let again = start(&network, 3, &[1], |config| {
             random(config);
             config.node.id = "node-2".to_owned();
         });
         assert_ne!(again.gossip_name(), name);
         until("it is a member", || live_members(&first).iter().any(|one| one == again.gossip_name())).await;
-        // It does not take itself for somebody else.
+        // The node does not report its previous process as a duplicate.
         let told: Vec<_> = again.problems().into_iter().map(|problem| problem.code).collect();
         assert!(!told.iter().any(|code| *code == "name_taken" || *code == "unknown_ring"), "{told:?}");
         for node in [first, again] {

@@ -1,5 +1,5 @@
-//! Labels of real nodes over real sockets: a cluster gets a label, and another, under load and without an outage; two
-//! clusters stay two.
+//! Tests cluster labels over real sockets. A cluster adds and then changes its label under load without an outage, and
+//! two clusters with different labels stay separate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,11 +14,11 @@ use futures_util::{FutureExt, StreamExt as _};
 
 const NODES: usize = 4;
 
-/// What a node is told in each round.
+/// The configuration change for one round of a rollout.
 type Round = fn(&mut MemberlistConfig);
 
-/// Restarts one node after the other with the configuration of the next round, while all the others work. Before every
-/// restart the plan must have said that the round is safe.
+/// Performs a rolling restart for each round while the other nodes keep working. The label plan must report the round
+/// as safe before every restart.
 async fn roll_out(rounds: &'static [(LabelStep, Round)], to: &str) {
     let round_of = Arc::new((0..=NODES).map(|_| AtomicUsize::new(0)).collect::<Vec<_>>());
     let mut fleet = Fleet::start(NODES, {
@@ -28,7 +28,7 @@ async fn roll_out(rounds: &'static [(LabelStep, Round)], to: &str) {
             for (_, change) in &rounds[..=round] {
                 change(&mut config.memberlist);
             }
-            // A restart, not a farewell: the instance keeps its place in the ring.
+            // This is a restart, so the instance keeps its place in the ring.
             config.rings[0].unregister_on_shutdown = false;
         }
     })
@@ -66,7 +66,7 @@ async fn roll_out(rounds: &'static [(LabelStep, Round)], to: &str) {
     fleet.stop().await;
 }
 
-/// Asks for the plan until it is safe; only a member that was not heard yet may be in the way for a while.
+/// Polls the plan until it is safe. The only acceptable blocker is a member that has not been seen yet.
 async fn safe(node: &Node, step: LabelStep, to: &str) -> LabelPlan {
     let mut last = None;
     until("the plan is safe", async || {
@@ -107,14 +107,14 @@ async fn a_cluster_changes_its_label_and_never_accepts_any_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_names_the_node_that_was_forgotten() {
     let fleet = Fleet::start(3, |number, config| {
-        // The third was left out of the first round.
+        // The third node missed the first round.
         config.memberlist.cluster_label_verification_disabled = number != 3;
     })
     .await;
     let plan = fleet.nodes[0].plan_label(Some(Label::new("prod").unwrap())).await.unwrap();
     assert_eq!((plan.step, plan.safe), (LabelStep::Send, false), "{plan:?}");
     assert_eq!(plan.in_the_way.keys().collect::<Vec<_>>(), [&id(3)]);
-    // What it refused is what it says.
+    // The node reports the traffic that it rejected.
     until("the refusal is counted", async || {
         fleet.nodes[2].labels().unwrap().refused.contains_key("prod")
             && fleet.nodes[2].metrics().contains(r#"annulus_foreign_label_total{label="prod"}"#)
@@ -127,7 +127,7 @@ async fn a_plan_names_the_node_that_was_forgotten() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_clusters_that_meet_stay_two_whichever_calls_the_other() {
     let ours = Fleet::start(2, |_, config| config.memberlist.cluster_label = "ours".into()).await;
-    // The other one is in the middle of its rollout: it accepts what anybody sends.
+    // The other cluster is in the middle of a rollout and accepts any label.
     let theirs = Fleet::empty(|number, config| {
         config.node.id = format!("their-{number}");
         config.memberlist.cluster_label = "theirs".into();
@@ -136,14 +136,14 @@ async fn two_clusters_that_meet_stay_two_whichever_calls_the_other() {
     let open = theirs.builder(1).start().await.unwrap();
     until("they have a ring of their own", async || ring_ids(&open) == ["their-1"]).await;
 
-    // We call an address that is theirs now: their answer is not taken.
+    // Joining an address that now belongs to the other cluster fails, because its response is rejected.
     let refused = ours.nodes[0].join(vec![open.gossip_addr().unwrap()]).await;
     assert!(refused.as_ref().is_err_and(|error| error.to_string().contains("theirs")), "{refused:?}");
     assert_eq!(ring_ids(&ours.nodes[0]), [id(1), id(2)]);
     assert_eq!(member_state(&ours.nodes[0], "their-1"), None);
     until("the answer is counted", async || ours.nodes[0].labels().unwrap().refused.contains_key("theirs")).await;
 
-    // They call us: we say nothing.
+    // A join from the other cluster gets no response.
     let refused = open.join(vec![ours.nodes[1].gossip_addr().unwrap()]).await;
     assert!(refused.is_err(), "{refused:?}");
     until("the stream is counted", async || ours.nodes[1].labels().unwrap().refused.contains_key("theirs")).await;

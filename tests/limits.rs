@@ -1,4 +1,4 @@
-//! What a node lets others do to it, over real sockets: the allow-list of networks, and refusals in the metrics.
+//! Tests the network allow-list and the metrics for rejected traffic, over real sockets.
 
 use std::net::IpAddr;
 
@@ -9,14 +9,14 @@ use tokio::net::TcpStream;
 
 use annulus_testkit::fleet::{Fleet, id, live_members, member_state, until};
 
-/// The value of a counter, 0 while it is not there.
+/// Returns a counter's value, or 0 if it is absent.
 fn metric(node: &Node, name: &str) -> f64 {
     let page = node.metrics();
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.map_or(0.0, |value| value.parse().unwrap())
 }
 
-/// All of 127.0.0.0/8 is this host, on Linux.
+/// Relies on Linux routing all of 127.0.0.0/8 to the local host.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_outside_the_allowed_networks_does_not_become_a_member() {
@@ -29,7 +29,7 @@ async fn a_node_outside_the_allowed_networks_does_not_become_a_member() {
     })
     .await;
     let outsider = fleet.builder(3).start().await.unwrap();
-    // It is answered, as memberlist answers it, and so it knows the members; they refuse to know it.
+    // As in memberlist, the outsider gets a response and learns the members, but they do not add it.
     until("the outsider knows the members", async || live_members(&outsider).len() == 3).await;
     let refused = "annulus_packets_refused_total{reason=\"alive_in_disallowed_network\"}";
     until("it was refused", async || fleet.nodes.iter().any(|node| metric(node, refused) > 0.0)).await;
@@ -59,7 +59,7 @@ async fn streams_that_are_refused_are_counted_by_reason_and_do_not_stay_open() {
     let to = node.gossip_addr().unwrap();
     let refused = |reason: &str| metric(node, &format!("annulus_streams_refused_total{{reason=\"{reason}\"}}"));
 
-    // Someone else's label, a byte that is no message, and nothing at all.
+    // Send a foreign label, an invalid message type, and no data.
     let mut sockets = Vec::new();
     let unknown_type = &b"\x0d\x81\xa5Error\xb7unknown message type 99"[..];
     for (bytes, told) in [(&b"\xf4\x05other\x08"[..], &b""[..]), (b"\x63", unknown_type), (b"", b"")] {
@@ -69,7 +69,7 @@ async fn streams_that_are_refused_are_counted_by_reason_and_do_not_stay_open() {
     }
     for (socket, told) in &mut sockets {
         let mut answer = Vec::new();
-        // A reset is as good as an end.
+        // A connection reset counts as a close.
         let _ = socket.read_to_end(&mut answer).await;
         assert_eq!(answer, *told, "strangers learn nothing, and who has our label what was wrong");
     }

@@ -1,5 +1,4 @@
-//! What a ring costs whoever asks it, and the node that keeps it: a look-up allocates nothing, and a large ring is
-//! arranged on another thread than the node's.
+//! Checks that a ring lookup allocates nothing, and that a large ring's snapshot is built off the node's thread.
 
 #![allow(clippy::unwrap_used)]
 
@@ -35,7 +34,8 @@ fn a_look_up_allocates_nothing_also_when_an_instance_is_dead() {
     assert_eq!(allocations(), 0);
 }
 
-/// Bytes that the thread of a node allocates until it shows a new ring of 100 instances with so many tokens each.
+/// Returns the bytes that the node's thread allocates to publish a new ring of 100 instances with this many tokens
+/// each.
 fn arranged_on_the_nodes_thread(tokens: usize) -> u64 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let local = tokio::task::LocalSet::new();
@@ -46,7 +46,7 @@ fn arranged_on_the_nodes_thread(tokens: usize) -> u64 {
     let node = local.block_on(&runtime, async { fleet.builder(1).start_local().unwrap() });
     let (ring, value) = (node.ring(fleet::RING).unwrap(), Value::new(large_ring::desc(100, tokens)));
     let store = node.store();
-    // From another thread, which pays for the write itself.
+    // Write from another thread, so that the write's own allocations are not counted.
     let write = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(store.cas(RING_KEY, Box::new(move |_| CasAction::Write(value.clone())))).unwrap();

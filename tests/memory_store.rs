@@ -1,4 +1,4 @@
-//! The in-memory store keeps the contract of every store, and can be put out of reach.
+//! Checks that the in-memory store satisfies the store contract and can simulate an outage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ fn value(change: &KeyChange) -> Option<i64> {
     change.entry.as_ref()?.value.downcast_ref::<Map>()?.get("x").copied()
 }
 
-/// Nothing is ready to be read, now and without waiting.
+/// Asserts that the watch has no item ready.
 async fn assert_silent(watch: &mut Watch) {
     let mut silent = true;
     std::future::poll_fn(|context| {
@@ -170,7 +170,7 @@ async fn a_write_that_always_loses_the_race_is_a_conflict() {
         attempts += 1;
         let mut map = old.unwrap().downcast_ref::<Map>().unwrap().clone();
         map.insert(Now::read(), "mine", attempts);
-        // Somebody else writes between our read and our write.
+        // Another client writes between the read and the write.
         rival.put_bytes("suite/k", rival.bytes("suite/k").unwrap());
         CasAction::Write(Value::new(map))
     };

@@ -1,5 +1,5 @@
-//! The promise of `docs/reference/metrics.md`: it names every metric that dskit registers, and those that it says
-//! are here are on the page of a node of ours, with the type and the labels that they have on one of dskit's.
+//! Checks that `docs/reference/metrics.md` lists every metric that dskit registers, and that Annulus exports those
+//! marked as supported with dskit's type and labels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,16 +17,16 @@ use futures_util::StreamExt as _;
 
 const LABEL: &str = "metrics";
 
-/// How long the application took to give its data away.
+/// The metric for the time that the application took to hand over its data.
 const SHUTDOWN: &str = "shutdown_duration_seconds";
 
-/// A type, and the names of the labels.
+/// A metric's type and label names.
 type Shape = (String, BTreeSet<String>);
 
-/// A metric of the reference, and whether we have it.
+/// The documented metrics, each with its shape and whether Annulus exports it.
 type Documented = BTreeMap<String, (Shape, bool)>;
 
-/// The table "What dskit has".
+/// Parses the reference page's table of dskit metrics.
 fn documented() -> Documented {
     let text = std::fs::read_to_string(annulus_testkit::root().join("docs/reference/metrics.md")).unwrap();
     let (_, table) = text.split_once("## What dskit has").unwrap();
@@ -42,7 +42,7 @@ fn documented() -> Documented {
     table.lines().filter_map(row).collect()
 }
 
-/// The metrics of a page in the text format, as their samples have them.
+/// Parses the shapes of the sampled metrics from a page in Prometheus text format.
 fn on_page(text: &str) -> BTreeMap<String, Shape> {
     let mut found = BTreeMap::<String, Shape>::new();
     let mut family = (String::new(), String::new());
@@ -61,7 +61,7 @@ fn on_page(text: &str) -> BTreeMap<String, Shape> {
     found
 }
 
-/// The names in `a="…",b="…"`, whatever the values are.
+/// Returns the label names in `a="…",b="…"`, for any label values.
 fn names(mut labels: &str) -> Vec<String> {
     let mut names = Vec::new();
     while let Some((name, rest)) = labels.split_once("=\"") {
@@ -102,11 +102,11 @@ async fn dskit(runtime: &RuntimeFile) -> Option<DskitPeer> {
     DskitPeer::start(&arguments.each_ref().map(String::as_str)).await
 }
 
-/// A node with everything that has metrics.
+/// Starts a node with every feature that has metrics.
 async fn node(peer: &DskitPeer, runtime: &RuntimeFile) -> Node {
     let mut config: Config = fleet::config(1);
     gossip_like_grafana(&mut config, LABEL);
-    // By its name, so that DNS is asked.
+    // Join by host name to exercise DNS.
     config.memberlist.join_members = vec![format!("localhost:{}", peer.gossip().port())];
     config.memberlist.leave_timeout = Duration::from_secs(1);
     config.memberlist.propagation_delay_tracker.enabled = true;
@@ -117,7 +117,7 @@ async fn node(peer: &DskitPeer, runtime: &RuntimeFile) -> Node {
     config.partition_rings = vec![PartitionRingConfig::named("ingest")];
     config.runtime_config.file = vec![runtime.path()];
     two_stores(&mut config, StoreKind::Memberlist, StoreKind::Consul);
-    // Nobody listens there: that is counted as well.
+    // Nothing listens here, so the failure metrics get samples too.
     config.kv.consul.host = "127.0.0.1:1".to_owned();
     Node::builder(config).hand_over(RING, |_: RangeChange| async {}).start().await.unwrap()
 }
@@ -128,7 +128,7 @@ async fn every_metric_of_dskits_is_in_the_reference_and_those_that_are_here_are_
     assert!(documented.len() > 60, "only {} rows were found", documented.len());
     let Some(peer) = dskit(&runtime).await else { return };
 
-    // All that dskit ever registers.
+    // Every metric that dskit can register.
     let described: BTreeMap<String, serde_json::Value> = serde_json::from_value(peer.tell("/described").await).unwrap();
     let (theirs, ours): (BTreeSet<_>, BTreeSet<_>) = (described.keys().collect(), documented.keys().collect());
     assert_eq!(theirs, ours, "src/node/metrics/upstream.rs must name what dskit has");
@@ -136,22 +136,22 @@ async fn every_metric_of_dskits_is_in_the_reference_and_those_that_are_here_are_
         let ((kind, labels), _) = &documented[name];
         let found: BTreeSet<String> = serde_json::from_value(metric["labels"].clone()).unwrap();
         assert_eq!(&found, labels, "{name}");
-        // Without a sample its type may be unknown.
+        // The type of a metric without samples may be unknown.
         let found = metric["type"].as_str().unwrap();
         assert!(found.is_empty() || found == kind, "{name} is a {found}");
     }
-    // What has a sample there, as it stands on the page.
+    // Also check the metrics that have samples on dskit's page.
     for (name, (kind, labels)) in on_page(peer.metrics().await.split_once("\r\n\r\n").unwrap().1) {
         let ((documented, all), _) = &documented[&name];
         assert!(kind == *documented && labels == *all, "{name} is a {kind} with {labels:?}");
     }
 
     let node = node(&peer, &runtime).await;
-    // Prefixes are there when somebody watches them.
+    // Prefix metrics appear only while a prefix is watched.
     tokio::spawn(node.store().watch_prefix("nothing/").for_each(|_| std::future::ready(())));
     let wanted: BTreeMap<_, _> = documented.into_iter().filter(|(_, (_, is_ours))| *is_ours).collect();
     let ours = async || on_page(&page(&node, "/metrics").await.1);
-    // The first is there when an instance has left, the others where the system tells.
+    // The shutdown metric appears only after an instance has left. The network metrics depend on the operating system.
     let may_lack = |name: &String| name == SHUTDOWN || name.starts_with("process_network_");
     let mut lacking = Vec::new();
     let are_there = wait_until(PATIENCE, async || {
@@ -170,7 +170,7 @@ async fn every_metric_of_dskits_is_in_the_reference_and_those_that_are_here_are_
     }
 }
 
-/// By how much a metric of a node grows over something that is done.
+/// Returns how much a node's metric increases during `done`.
 fn grows(node: &Node, name: &str, done: impl FnOnce()) -> f64 {
     let before = figure(&node.metrics(), name);
     done();
@@ -182,7 +182,7 @@ fn whole_states_are_counted_and_exchanged_only_with_those_who_cannot_compare() {
     for compact in [true, false] {
         let cluster =
             Cluster::builder(3).configure(move |_, config| config.memberlist.compact_gossip = compact).start();
-        // Whoever has joined catches up.
+        // Let the nodes that joined catch up.
         cluster.advance(Duration::from_secs(120));
         for name in ["pulls_total", "pulls_bytes_total", "pushes_total", "pushes_bytes_total"] {
             let name = format!("memberlist_client_state_{name}");
@@ -215,7 +215,8 @@ fn the_metrics_of_the_store_count_what_happens_to_it() {
         assert_eq!(grows(node, &format!("memberlist_client_cas_{name}_total"), || _ = three()), expected, "{name}");
     }
 
-    // A watcher is told once a second, whatever is written meanwhile. It reads nothing, and two changes may wait.
+    // A watcher is notified once a second, regardless of the number of writes. This one never reads, and two changes
+    // may be queued.
     cluster.advance(60 * second);
     let _watch = node.store().watch_prefix(JSON_PREFIX);
     for round in 0..5 {
@@ -241,7 +242,7 @@ fn the_metrics_of_the_store_count_what_happens_to_it() {
     cluster.leave(1);
     cluster.until("the tombstone is counted", || of_ring("tombstones") == 1.0);
     cluster.until("it is forgotten", || {
-        // It takes minutes, and each look writes the whole page.
+        // Use coarse steps: the wait lasts minutes, and each poll renders the whole page.
         cluster.advance(second);
         (of_ring("tombstones"), of_ring("tombstones_removed_total")) == (0.0, 1.0)
     });

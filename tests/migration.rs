@@ -1,4 +1,4 @@
-//! A live ring moves from a real Consul into gossip, and back, and again, under load.
+//! Migrates a live ring from a real Consul to gossip, back, and to gossip again, under load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ fn customise(consul: &Consul, runtime: &RuntimeFile) -> impl Fn(usize, &mut annu
     }
 }
 
-/// Whether Consul has a value under a key, asked without anything of Annulus.
+/// Returns whether Consul has the key, bypassing Annulus.
 fn in_consul(consul: &Consul, key: &str) -> bool {
     let answer = consul.request("GET", &format!("/v1/kv/{key}"), b"");
     let status = answer.split(' ').nth(1).unwrap_or_default();
@@ -63,23 +63,23 @@ fn snapshots(fleet: &Fleet) -> Vec<Arc<Snapshot>> {
     fleet.nodes.iter().map(|node| node.ring(RING).unwrap().snapshot()).collect()
 }
 
-/// No key has other owners than at the time of these snapshots.
+/// Asserts that every key has the same owners as in these snapshots.
 fn assert_same_owners(fleet: &Fleet, before: &[Arc<Snapshot>]) {
     for (node, before) in fleet.nodes.iter().zip(before) {
         assert_eq!(node.ring(RING).unwrap().snapshot().owners_changed(before), 0, "owners changed on {}", node.id());
     }
 }
 
-/// Follows watches of every node and fails when one of them goes back.
+/// Watches every node and fails if a watch yields an older value.
 struct Watchers {
     stop: Stop,
     tasks: Vec<tokio::task::JoinHandle<u64>>,
 }
 
-/// Becomes true when the watchers are to end.
+/// Set to true to stop the watchers.
 type Stop = watch::Sender<bool>;
 
-/// A key of which every node counts up an entry of its own.
+/// A key in which each node increments its own entry.
 const COUNTERS: &str = "counters";
 
 impl Watchers {
@@ -126,7 +126,7 @@ async fn watch_counters(node: Node, stop: Stop) -> u64 {
         let next = counts(map);
         assert_not_back(&watched, &next, &format!("the watch of {}", node.id()));
         watched = next;
-        // The watch may be behind what is there now, but never ahead of it.
+        // The watch may lag behind the current value, but never lead it.
         let now = counts(values(&node).get(COUNTERS).await.unwrap());
         assert_not_back(&watched, &now, &format!("after the watch, the read of {}", node.id()));
         assert_not_back(&got, &now, &format!("the read of {}", node.id()));
@@ -168,7 +168,7 @@ async fn watch_ring(node: Node, stop: Stop, instances: usize) -> u64 {
     steps
 }
 
-/// The next step of a watch, or `None` when the watchers are to end.
+/// Returns the watch's next item, or `None` once the watchers are stopped.
 async fn next<T>(watch: &mut (impl futures_util::Stream<Item = T> + Unpin), stop: &Stop) -> Option<T> {
     let mut stopped = stop.subscribe();
     tokio::select! {
@@ -201,11 +201,11 @@ async fn five_nodes_move_their_ring_to_gossip_and_back_and_again_and_nothing_is_
     fleet.mirrored().await;
     assert!(phase(Phase::Dual)());
     set(&fleet.nodes[1], "is-deleted-in-consul", "x", 1).await;
-    // By another node than the one that wrote it, and that still knows it.
+    // Delete it from a node other than the writer, which still has the value.
     values(&fleet.nodes[2]).delete("is-deleted-in-consul").await.unwrap();
     workload.goes_on().await;
 
-    // There, back, and there again.
+    // Flip, roll back, and flip again.
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     assert_same_owners(&fleet, &before);
@@ -240,7 +240,7 @@ async fn five_nodes_move_their_ring_to_gossip_and_back_and_again_and_nothing_is_
     assert_same_owners(&fleet, &before);
     workload.goes_on().await;
 
-    // The section goes away: everything stays as it is.
+    // Removing the section changes nothing.
     for text in ["# multi_kv_config is gone\n", "overrides: {}\n", ""] {
         let reloads: Vec<_> = fleet.nodes.iter().map(|node| node.runtime_config().unwrap().reloads).collect();
         runtime.write(text);
@@ -334,7 +334,7 @@ async fn nodes_that_flip_at_different_times_stay_one_ring() {
         for (file, node) in files.iter().zip(&fleet.nodes) {
             file.write(there);
             until("one more node has flipped", async || node.migration().unwrap().primary == expected).await;
-            // Half of the nodes read one store, half the other; all write both.
+            // Half of the nodes read from each store. All write to both.
             workload.goes_on().await;
             assert_same_owners(&fleet, &before);
         }
@@ -366,7 +366,7 @@ async fn after_the_flip_consul_may_go_away_for_good() {
     workload.goes_on().await;
     assert_same_owners(&fleet, &before);
     workload.ends_well(&fleet).await;
-    // A consul that comes back empty is filled from the outbox and the heartbeats.
+    // A Consul that restarts empty is refilled from the outbox and by heartbeats.
     consul.restart();
     for node in &fleet.nodes {
         until("the outbox is empty again", async || node.migration().unwrap().outbox_len == 0).await;

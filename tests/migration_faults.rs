@@ -1,8 +1,8 @@
-//! A ring moves out of a real Consul and a real etcd, and from gossip into a Consul, while everything goes wrong that
-//! can on the way to them, under load.
+//! Migrates a ring out of a real Consul and a real etcd, and from gossip into Consul, under load and with every kind of
+//! fault on the connections to the servers.
 //!
-//! In every test a checker knows each write that was acknowledged, and a witness looks at all nodes all the time: no
-//! living instance is LEFT or missing anywhere, no owner changes, and no node sees an older ring than before.
+//! In every test, a checker tracks each acknowledged write and a witness polls all nodes. No live instance may be LEFT
+//! or missing, no owner may change, and no node may see an older ring than before.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ use annulus_testkit::witness::Witness;
 
 const NODES: usize = 3;
 
-/// Each kind of trouble once, for two fleets that go through theirs at the same time: most of it is waiting for
+/// Every kind of fault, split between two fleets that run concurrently, because most of the time is spent waiting for
 /// timeouts.
 const HALVES: [&[Trouble]; 2] = {
     let (some, others) = Trouble::ALL.split_at(4);
@@ -40,7 +40,7 @@ fn primary(store: StoreKind) -> String {
     format!("multi_kv_config: {{ mirror_enabled: true, primary: {store} }}\n")
 }
 
-/// A fleet that moves, the load on it, and those who look.
+/// A migrating fleet with its workload and observers.
 struct Move {
     fleet: Fleet,
     workload: Workload,
@@ -51,7 +51,7 @@ struct Move {
 }
 
 impl Move {
-    /// A fleet with its ring in one store, or in two, under load.
+    /// Starts a fleet under load, with its ring in one store or two.
     async fn start(
         customise: impl Fn(usize, &mut Config) + Send + Sync + 'static,
         runtime: RuntimeFile,
@@ -72,7 +72,7 @@ impl Move {
         Self { fleet, workload, witness, runtime, old, new }
     }
 
-    /// Every node is restarted, one after the other, as its configuration is now.
+    /// Restarts each node in turn with its current configuration.
     async fn roll(&mut self) {
         for number in 1..=NODES {
             self.restart(number).await;
@@ -98,7 +98,7 @@ impl Move {
         until_seen(&what, || ring_text(node), async || is_complete(node, NODES)).await;
     }
 
-    /// Waits until all nodes say so.
+    /// Waits until every node's migration status meets the condition.
     async fn all(&self, what: &str, condition: impl Fn(&MigrationStatus) -> bool) {
         for node in &self.fleet.nodes {
             let what = format!("{} {what}", node.id());
@@ -112,8 +112,8 @@ impl Move {
         self.workload.goes_on().await;
     }
 
-    /// Mirror on, flip, back, and mirror off: at each boundary something goes wrong and is put right again. `becoming`:
-    /// whether the old store and the new one can become primary meanwhile.
+    /// Enables the mirror, flips, rolls back and disables the mirror, injecting and healing a fault at each step.
+    /// `becoming` specifies whether the old and the new store can become primary during the fault.
     async fn there_and_back(&self, what: &str, becoming: [Becoming; 2], trouble: impl Fn(), heal: impl Fn()) {
         let [old, new] = becoming;
         let phase = |step: &str| self.witness.phase(&format!("{what}, {step}"));
@@ -152,7 +152,7 @@ impl Move {
         self.workload.goes_on().await;
     }
 
-    /// A flip that can be goes through. One that cannot waits: everybody stays where it is, and says why.
+    /// Checks that a possible flip completes, and that a blocked flip leaves every node on its store and reporting why.
     async fn asked_to_flip(&self, from: StoreKind, to: StoreKind, becoming: Becoming) {
         let waits = |status: &MigrationStatus| status.pending_flip.is_some() && status.primary == from;
         match becoming {
@@ -169,7 +169,7 @@ impl Move {
         }
     }
 
-    /// Nothing was lost, and nobody noticed anything. Returns how many writes were acknowledged.
+    /// Asserts that no write was lost and that the observers saw no anomaly.
     async fn end(self, what: &str, injected: u64) {
         let lookups = self.workload.lookups_done();
         let writes = self.workload.writes_done();
@@ -182,13 +182,13 @@ impl Move {
     }
 }
 
-/// Steps of an operator, as the configuration of a node that starts has them.
+/// The operator's steps, as reflected in a starting node's configuration.
 const BEFORE: u8 = 0;
 const MULTI: u8 = 1;
 const TORN_DOWN: u8 = 2;
 
-/// All five steps between a server and gossip, either way, through what can go wrong on the way to the server.
-/// `meanwhile` is done to the server while something goes wrong; `gone` when nobody needs the old store any more.
+/// Runs all five steps between a server and gossip, in either direction, with faults on the connection to the server.
+/// `meanwhile` acts on the server during a fault. `gone` runs once the old store is no longer needed.
 async fn five_steps(
     [old, new]: [StoreKind; 2],
     way: Arc<Way>,
@@ -210,7 +210,7 @@ async fn five_steps(
         }
     };
     let [from, into] = [old, new];
-    // What can happen to gossip is not between it and its node.
+    // The faults affect only the connection to the server, so gossip can always become primary.
     let becoming = |store: StoreKind, trouble: Trouble| match store {
         StoreKind::Memberlist => Becoming::Primary,
         _ => trouble.becoming_primary(),
@@ -240,16 +240,16 @@ async fn five_steps(
     moving.flipped(into).await;
 
     moving.witness.phase("tear down");
-    // One restarts before its turn, with its old static configuration: the section tells it what to read.
+    // One node restarts early with its old static configuration. The runtime section selects its primary.
     let early = moving.restart(2).await;
     moving.fleet.primary(into).await;
     assert_eq!(early.migration().unwrap().primary, into);
     step.store(TORN_DOWN, Ordering::Relaxed);
-    // The server that is left behind may be out of reach; the other one may not.
+    // The server may be unreachable if it is the old store, but not if it is the new one.
     way.set(if into == StoreKind::Memberlist { Trouble::Lost } else { Trouble::Delay });
     moving.roll().await;
     way.heal();
-    // Now that nobody has two stores, the section may go.
+    // No node has two stores now, so the section can be removed.
     moving.runtime.write("# multi_kv_config is gone\n");
     moving.witness.phase("clean");
     gone();
@@ -283,7 +283,7 @@ async fn a_ring_leaves_etcd_in_five_steps_through_every_kind_of_trouble_and_its_
         let etcd = Mutex::new(etcd);
         let meanwhile = |trouble: Trouble| {
             if trouble.becoming_primary() == Becoming::Never {
-                // Whoever watches comes back to a history that does not reach to where it was.
+                // Watchers that reconnect find that their revision has been compacted.
                 let etcd = etcd.lock().unwrap();
                 for number in 0..5_u8 {
                     etcd.put("somebody-else", &[number]);
@@ -306,7 +306,7 @@ async fn a_ring_moves_from_gossip_into_consul_in_five_steps() {
     five_steps([StoreKind::Memberlist, StoreKind::Consul], way, &troubles, |_| {}, || {}).await;
 }
 
-/// From Consul to etcd and back, while one or both of them are down at every boundary.
+/// Migrates from Consul to etcd and back, with one or both stores down at every step.
 async fn with_stores_down(old_down: bool, new_down: bool) {
     let Some(consul) = Consul::start() else { return };
     let Some(etcd) = Etcd::start() else { return };
@@ -376,7 +376,7 @@ async fn a_consul_that_is_set_back_to_a_snapshot_takes_nothing_away_in_any_phase
     moving.fleet.mirrored().await;
 
     moving.witness.phase("Consul is restarted, and set back");
-    // An empty one, whose indexes begin anew, and then an old one.
+    // Restart Consul empty, which resets its indexes, and then restore an old state.
     consul.restart();
     moving.workload.goes_on().await;
     consul.restore(&snapshot);
@@ -386,6 +386,6 @@ async fn a_consul_that_is_set_back_to_a_snapshot_takes_nothing_away_in_any_phase
     moving.runtime.write(&primary(StoreKind::Consul));
     moving.flipped(StoreKind::Consul).await;
     moving.fleet.mirrored().await;
-    // Set back three times, and once emptied.
+    // Consul was rolled back three times and emptied once.
     moving.end("Consul set back", 4).await;
 }

@@ -1,5 +1,5 @@
-//! A ring moves from Consul into gossip in a fleet of Annulus nodes and of Grafana's own code, driven by the same
-//! runtime files: dskit reads them with the code with which Mimir and Loki do.
+//! Migrates a ring from Consul to gossip in a mixed fleet of Annulus and dskit nodes that follow the same runtime
+//! files. The dskit peers read them with the same code as Mimir and Loki.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -19,16 +19,16 @@ use annulus_testkit::proxy::{Fault, FaultProxy};
 
 const FLIPPED_BACK: &str = "multi_kv_config: { mirror_enabled: true, primary: consul }\n";
 
-/// What keeps one of dskit's behind the others, in a file that it merges over that of the fleet.
+/// An override that holds a dskit peer back. The peer merges it over the fleet's runtime file.
 const HELD: &str = "multi_kv_config: { mirror_enabled: false, primary: consul }\n";
 const HELD_ON_CONSUL: &str = "multi_kv_config: { primary: consul }\n";
 
-/// Joins in the middle, while it cannot reach Consul.
+/// The node that joins during the migration, while it cannot reach Consul.
 const LATE: &str = "node-4";
 
 const ALL: [&str; 5] = ["dskit-1", "dskit-2", "node-1", "node-2", "node-3"];
 
-/// A peer on two stores, or (for the teardown) on gossip alone, that follows these runtime files.
+/// Starts a dskit peer that follows these runtime files, with two stores or, for the teardown, gossip only.
 async fn dskit(
     number: usize,
     store: &str,
@@ -53,7 +53,7 @@ async fn dskit(
     DskitPeer::start(&arguments).await
 }
 
-/// Looks at the rings of nodes all the time, and remembers what should not be there.
+/// Polls the nodes' rings and records anomalies.
 struct Witness {
     task: tokio::task::JoinHandle<()>,
     phase: Arc<Mutex<&'static str>>,
@@ -103,7 +103,7 @@ impl Witness {
     }
 }
 
-/// In few words, what is not as it was.
+/// Summarises the differences between two sets of identities.
 fn changes(before: &Identities, now: &Identities) -> String {
     let text =
         |it: Option<&(Vec<u32>, i64)>| it.map(|(tokens, at)| format!("{} tokens, registered {at}", tokens.len()));
@@ -112,7 +112,7 @@ fn changes(before: &Identities, now: &Identities) -> String {
     changed.map(|id| format!("{id}: {:?} -> {:?}; ", text(before.get(id)), text(now.get(id)))).collect()
 }
 
-/// Waits until everybody sees the five instances with the tokens and the registrations that they have had.
+/// Waits until every member sees the five instances with their original tokens and registration times.
 async fn whole(fleet: &Fleet, peers: &[&DskitPeer], before: &Identities) {
     for node in &fleet.nodes {
         let what = format!("{} sees the five as they were", node.id());
@@ -142,18 +142,17 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
     }
     let tokens = tempfile::tempdir().unwrap();
     let tokens = tokens.path().display().to_string();
-    // One file for the whole fleet; and each of dskit's has a second one on top of it, which keeps it behind for a
-    // while.
+    // The fleet shares one file. Each dskit peer also has an override file that holds it back for a while.
     let runtime = RuntimeFile::new(WIRED);
     let (hold_one, hold_two) = (RuntimeFile::new(HELD), RuntimeFile::new(HELD));
-    // Between the late node and Consul.
+    // The proxy sits between the late node and Consul.
     let proxy = FaultProxy::start(consul.addr()).await;
     let (host, late, path) = (consul.host(), proxy.host(), runtime.path());
     let mut fleet = Fleet::empty(move |number, config| {
         gossip_like_grafana(config, "mixed");
         config.rings[0].unregister_on_shutdown = false;
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
-        // The others read Consul with Grafana's eyes.
+        // The dskit peers read Consul too, so keep tombstones out of it.
         config.kv.multi.keep_tombstones = false;
         config.kv.consul.host.clone_from(if number == 4 { &late } else { &host });
         config.runtime_config.file = vec![path.clone()];
@@ -166,7 +165,7 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
     let mut two = dskit(2, "multi", &consul, &seed, &tokens, &[&runtime, &hold_two]).await.unwrap();
     fleet.add(2).await;
     fleet.add(3).await;
-    // Consul as it is, by Grafana's own eyes, whatever the others read.
+    // Observe Consul directly with dskit's code, whichever store the others read.
     let (store, key) = (format!("-consul.hostname={}", consul.host()), format!("-key={RING_KEY}"));
     let in_consul = DskitPeer::start(&["-ring.store=consul", &store, &key]).await.unwrap();
     for node in &fleet.nodes {
@@ -192,7 +191,7 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
     wait_for_heartbeats(&fleet, 5).await;
     whole(&fleet, &[&one, &two, &in_consul], &before).await;
 
-    // 3: swap, one after the other, and a while with each reading something else.
+    // 3: swap. Nodes flip one at a time, and read different stores for a while.
     witness.phase("swap, ours");
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
@@ -200,8 +199,8 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
     wait_for_heartbeats(&fleet, 5).await;
     whole(&fleet, &[&one, &two, &in_consul], &before).await;
 
-    // A node joins through gossip, and does not reach Consul. Grafana's members, who read Consul and copy what they
-    // write there over gossip whole, take it for gone with every heartbeat; and with every heartbeat it is back.
+    // A node joins through gossip but cannot reach Consul. The dskit peers read Consul and mirror the whole ring into
+    // gossip, so each of their heartbeats removes the node. Each of its own heartbeats restores it.
     witness.phase("join");
     proxy.set(Fault::Refuse);
     let late = fleet.add(4).await;
@@ -236,7 +235,7 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
     same_owners(&fleet.nodes[1], &one).await;
     same_owners(&fleet.nodes[2], &two).await;
 
-    // A removed instance is nowhere, and in Consul not even as a tombstone.
+    // A removed instance disappears everywhere and leaves no tombstone in Consul.
     two.tell("/put?key=collectors/ring&id=ghost&addr=127.0.0.1:1&tokens=1,2").await;
     for node in &fleet.nodes {
         until("we see the ghost", async || node.ring(RING).unwrap().snapshot().instance("ghost").is_some()).await;
@@ -251,7 +250,7 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
     let mut seen = witness.stop();
     for number in 1..=4 {
         if number == 3 {
-            // Half way it ends without a goodbye, and comes back with its old static configuration.
+            // Halfway through, a node stops without a leave message and restarts with its old static configuration.
             let node = fleet.take(&fleet::id(3));
             workload.retire(node.id()).await;
             node.stop().await;
@@ -266,7 +265,7 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
         fleet.tear_down(number).await;
         whole(&fleet, &[&one, &two], &before).await;
     }
-    // The same of dskit's: killed with both stores, it is back on gossip.
+    // Likewise, a dskit peer is killed while it has two stores, and comes back reading gossip.
     let seeds = fleet.nodes[0].gossip_addr().unwrap().to_string();
     drop(two);
     two = dskit(2, "multi", &consul, &seeds, &tokens, &[&runtime, &hold_two]).await.unwrap();
@@ -279,7 +278,7 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
     two.leave().await;
     two = dskit(2, "memberlist", &consul, &seeds, &tokens, &[&runtime]).await.unwrap();
     whole(&fleet, &[&one, &two], &before).await;
-    // Nobody has two stores any more.
+    // No node has two stores now.
     runtime.write("# nothing\n");
     for node in &fleet.nodes {
         assert!(node.migration().is_none());
@@ -289,7 +288,7 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
         .await;
     }
 
-    // 5: clean. Nobody needs Consul any more.
+    // 5: clean. Consul is no longer needed.
     consul.stop();
     wait_for_heartbeats(&fleet, 3).await;
     whole(&fleet, &[&one, &two], &before).await;
@@ -309,7 +308,7 @@ async fn a_mixed_fleet_goes_back_half_way_while_nodes_of_both_kinds_restart_and_
     }
     let tokens = tempfile::tempdir().unwrap();
     let tokens = tokens.path().display().to_string();
-    // The first of either kind gets its orders before the others.
+    // One canary of each implementation gets each change before the others.
     let (first, others) = (RuntimeFile::new(MIRROR), RuntimeFile::new(MIRROR));
     let (host, early, late) = (consul.host(), first.path(), others.path());
     let mut fleet = Fleet::empty(move |number, config| {
@@ -347,8 +346,8 @@ async fn a_mixed_fleet_goes_back_half_way_while_nodes_of_both_kinds_restart_and_
     wait_for_heartbeats(&fleet, 3).await;
     whole(&fleet, &[&one, &two], &before).await;
 
-    // Killed half way: one of dskit's that reads gossip, and one that reads Consul. Each comes back with its old
-    // settings, and reads in its runtime file what it knew.
+    // Kill two dskit peers halfway: one that reads gossip and one that reads Consul. Each restarts with its old
+    // settings and recovers its primary from its runtime file.
     witness.phase("dskit is killed");
     let seed = fleet.nodes[1].gossip_addr().unwrap().to_string();
     drop(one);
@@ -363,7 +362,7 @@ async fn a_mixed_fleet_goes_back_half_way_while_nodes_of_both_kinds_restart_and_
     wait_for_heartbeats(&fleet, 3).await;
     whole(&fleet, &[&one, &two], &before).await;
 
-    // The same of ours: one that has flipped, and one that has not, end without a goodbye.
+    // Likewise, stop two Annulus nodes without leave messages: one that has flipped and one that has not.
     let mut seen = BTreeSet::new();
     for number in [1, 2] {
         let node = fleet.take(&fleet::id(number));
@@ -383,7 +382,7 @@ async fn a_mixed_fleet_goes_back_half_way_while_nodes_of_both_kinds_restart_and_
     }
     same_owners(&fleet.nodes[0], &one).await;
 
-    // Back: one change of one file, and both kinds read Consul again.
+    // Roll back: a single change to one file makes both implementations read Consul again.
     witness.phase("back");
     first.write(FLIPPED_BACK);
     fleet.primary(StoreKind::Consul).await;
@@ -395,7 +394,7 @@ async fn a_mixed_fleet_goes_back_half_way_while_nodes_of_both_kinds_restart_and_
         same_owners(node, &two).await;
     }
 
-    // And once more, this time all the way.
+    // Flip again, this time on every node.
     witness.phase("there");
     first.write(FLIPPED);
     others.write(FLIPPED);
@@ -420,25 +419,25 @@ async fn reads(node: &Node, store: StoreKind) {
     until_seen(&what, || node.migration(), reads).await;
 }
 
-/// Waits until one of dskit's reads this store, as its metrics tell.
+/// Waits until a dskit peer's metrics show that it reads this store.
 async fn dskit_reads(peer: &DskitPeer, store: StoreKind) {
     let wanted = format!("multikv_primary_store{{kv_name=\"interop-lifecycler\",store=\"{store}\"}} 1");
     until(&wanted, async || peer.metrics().await.lines().any(|line| line == wanted)).await;
 }
 
-/// Waits until one of dskit's writes both stores, as its metrics tell.
+/// Waits until a dskit peer's metrics show that it writes to both stores.
 async fn mirrors(peer: &DskitPeer) {
     let wanted = "multikv_mirror_enabled{kv_name=\"interop-lifecycler\"} 1";
     until("dskit mirrors", async || peer.metrics().await.lines().any(|line| line == wanted)).await;
 }
 
-/// Waits until every instance has sent so many more heartbeats, as all nodes of ours see it.
+/// Waits until every Annulus node has seen `count` more heartbeats from every instance.
 async fn wait_for_heartbeats(fleet: &Fleet, count: i64) {
     let beats = |node: &Node| -> BTreeMap<String, i64> {
         let snapshot = node.ring(RING).unwrap().snapshot();
         snapshot.heartbeats().map(|(it, heartbeat)| (it.id.to_string(), heartbeat.timestamp)).collect()
     };
-    // Counted from now on by all nodes, and not by each from when the one before it had seen enough.
+    // Take all baselines now, so that the waits overlap.
     let before: Vec<_> = fleet.nodes.iter().map(beats).collect();
     for (node, before) in fleet.nodes.iter().zip(before) {
         until_seen(

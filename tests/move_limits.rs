@@ -1,5 +1,5 @@
-//! The edges of a move, with real stores: keys that are deleted while writes of them wait, values that do not fit, keys
-//! whose codec comes later, and the story in the log.
+//! Tests migration edge cases with real stores: keys deleted while writes are pending, oversized values, codecs that
+//! are registered late, and log output.
 #![allow(clippy::unwrap_used)]
 
 use std::io::Write;
@@ -34,7 +34,7 @@ async fn is_there(node: &Node, key: &str) -> bool {
     values(node).get(key).await.unwrap().is_some()
 }
 
-/// Whether Consul has a value under a key, asked without anything of Annulus.
+/// Returns whether Consul has the key, bypassing Annulus.
 fn in_consul(consul: &Consul, key: &str) -> bool {
     let answer = consul.request("GET", &format!("/v1/kv/{key}"), b"");
     let status = answer.split(' ').nth(1).unwrap_or_default().to_owned();
@@ -49,7 +49,7 @@ fn waiting(node: &Node) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_key_stays_deleted_through_a_whole_move_whoever_still_had_it_to_write() {
     let Some(consul) = Consul::start() else { return };
-    // Each node reaches Consul on a way of its own.
+    // Each node reaches Consul through its own proxy.
     let ways = [FaultProxy::start(consul.addr()).await, FaultProxy::start(consul.addr()).await];
     let hosts = [ways[0].host(), ways[1].host(), consul.host()];
     let runtime = RuntimeFile::new(MIRROR);
@@ -75,7 +75,7 @@ async fn a_deleted_key_stays_deleted_through_a_whole_move_whoever_still_had_it_t
     }
     fleet.mirrored().await;
 
-    // Gossip is primary, and Consul is away for both: the write waits at one, the deletion at the other.
+    // Gossip is primary and neither node reaches Consul. One queues the write, and the other the deletion.
     ways.iter().for_each(|way| way.set(Fault::Refuse));
     set(&values(writer), "back", json!(1)).await;
     until("the other node hears of it", async || is_there(deleter, "back").await).await;
@@ -170,7 +170,7 @@ async fn a_value_that_consul_does_not_take_is_told_before_the_mirror_starts_and_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_whose_codec_is_registered_later_are_copied_and_compared_too() {
     let Some(consul) = Consul::start() else { return };
-    // Written by a node that is gone by the time of the move: nobody will write it again.
+    // The writer is gone before the migration starts, so the key will never be written again.
     let host = consul.host();
     let only_consul = host.clone();
     let before = Fleet::start(1, move |_, config| {
@@ -210,7 +210,7 @@ async fn keys_whose_codec_is_registered_later_are_copied_and_compared_too() {
     fleet.stop().await;
 }
 
-/// What the whole process logged.
+/// The captured log of the whole process.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -235,7 +235,7 @@ fn log() -> &'static Log {
             .with_writer(move || writer.clone())
             .with_ansi(false)
             .finish();
-        // Other tests of this process may log as well: the steps of this one are told apart by their stores.
+        // Other tests in this process may log too. This test identifies its lines by their stores.
         tracing::subscriber::set_global_default(subscriber).unwrap();
         log
     })

@@ -1,4 +1,5 @@
-//! Nodes as an application holds them: start, leave, end, restart; several clusters side by side in one process.
+//! Tests the node lifecycle as an application sees it: start, leave, stop, restart, and several clusters in one
+//! process.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -40,14 +41,14 @@ async fn entries(node: &Node, key: &str) -> Vec<String> {
     map.iter().map(|(entry, _)| entry.to_owned()).collect()
 }
 
-/// The ids of everybody who owns one of many keys, as a node sees it.
+/// Returns the ids of the owners of many sample keys, as this node sees them.
 fn owners(node: &Node) -> BTreeSet<String> {
     let ring = node.ring(RING).unwrap();
     let keys = (0..500).map(|number: u32| key_hash(number.to_string()));
     keys.flat_map(|key| ring.get(key, Operation::Write).unwrap().ids().map(str::to_owned).collect::<Vec<_>>()).collect()
 }
 
-/// The next event that this finds something in.
+/// Waits for the next event for which `wanted` returns a value.
 async fn event<T>(events: &mut (impl Stream<Item = NodeEvent> + Unpin), wanted: impl Fn(NodeEvent) -> Option<T>) -> T {
     let search = async {
         loop {
@@ -64,7 +65,7 @@ async fn event<T>(events: &mut (impl Stream<Item = NodeEvent> + Unpin), wanted: 
 async fn clusters_with_different_labels_stay_apart_though_they_know_each_others_addresses() {
     let one = Fleet::start(3, |_, config| config.memberlist.cluster_label = "one".into()).await;
     let foreign: Vec<_> = one.nodes.iter().map(|node| node.gossip_addr().unwrap().to_string()).collect();
-    // The same names of nodes and ring, and the addresses of the others among the seeds.
+    // Use the same node and ring names, with the other cluster's addresses among the seeds.
     let two = Fleet::start(2, move |_, config| {
         config.memberlist.cluster_label = "two".into();
         config.memberlist.join_members.extend(foreign.clone());
@@ -109,7 +110,7 @@ async fn a_foreign_cluster_on_a_reused_address_changes_nothing() {
         until("the blue cluster is complete", async || is_complete(node, 3) && live_members(node).len() == 3).await;
     }
     blue[2].stop().await;
-    // A node of another cluster gets its address, and has friends.
+    // A node of another cluster, which has peers of its own, takes over the address.
     let green = [start(1, 3, "green", vec![]).await, start(2, 4, "green", seed(addr(3))).await];
     for node in &green {
         until("the green cluster is complete", async || is_complete(node, 2) && live_members(node).len() == 2).await;
@@ -211,7 +212,7 @@ async fn what_keeps_a_node_from_starting_is_said_clearly() {
 
 #[tokio::test]
 async fn a_port_that_needs_permission_is_an_error_that_says_so() {
-    // A privileged port can be had by root, and by everybody where the system says so.
+    // Root can bind a privileged port, and some systems let any user do so.
     if UdpSocket::bind("127.0.0.1:1").is_ok() {
         println!("SKIPPED: this user may bind privileged ports");
         return;
@@ -244,7 +245,7 @@ async fn a_node_that_leaves_takes_its_instance_out_everywhere() {
         _ => None,
     });
     assert_eq!(left.await, "node-3");
-    // Everything may be asked again of a node that has ended.
+    // Calls on a stopped node are still allowed.
     assert!(leaver.leave().await.unfinished.is_empty());
     leaver.stop().await;
     assert!(leaver.ring(RING).unwrap().get(1, Operation::Reporting).is_ok(), "the last ring can still be read");
@@ -281,7 +282,7 @@ async fn a_node_whose_last_handle_is_dropped_ends_as_if_it_had_crashed() {
         member_state(&fleet.nodes[0], "node-2").is_none_or(|state| state == MemberState::Dead)
     })
     .await;
-    // A handle on a ring does not keep the node alive, but goes on with the last snapshot.
+    // A ring handle does not keep the node alive. It keeps serving the last snapshot.
     assert_eq!(ring.snapshot().instances().len(), 2);
     assert!(ring.forget("node-1").await.is_err());
     fleet.stop().await;
@@ -347,7 +348,7 @@ async fn a_node_that_crashed_comes_back_at_another_address_as_the_same_instance(
     let crashed = fleet.take("node-2");
     let old = crashed.gossip_addr();
     crashed.stop().await;
-    // At once: the others still take the old address for alive.
+    // Restart immediately, while the others still consider the old address alive.
     let again = fleet.add(2).await;
     assert_ne!(again.gossip_addr(), old);
     fleet.complete().await;
@@ -395,7 +396,7 @@ async fn events_tell_what_happens_in_order() {
     fleet.complete().await;
     let mut own = fleet.nodes[1].events();
     fleet.nodes[1].leave().await;
-    // That it became ACTIVE may be told after others saw it: the goodbye is what counts here.
+    // The ACTIVE event may arrive after peers have seen that state. Only the events of leaving matter here.
     let leaving = |event| match event {
         NodeEvent::InstanceState { ring, from, to: to @ InstanceState::Leaving } => Some((ring, from, to)),
         _ => None,
@@ -405,7 +406,7 @@ async fn events_tell_what_happens_in_order() {
     events_end(events).await;
 }
 
-/// The events of a node end with its last handle.
+/// Checks that the event stream ends, as it must when the node's last handle is dropped.
 async fn events_end(mut events: impl Stream<Item = NodeEvent> + Unpin) {
     let end = async { while events.next().await.is_some() {} };
     tokio::time::timeout(PATIENCE, end).await.expect("the events end");
@@ -435,7 +436,7 @@ async fn the_members_are_told_what_a_node_says_about_itself_and_its_changes_also
     heard("second").await;
 
     assert_eq!(teller.set_meta(vec![0; 513]).await, Err(MetaError::TooLong { len: 513 }));
-    // The actor dies, and whoever asks meanwhile waits for its successor.
+    // The actor dies, and calls made meanwhile wait for its restart.
     for (fault, text) in [(Fault::Panic, "third"), (Fault::Stop, "fourth")] {
         teller.drill("membership", fault).unwrap();
         teller.set_meta(text).await.unwrap();
@@ -444,7 +445,7 @@ async fn the_members_are_told_what_a_node_says_about_itself_and_its_changes_also
     let before = restarts(teller, "membership");
     teller.drill("membership", Fault::Panic).unwrap();
     until("the actor is at work again", async || restarts(teller, "membership") > before).await;
-    // What it then says to a newcomer comes from it alone.
+    // A newcomer now gets the metadata from the restarted actor.
     let newcomer = fleet.builder(3).start().await.unwrap();
     until("a newcomer hears it", async || meta("node-1", &newcomer).is_some_and(|meta| meta == "fourth")).await;
     newcomer.stop().await;
@@ -471,7 +472,7 @@ async fn a_reader_sees_the_ring_without_being_in_it_and_an_unknown_ring_says_so(
     assert_eq!(reader.rings().len(), 1);
     reader.leave().await;
 
-    // An operator forgets an instance that will not come back, and one that is alive comes back by itself.
+    // An operator forgets a dead instance. A live instance that is forgotten registers again.
     let before = identities(&fleet.nodes[0]);
     assert!(fleet.nodes[0].ring(RING).unwrap().forget("node-2").await.unwrap());
     assert!(!fleet.nodes[0].ring(RING).unwrap().forget("nobody").await.unwrap());
@@ -484,7 +485,7 @@ async fn a_reader_sees_the_ring_without_being_in_it_and_an_unknown_ring_says_so(
     fleet.stop().await;
 }
 
-/// The least that an executor can be: parks its thread until it is woken.
+/// A minimal executor that parks its thread until it is woken.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(std::thread::Thread, AtomicBool);
     impl Wake for Unpark {
@@ -506,14 +507,14 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// The configuration of a node that needs no other.
+/// Returns the configuration of a standalone node.
 fn alone() -> Config {
     let mut config = config(1);
     config.rings[0].replication_factor = 1;
     config
 }
 
-/// What an application does with a node, wherever it runs.
+/// Exercises a node as an application would, on any executor.
 async fn use_it(node: &Node) {
     node.ring(RING).unwrap().wait_for_instances(1).await.unwrap();
     assert_eq!(node.ring(RING).unwrap().get(1, Operation::Write).unwrap().ids().collect::<Vec<_>>(), [node.id()]);
@@ -565,7 +566,7 @@ fn it_works_from_a_runtime_with_many_threads_and_outlives_it() {
         node.ring(RING).unwrap().wait_for_instances(1).await.unwrap();
         node
     });
-    // The node has threads of its own: nothing of it ran here.
+    // The node has its own threads, so none of its tasks ran here.
     drop(first);
     runtime().block_on(use_it(&node));
 }
@@ -579,7 +580,7 @@ async fn nodes_whose_applications_speak_other_versions_refuse_each_other() {
         config.memberlist.join_members.clear();
         Node::builder(config).delegate_versions([2, 5, 5]).start().await.unwrap()
     };
-    // As among the agents of Serf.
+    // The same versions as in a cluster of Serf agents.
     let (first, second) = (start(2).await, start(3).await);
     assert_eq!(second.join(vec![first.gossip_addr().unwrap()]).await, Ok(1));
     until("the two are members", async || live_members(&first).len() == 2 && live_members(&second).len() == 2).await;

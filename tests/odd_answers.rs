@@ -1,5 +1,5 @@
-//! The promise: whatever a Consul, or what stands in its place, answers, no lookup fails, nobody is removed, no actor
-//! dies, and what cannot be used is an error.
+//! Sends malformed Consul responses to nodes. No lookup may fail, no instance may be removed and no actor may die. An
+//! unusable response must produce an error.
 
 use annulus::clock::Now;
 use annulus::config::StoreKind;
@@ -12,7 +12,7 @@ use annulus_testkit::proxy::{Fault, FaultProxy};
 
 type Flags = LwwMap<serde_json::Value>;
 
-/// An answer with a head that fits it.
+/// Builds an HTTP response whose head matches its body.
 fn answered(status: &str, headers: &str, body: &str) -> Vec<u8> {
     let length = body.len();
     format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}").into_bytes()
@@ -22,7 +22,7 @@ fn ok(body: &str) -> Vec<u8> {
     answered("200 OK", "X-Consul-Index: 7\r\n", body)
 }
 
-/// The JSON of one pair.
+/// Returns the JSON for one key-value pair.
 fn pair(key: &str, value: &str, index: &str) -> String {
     format!(r#"{{"LockIndex":0,"Key":"{key}","Flags":0,"Value":{value},"CreateIndex":1,"ModifyIndex":{index}}}"#)
 }
@@ -31,7 +31,7 @@ fn one(value: &str, index: &str) -> Vec<u8> {
     ok(&format!("[{}]", pair("collectors/ring", value, index)))
 }
 
-/// Answers to reads.
+/// The responses to reads.
 fn reads() -> Vec<(&'static str, Vec<u8>)> {
     let ring = r#""AAAA""#;
     vec![
@@ -67,7 +67,7 @@ fn reads() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Answers to writes.
+/// The responses to writes.
 fn writes() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("nothing", Vec::new()),
@@ -79,7 +79,7 @@ fn writes() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Asks the store directly, with a read or a write, and says what it answered.
+/// Reads from or writes to the store directly, and returns the result.
 async fn ask(node: &Node, method: &str) -> Result<String, StoreError> {
     if method == "GET" {
         return node.store().get_latest(RING_KEY).await.map(|entry| format!("{entry:?}"));
@@ -112,7 +112,7 @@ async fn no_answer_of_a_consul_harms_the_ring_and_each_is_an_error() {
             let answer = ask(&fleet.nodes[0], method).await;
             assert!(answer.is_err(), "{what} to {method} was taken for {answer:?}");
         }
-        // The nodes' own watches and heartbeats meet the last kind; those before it only by chance.
+        // The nodes' own watches and heartbeats are sure to see only the last response. They may miss the earlier ones.
         for node in &fleet.nodes {
             until(&format!("{} tells of it", node.id()), async || {
                 node.ring(RING).unwrap().own().unwrap().last_error.is_some()

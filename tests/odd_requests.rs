@@ -1,4 +1,4 @@
-//! The promise: no bytes that are sent to the HTTP port do more than get an error, and the next client is served.
+//! Checks that malformed input on the HTTP port causes at most an error, and that the next client is still served.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-/// Nothing is asserted about less.
+/// A generous limit. The tests make no claim about response times below it.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// What must come of a request.
+/// The expected outcome of a request.
 #[derive(Clone, Copy, Debug)]
 enum Outcome {
-    /// A status of the 400s (405 and 413 among them), or the connection is closed without an answer.
+    /// A 4xx status (including 405 and 413), or a close without a response.
     Refused,
     /// A status that is not an error.
     Answered,
-    /// An answer of any kind but a 500, or a close: the request may be read in more than one way.
+    /// Any response but a 500, or a close. Used for ambiguous requests.
     Survived,
 }
 use Outcome::{Answered, Refused, Survived};
@@ -57,7 +57,7 @@ fn requests() -> Vec<(&'static str, Outcome, Vec<u8>)> {
         ("line ends alone", Survived, b"\r\n\r\n\r\n\r\n".to_vec()),
         ("a method in small letters", Refused, request("get /ready HTTP/1.1", "", "")),
         ("a method without end", Refused, vec![b'A'; 100_000]),
-        // Heads.
+        // Request heads.
         ("no host", Survived, b"GET /ready HTTP/1.1\r\n\r\n".to_vec()),
         ("a header without colon", Refused, request("GET /ready HTTP/1.1", "nonsense\r\n", "")),
         ("a header without name", Refused, request("GET /ready HTTP/1.1", ": x\r\n", "")),
@@ -115,14 +115,14 @@ fn requests() -> Vec<(&'static str, Outcome, Vec<u8>)> {
     ]
 }
 
-/// The status of the answer; `None` when the connection is closed without one.
+/// Returns the response status, or `None` if the connection closes without a response.
 async fn status(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    // The server may answer, and close, before it has read everything.
+    // The server may respond and close before it has read the whole request.
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
     let mut answer = Vec::new();
-    // A reset is an end as well.
+    // A connection reset counts as a close.
     let _ = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut answer)).await.expect("neither answered nor closed");
     let head = String::from_utf8_lossy(&answer);
     head.strip_prefix("HTTP/1.").and_then(|rest| rest.get(2..5)).map(|status| status.parse().unwrap())

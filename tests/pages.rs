@@ -1,5 +1,5 @@
-//! The promise: what a node knows can be looked at with a browser, in every server and under every path, and no name
-//! that comes from the network does anything there.
+//! Checks that the web pages show a node's state in any server and under any path, and that they escape names received
+//! from the network.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,10 +18,10 @@ use reqwest::redirect::Policy;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// What a browser says that it takes.
+/// A browser's `Accept` header.
 const BROWSER: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
 
-/// Names that would do something where they are not escaped, or make others unreadable.
+/// Names that would inject markup if unescaped, or make other names unreadable.
 const HOSTILE: [&str; 4] =
     ["<script>alert(1)</script>", "\"><img src=x onerror=alert(1)>", "a\u{202e}b\n\u{200b}c", "javascript:alert(1)//"];
 
@@ -43,7 +43,7 @@ async fn started(config: Config) -> Node {
     node
 }
 
-/// Instances besides the node's own, with a heartbeat of this age.
+/// Adds other instances to the ring, with heartbeats of this age.
 async fn others(node: &Node, instances: impl Iterator<Item = String>, age: i64) {
     let now = Now::read().unix_secs();
     let mut more = Desc::default();
@@ -64,14 +64,14 @@ async fn others(node: &Node, instances: impl Iterator<Item = String>, age: i64) 
     tokio::time::timeout(DEADLINE, all.wait_until(|ring| ring.instances().len() == count)).await.unwrap().unwrap();
 }
 
-/// A page as a browser on this host gets it.
+/// Fetches a page as a local browser would.
 async fn page(node: &Node, path: &str) -> (u16, String) {
     let mut request = in_process(Method::GET, path, "").unwrap();
     request.headers_mut().insert("accept", BROWSER.parse().unwrap());
     answered(Api::new(node.clone()).handle(request).await).await
 }
 
-/// A form as a browser on this host sends it.
+/// Submits a form as a local browser would.
 async fn send(node: &Node, path: &str, form: &str) -> (u16, String) {
     let request = in_process(Method::POST, path, form.to_owned()).unwrap();
     answered(Api::new(node.clone()).handle(request).await).await
@@ -93,7 +93,7 @@ async fn a_node_that_is_to_answer_somewhere_does_or_does_not_start() {
     assert!(refused.contains("http.listen") && refused.contains("NodeBuilder::serve"), "{refused}");
     builder().http_by_host().start().await.unwrap().stop().await;
 
-    // In its place, again and again: the port comes back with the node's end.
+    // Restart on the same port repeatedly. Stopping the node must release it.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     config.http.listen = free.to_string();
     for _ in 0..3 {
@@ -154,7 +154,7 @@ async fn instances_are_forgotten_after_the_number_was_typed() {
     assert!(status == 303 && to.starts_with("?done=dead"), "{to}");
     assert!(wait_until(DEADLINE, async || left().await == 3).await);
 
-    // As scripts for the pages of Grafana's databases send it.
+    // Send the form as scripts written for the Grafana databases' pages do.
     assert_eq!(send(&node, ring, "forget=dead%200").await.0, 303);
     assert!(wait_until(DEADLINE, async || left().await == 2).await);
 
@@ -187,7 +187,7 @@ async fn a_fleet_is_led_on_from_the_page_after_the_stage_was_typed() {
     assert!(node.migration().unwrap().mirror_enabled);
     node.stop().await;
 
-    // Nothing decided is not the beginning of a move: this fleet writes to both stores already.
+    // A fleet without a decision is not necessarily at the first stage: this one already writes to both stores.
     config.kv.multi.mirror_enabled = true;
     let node = started(config).await;
     let goes_on = async || {
@@ -277,13 +277,13 @@ async fn who_has_the_token_logs_in_and_only_our_own_forms_use_that() {
     assert_eq!(forget("forget=somebody".to_owned()).await, 403, "a page from elsewhere knows no mark");
     assert_eq!(forget("forget=somebody&mark=00".to_owned()).await, 403);
     assert_eq!(forget(format!("forget=somebody&mark={mark}")).await, 303);
-    // The token itself needs none.
+    // A request with the bearer token needs no further proof.
     let by_token = client.post(url("ring/ingester")).bearer_auth("s3cret").body("forget=somebody");
     assert_eq!(by_token.send().await.unwrap().status(), 303);
     node.stop().await;
 }
 
-/// Under a path, as a host server has it.
+/// Serves the pages under a path prefix, as a host server would.
 async fn serve_axum(node: &Node) -> SocketAddr {
     let app = axum::Router::new()
         .route("/", axum::routing::get(|| async { "the host's own" }))
@@ -315,7 +315,7 @@ fn serve_actix(node: &Node) -> SocketAddr {
     bound.recv().unwrap()
 }
 
-/// The service by itself, in a server that passes on whole paths.
+/// Serves the bare service from a server that passes it full paths.
 async fn serve_bare(node: &Node) -> SocketAddr {
     let api = Api::new(node.clone()).under("/annulus");
     let app = axum::Router::new().route("/", axum::routing::get(|| async { "the host's own" })).fallback_service(api);
@@ -371,7 +371,7 @@ async fn every_mount_answers_alike_below_its_path() {
         let missing = get("/annulus/nothing", BROWSER).await;
         assert_eq!(missing.status(), 404, "{mount}");
         assert!(missing.text().await.unwrap().contains("<h1>Not Found</h1>"), "{mount}");
-        // A stream begins before there is anything to tell.
+        // The stream's response starts before there are any events.
         let mut events = get("/annulus/api/v1/events", "*/*").await;
         let first = tokio::time::timeout(DEADLINE, events.chunk()).await.unwrap().unwrap().unwrap();
         assert!(first.starts_with(b": connected"), "{mount}");

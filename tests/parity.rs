@@ -1,4 +1,4 @@
-//! Knowing that a flip is safe: real nodes with two stores, compared, gated, asked.
+//! Tests the checks that make a flip safe, on real nodes with two stores: parity reports, gates and shadow lookups.
 
 use annulus::kv::{Codec, StoreKind, Value};
 use annulus::migration::{Phase, Rollback};
@@ -36,7 +36,7 @@ async fn gates_open(fleet: &Fleet) {
     }
 }
 
-/// Every node looks up the same keys, and what both stores say is compared.
+/// Looks up the same keys on every node, which compares the results from both stores.
 fn look_up(fleet: &Fleet) {
     for node in &fleet.nodes {
         for key in 0..500 {
@@ -47,7 +47,7 @@ fn look_up(fleet: &Fleet) {
 
 async fn shadows_agree(fleet: &Fleet) {
     for node in &fleet.nodes {
-        // The shadow may have heard of the last change a moment later than the ring: then it is asked again.
+        // The shadow may receive the last change slightly later than the ring, so retry.
         until(&format!("the shadow of {} agrees", node.id()), async || {
             let before = node.shadow_lookups()[0].clone();
             look_up(fleet);
@@ -64,7 +64,7 @@ async fn a_fleet_knows_before_each_step_that_it_is_safe_and_can_go_back() {
     let fleet = fleet(&runtime, false).await;
     let node = &fleet.nodes[0];
 
-    // Wired: the other store is empty, and that would move everything.
+    // Wired: the secondary store is empty, so a flip would move every key.
     let report = node.parity().await.unwrap().unwrap();
     assert!(!report.equal && !report.secondary_has_all);
     assert_eq!(report.only_primary.ids, [RING_KEY]);
@@ -120,7 +120,7 @@ async fn a_fleet_knows_before_each_step_that_it_is_safe_and_can_go_back() {
 async fn nodes_that_have_to_be_sure_stay_until_the_other_store_has_everything() {
     let runtime = RuntimeFile::new(WIRED);
     let fleet = fleet(&runtime, true).await;
-    // An operator who skips a step.
+    // The operator skips a step.
     runtime.write(SWAP);
     for node in &fleet.nodes {
         until("the node says why it stays", async || {
@@ -131,7 +131,7 @@ async fn nodes_that_have_to_be_sure_stay_until_the_other_store_has_everything() 
         assert_eq!(node.migration().unwrap().primary, StoreKind::InMemory);
     }
     look_up(&fleet);
-    // With the mirror on they go by themselves.
+    // Once the mirror is on, the nodes flip automatically.
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     fleet.complete().await;
@@ -143,7 +143,7 @@ fn shadow(node: &Node) -> ShadowStatus {
     node.shadow_lookups()[0].clone()
 }
 
-/// A counter of the shadow on the page of metrics.
+/// Returns a shadow counter from the metrics page.
 fn counted(node: &Node, what: &str) -> u64 {
     let metrics = node.metrics();
     let start = format!("annulus_shadow_{what}_total{{name=\"{RING}\"}} ");
@@ -164,7 +164,7 @@ async fn lookups_that_the_other_store_answers_differently_are_counted_and_shown(
     let node = &fleet.nodes[0];
     assert_eq!((counted(node, "lookups"), counted(node, "mismatches")), (0, 0));
 
-    // The other store is empty: there every lookup fails.
+    // The secondary store is empty, so every shadow lookup fails.
     look_up(&fleet);
     let empty = shadow(node);
     assert_eq!((empty.compared, empty.mismatched), (500, 500));
@@ -172,7 +172,7 @@ async fn lookups_that_the_other_store_answers_differently_are_counted_and_shown(
     let last = empty.last.unwrap();
     assert!(last.primary.contains("node-3") && last.secondary.contains("empty"), "{last:?}");
 
-    // It has a ring, and in that an instance is missing: other owners, and no error.
+    // The secondary's ring lacks an instance, so lookups succeed with different owners.
     until_seen(
         "an answer with other owners is counted",
         || shadow(node),
@@ -194,7 +194,7 @@ async fn lookups_that_the_other_store_answers_differently_are_counted_and_shown(
     .await;
     assert_eq!(counted(node, "mismatches"), shadow(node).mismatched);
 
-    // With the mirror on they become the same, and what was counted stays.
+    // With the mirror on, the stores converge. The counters keep their values.
     let before = shadow(node).mismatched;
     runtime.write(MIRROR);
     fleet.mirrored().await;

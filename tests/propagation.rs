@@ -1,7 +1,6 @@
-//! The promise: an update reaches every node within moments, and no node is left behind, also where packets get lost.
+//! Checks that an update reaches every node quickly, even with packet loss.
 //!
-//! In virtual time, with the gossip of the LAN profile. `cargo bench --bench propagation` has the
-//! table.
+//! Runs in virtual time with the LAN profile. `cargo bench --bench propagation` prints the full table.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ fn no_node_is_left_behind_where_a_tenth_of_all_packets_is_lost() {
     assert!(lossy.all_max <= 2000.0, "{lossy:?}");
 }
 
-/// Takes some ten seconds: 3600 heartbeats, at each of sixty nodes.
+/// Takes about ten seconds, because each of sixty nodes processes 3600 heartbeats.
 #[test]
 fn heartbeats_arrive_also_where_they_are_many_more_than_a_packet_holds() {
     let secs = Duration::from_secs;

@@ -1,4 +1,4 @@
-//! The promise: Grafana's nodes and ours measure by each other's beacons how long gossip takes.
+//! Checks that dskit and Annulus nodes measure gossip delay from each other's beacons.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What changes hands in a ring, as its nodes are told.
+//! Tests the notifications that nodes receive when token ranges change owners.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ async fn a_node_is_told_which_keys_it_gains_and_loses_and_who_had_them() {
     let (mut changes, mut snapshots) = (ring.ranges(OP), ring.snapshots());
     assert!(next(&mut snapshots).await.is_some());
 
-    // First all that it has: half of the keys, more or less.
+    // The first item has all the instance's ranges: about half of the keys.
     let first = next(&mut changes).await.unwrap();
     let mut owned = moved(first.gained());
     assert_eq!((owned, first.lost().count()), (keys(&first.snapshot.owned(&id, OP)), 0));
@@ -43,7 +43,7 @@ async fn a_node_is_told_which_keys_it_gains_and_loses_and_who_had_them() {
     let last = loop {
         let change: RangeChange = next(&mut changes).await.unwrap();
         assert!(Arc::ptr_eq(&change.id, &first.id) && !change.moves.is_empty());
-        // Nothing is missed between two items.
+        // No change is lost between two items.
         assert_eq!(change.before.owned(&id, OP), held.owned(&id, OP));
         owned = owned + moved(change.gained()) - moved(change.lost());
         held = change.snapshot.clone();
@@ -58,7 +58,7 @@ async fn a_node_is_told_which_keys_it_gains_and_loses_and_who_had_them() {
     assert!(!is_third(view.owner(key, OP).unwrap()));
     assert!(view.get(key, OP).is_ok() && view.snapshot().instance("node-3").is_none());
 
-    // Who kept the ring as it was is told the same at once.
+    // A caller that passes an old snapshot gets the same change immediately.
     let at_once = next(&mut ring.ranges_since(kept.clone(), OP)).await.unwrap();
     assert_eq!(
         moved(at_once.gained()),

@@ -1,4 +1,4 @@
-//! Requests are served where their keys live, whichever node they arrive at, and whoever dies.
+//! Checks that requests are routed to their key's owner from any node, including after a node dies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,11 +16,11 @@ use axum::routing::{get, post};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
-/// A node with a server whose requests have keys.
+/// A node with a server that routes requests by key.
 struct Host {
     node: Node,
     address: String,
-    /// What it runs on: connections end with it.
+    /// The server's runtime. Dropping it closes the connections.
     server: Option<Runtime>,
 }
 
@@ -99,18 +99,18 @@ async fn whoever_is_asked_the_owner_answers_and_the_dead_are_passed_over() {
     assert_eq!(ask(&hosts[0], "/").await, (200, "a".to_owned()), "without a key it stays where it is");
     assert!(counted(&hosts[0], "here") && counted(&hosts[0], "forwarded") && counted(&gateway, "forwarded"));
 
-    // A body that is too large to be kept goes through as well.
+    // A body too large to buffer is forwarded too.
     let body = "x".repeat(100_000);
     let posted = client.post(format!("http://{}/users/7", gateway.address)).body(body).send().await.unwrap();
     assert_eq!(posted.text().await.unwrap(), format!("{} 100000", owner(&ring, "7")));
 
-    // A header that says that it went round already: it is served where it is, and never goes in circles.
+    // A request marked as already forwarded is served locally, which prevents loops.
     let stranger = hosts.iter().find(|host| host.node.id() != owner(&ring, "7")).unwrap();
     let circled = client.get(format!("http://{}/users/7", stranger.address)).header("x-annulus-hops", "2");
     assert_eq!(circled.send().await.unwrap().text().await.unwrap(), stranger.node.id());
     assert!(counted(stranger, "too_many_hops"));
 
-    // One dies under load: from then on its keys are served by others, as soon as the ring knows.
+    // One node dies under load. Others serve its keys as soon as the ring reflects that.
     let [a, b, mut c] = hosts;
     c.die().await;
     let ring = a.node.ring("users").unwrap();

@@ -1,4 +1,4 @@
-//! The runtime file during a migration: whatever is wrong with it changes nothing, and is told.
+//! Checks that an invalid runtime file during a migration is reported and changes nothing.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -25,7 +25,7 @@ fn customise(path: String) -> impl Fn(usize, &mut annulus::Config) + Send + Sync
     }
 }
 
-/// Everything that happened on a node since this was called.
+/// Records the node's events from now on.
 fn record(node: &Node) -> Arc<Mutex<Vec<NodeEvent>>> {
     let (events, seen) = (node.events(), Arc::<Mutex<Vec<NodeEvent>>>::default());
     let into = seen.clone();
@@ -36,13 +36,13 @@ fn record(node: &Node) -> Arc<Mutex<Vec<NodeEvent>>> {
     seen
 }
 
-/// What must not change while the file is bad.
+/// Returns the state that must not change while the file is invalid.
 fn standing(node: &Node) -> (StoreKind, bool, u64) {
     let status: Arc<MigrationStatus> = node.migration().unwrap();
     (status.primary, status.mirror_enabled, status.flips_total)
 }
 
-/// A bad file: how it is made, and what must be said about it.
+/// A way to make the file invalid, and the expected error.
 struct Bad {
     what: &'static str,
     make: fn(&RuntimeFile),
@@ -170,8 +170,8 @@ async fn a_flip_under_a_mistyped_name_is_passed_over_and_told() {
     fleet.stop().await;
 }
 
-/// Does what the kubelet does: a new directory, and `..data` swapped to it by a rename. The path of the file and the
-/// link behind it stay the same.
+/// Updates the file as the kubelet does: creates a new directory and points `..data` at it with a rename. The file's
+/// path and its symlink stay the same.
 fn swap_config_map(directory: &Path, version: &str, text: &str) {
     let data = directory.join(format!("..{version}"));
     std::fs::create_dir(&data).unwrap();
@@ -209,7 +209,7 @@ async fn a_change_is_not_missed_when_the_watcher_dies_over_it() {
         let (text, primary) =
             if round % 2 == 0 { (FLIPPED, StoreKind::Memberlist) } else { (FLIPPED_BACK, StoreKind::InMemory) };
         file.write(text);
-        // The reading is under way on another thread when the actor that asked for it dies.
+        // The actor dies while the read that it requested is running on another thread.
         node.reload();
         node.drill("config-watcher", Fault::Panic).unwrap();
         fleet.primary(primary).await;
@@ -240,7 +240,7 @@ async fn who_has_the_file_read_learns_what_is_in_force_and_may_wait_for_the_flip
     assert_eq!(tokio::time::timeout(PATIENCE, waiting).await.unwrap().unwrap(), Some(annulus::Exit::Stopped));
 }
 
-/// Whether the present complaint about the runtime file contains this.
+/// Returns whether the current runtime file error contains this text.
 fn told(node: &Node, text: &str) -> bool {
     node.runtime_config().unwrap().last_error.as_ref().is_some_and(|error| error.contains(text))
 }
@@ -272,11 +272,11 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
     until("the write is held", async || node.migration().unwrap().in_flight >= 2).await;
     assert!(node.migration().unwrap().waiting_for_runtime);
     assert!(node.ready().is_err() && node.ring(RING).unwrap().get(1, Operation::Read).is_err());
-    // That is what it says, and not that a store refuses its heartbeat: none was asked.
+    // The node reports the missing file, not a rejected heartbeat, because it has not contacted a store.
     let waits = problems::told(&node, "runtime_file_awaited").await;
     assert!(waits.text.contains("is waiting for its runtime file") && waits.subject == RING, "{waits}");
     assert!(problems::problem(&node, "primary_refuses_writes").is_none(), "{:?}", node.problems());
-    // A bad file is no permission to begin.
+    // An invalid file does not let the node start.
     file.write("multi_kv_config: { primary: zookeeper }\n");
     until("the bad file is told", async || told(&node, "zookeeper")).await;
     assert!(node.migration().unwrap().waiting_for_runtime && !writer.is_finished());
@@ -309,10 +309,10 @@ async fn a_node_that_starts_after_its_section_went_away_says_that_it_is_on_anoth
     let read =
         async |node: &Node| until("the file is read", async || !node.runtime_config().unwrap().hash.is_empty()).await;
     for (text, primary, warned) in [
-        // Nothing was named yet.
+        // No primary has been set yet.
         ("multi_kv_config: {}\n", StoreKind::InMemory, false),
         (FLIPPED, StoreKind::Memberlist, false),
-        // Gone while it ran, or while it did not: it starts on the static primary all the same.
+        // Whether the section was removed while the node was up or down, the node starts on the static primary.
         ("# gone\n", StoreKind::InMemory, true),
         ("", StoreKind::InMemory, true),
         (MIRROR, StoreKind::InMemory, true),
@@ -337,7 +337,7 @@ async fn a_node_that_starts_after_its_section_went_away_says_that_it_is_on_anoth
         node.leave().await;
         fleet.take("node-1");
     }
-    // It is put back: so is the primary, and there is nothing to say any more.
+    // Restoring the section restores the primary and clears the warning.
     file.write(FLIPPED);
     let node = fleet.add(1).await;
     read(&node).await;
@@ -354,7 +354,7 @@ async fn a_node_that_starts_after_its_section_went_away_says_that_it_is_on_anoth
     node.leave().await;
     fleet.take("node-1");
 
-    // As an event, too: here it learns all that after it has started, so that there is somebody to hear it.
+    // The warning is also an event. Here the node reads the file after startup, so that a subscriber can receive it.
     std::fs::remove_file(&cache).unwrap();
     file.remove();
     let node = fleet.add(1).await;
@@ -401,7 +401,7 @@ async fn a_node_that_starts_with_a_bad_file_goes_by_the_last_good_one_that_it_ke
         fleet.take("node-1");
     }
 
-    // A damaged cache is not believed: better to wait.
+    // The node ignores a corrupt cache and waits for the file.
     let cache = data.path().join(CACHE_FILE);
     let text = std::fs::read_to_string(&cache).unwrap().replace("memberlist", "inmemory");
     std::fs::write(&cache, text).unwrap();

@@ -1,4 +1,4 @@
-//! Nodes that find each other by SRV records, asked of a small DNS server over real sockets.
+//! Tests seed discovery through SRV records, with a small DNS server on real sockets.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use annulus_testkit::fleet::{self, Fleet, id, live_members, until};
 
 const SERVICE: &str = "_gossip._tcp.annulus.test.";
 
-/// A node that joins by this name and asks this server.
+/// Starts a node that joins by resolving this name on this DNS server.
 async fn start(number: usize, name: &str, dns: &DnsServer) -> Node {
     let mut config = fleet::config(number);
     config.memberlist.join_members = vec![name.to_owned()];
@@ -29,17 +29,17 @@ async fn a_service_name_leads_to_its_members_with_their_ports() {
     let dns = DnsServer::start().await;
     let seeds = Fleet::start(2, |_, _| {}).await;
     let [first, second] = [&seeds.nodes[0], &seeds.nodes[1]];
-    // Both hosts have the same address here; only the records know the ports.
+    // Both hosts have the same address, so the ports must come from the SRV records.
     dns.set_a("one.annulus.test.", &["127.0.0.1"]);
     dns.set_a("two.annulus.test.", &["127.0.0.1"]);
     dns.set_srv(SERVICE, &[("one.annulus.test.", addr(first).port()), ("two.annulus.test.", addr(second).port())]);
     let by_records = start(3, &format!("dnssrv+{SERVICE}"), &dns).await;
 
-    // The target is no name of this server: the system resolves it.
+    // The test server does not know the target, so the system resolver resolves it.
     dns.set_srv("_noa._tcp.annulus.test.", &[("localhost.", addr(first).port())]);
     let by_targets = start(4, "dnssrvnoa+_noa._tcp.annulus.test", &dns).await;
 
-    // A port in the name wins.
+    // An explicit port in the seed overrides the record's.
     dns.set_srv("_port._tcp.annulus.test.", &[("one.annulus.test.", 1)]);
     let by_port = start(5, &format!("dnssrv+_port._tcp.annulus.test:{}", addr(second).port()), &dns).await;
 
@@ -63,7 +63,7 @@ async fn an_empty_answer_is_no_success_and_the_name_is_asked_again() {
     let end = tokio::time::timeout(fleet::PATIENCE, lonely.closed()).await.expect("it gives up");
     assert!(format!("{end:?}").contains("could not join any seed"), "{end:?}");
 
-    // One that may live alone finds the others when they are in DNS.
+    // A node that may run alone finds the others once they appear in DNS.
     let patient = start(3, &format!("dnssrv+{SERVICE}"), &dns).await;
     let asked = dns.asked();
     until("it asked again", async || dns.asked() > asked + 2).await;
@@ -83,7 +83,7 @@ async fn a_node_that_finds_only_itself_goes_on_looking_for_others_behind_the_nam
     dns.set_srv(SERVICE, &[("one.annulus.test.", addr(&first).port())]);
     until("it serves alone", async || fleet::ring_ids(&first) == [id(1)]).await;
 
-    // Another node that never heard of it appears behind the same name.
+    // An unrelated node appears under the same DNS name.
     let other = Fleet::start(1, |_, config| config.node.id = "other".into()).await;
     dns.set_srv(
         SERVICE,

@@ -1,9 +1,8 @@
-//! The promise: members with certificates of one authority talk over TLS and let nobody else in; certificates are
-//! replaced while they run, and what cannot be used is told and changes nothing. Over real sockets of the loopback
-//! interface. `tests/interop_tls.rs` has the same beside dskit.
+//! Tests gossip over TLS on loopback sockets. Members with certificates from one CA connect and reject all others.
+//! Certificates can be replaced at runtime, and an unusable one is reported and ignored. `tests/interop_tls.rs` covers
+//! the same with dskit.
 //!
-//! It takes some fifteen seconds: the move to TLS restarts each of three nodes three times, and files are read once a
-//! second.
+//! Takes about 15 s: enabling TLS restarts each of three nodes three times, and files are read once a second.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -22,8 +21,8 @@ use annulus_testkit::problems::{over, problem, told};
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio_rustls::{TlsConnector, rustls};
 
-/// Timings for a machine that does other things as well: a probe takes two handshakes, without optimisation here, and
-/// nobody may be taken for dead.
+/// Sets long timeouts so that no node is declared dead on a busy machine. A probe takes two handshakes, which are slow
+/// in an unoptimised build.
 fn patient(config: &mut Config) {
     let memberlist = &mut config.memberlist;
     memberlist.gossip_interval = Some(Duration::from_millis(100));
@@ -32,7 +31,7 @@ fn patient(config: &mut Config) {
     memberlist.suspicion_mult = Some(12);
 }
 
-/// A node beside the fleet that must not become part of it.
+/// Starts a node that the fleet must reject.
 async fn stranger(fleet: &Fleet, number: usize, customise: impl Fn(&mut Config)) -> Node {
     let mut config = fleet.config(number);
     config.memberlist.join_members.clear();
@@ -40,10 +39,10 @@ async fn stranger(fleet: &Fleet, number: usize, customise: impl Fn(&mut Config))
     Node::builder(config).start().await.unwrap()
 }
 
-/// What is wrong with the files or the settings of a node.
+/// A change that breaks a node's files or settings.
 type Change<'a> = &'a dyn Fn(&MemberFiles, &mut Config);
 
-/// A figure of a node's metrics, by name and labels; 0 where there is none.
+/// Returns a metric's value by name and labels, or 0 if it is absent.
 fn figure(node: &Node, name: &str) -> f64 {
     annulus_testkit::figure(&node.metrics(), name)
 }
@@ -77,7 +76,7 @@ async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
     assert!(shows > 1.7e9, "{}", first.metrics());
     assert!(fleet.nodes.iter().all(|node| problem(node, "tls_failed").is_none()));
 
-    // Of another authority: each refuses the other, and both say why.
+    // With different CAs, each side rejects the other and reports why.
     let other = stranger(&fleet, 4, |config| foreign.apply(config)).await;
     let refused = other.join(addresses(&fleet)).await.unwrap_err().to_string();
     assert!(refused.contains("the peer's certificate is not signed by the authorities in"), "{refused}");
@@ -87,7 +86,7 @@ async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
     let refused = first.join(vec![other.gossip_addr().unwrap()]).await.unwrap_err().to_string();
     assert!(refused.contains("check that memberlist.tls_ca_path on this node"), "{refused}");
 
-    // One who accepts everybody is still not let in: TLS is mutual.
+    // A node that skips verification is still rejected, because TLS is mutual.
     let lenient = stranger(&fleet, 5, |config| {
         foreign.apply(config);
         config.memberlist.tls_insecure_skip_verify = true;
@@ -97,7 +96,7 @@ async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
     assert!(refused.contains("the peer rejected this node's certificate"), "{refused}");
     failed(first, "in", "untrusted").await;
 
-    // One without TLS, and one without a certificate, who comes with HTTP.
+    // Try a node without TLS, and an HTTP client without a certificate.
     let plain = stranger(&fleet, 6, |config| {
         config.memberlist = Config::default().memberlist.with(|m| {
             m.transport = TransportKind::Tcp;
@@ -138,7 +137,7 @@ async fn who_has_no_version_or_suite_in_common_is_refused_with_the_settings_to_c
         let stream = tokio::net::TcpStream::connect(to.gossip_addr().unwrap()).await.unwrap();
         TlsConnector::from(Arc::new(client)).connect("localhost".try_into().unwrap(), stream).await.unwrap_err()
     };
-    // It trusts nobody, so a handshake gets as far as the certificate at best.
+    // The client trusts no CA, so a handshake gets no further than the certificate.
     let certificate = offers(tls12, &fleet.nodes[0]).await.to_string();
     assert!(certificate.contains("UnknownIssuer"), "{certificate}");
 
@@ -164,7 +163,7 @@ async fn who_begins_a_handshake_and_does_not_go_on_keeps_nobody_out() {
         files.apply(config);
     })
     .await;
-    // The beginning of a handshake that never comes, and one that is none.
+    // Send an incomplete handshake, and bytes that are not a handshake.
     let begin = |bytes: &[u8]| {
         let mut stream = std::net::TcpStream::connect(addresses(&fleet)[0]).unwrap();
         stream.write_all(bytes).unwrap();
@@ -195,7 +194,7 @@ async fn certificates_are_replaced_under_running_members_and_what_is_wrong_chang
     .await;
     let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
 
-    // What cannot be used is told, with the reason, and the last good ones stay.
+    // Unusable files are reported with the reason, and the last good ones stay in use.
     let (first, mine) = (fleet.nodes[0].clone(), &files[0]);
     let good = old.certificate(&["members"], in_days(200));
     let half = (good.0[..good.0.len() / 2].to_owned(), good.1.clone());
@@ -216,7 +215,7 @@ async fn certificates_are_replaced_under_running_members_and_what_is_wrong_chang
     mine.show(good);
     over(&first, "certificate_not_used").await;
 
-    // From one authority to another: all trust both, then all show new certificates, then nobody trusts the old one.
+    // Rotate the CA: all nodes trust both, then all present new certificates, then all drop the old CA.
     let ends = |node: &Node, what: &str| {
         figure(node, &format!("annulus_tls_certificate_expiry_timestamp_seconds{{certificate=\"{what}\"}}"))
     };
@@ -288,7 +287,7 @@ async fn a_running_cluster_moves_to_tls_node_by_node_and_loses_nobody() {
             assert_eq!(told, next < 3, "a step in between is told as one");
         }
         if next == 2 {
-            // This is how an operator sees that the last step is safe.
+            // An operator uses this metric to check that the last step is safe.
             let before: Vec<f64> = fleet.nodes.iter().map(plain).collect();
             fleet.heartbeats_go_on().await;
             assert_eq!(fleet.nodes.iter().map(plain).collect::<Vec<_>>(), before);
@@ -333,7 +332,7 @@ async fn a_node_does_not_start_with_files_that_others_would_refuse() {
         let text = refused(change).await;
         assert!(text.contains("memberlist.tls_enabled: ") && text.contains(says), "{says}: {text}");
     }
-    // A transport of the program's own has no TLS, and nobody may believe that it has.
+    // A custom transport has no TLS, so the node must not appear to use it.
     let files = MemberFiles::of(&authority);
     let mut config = fleet.config(1);
     files.apply(&mut config);

@@ -1,5 +1,5 @@
-//! Whole nodes in virtual time: sockets, actors, stores and rings on one thread, under a clock that moves when all of
-//! them wait.
+//! Runs whole nodes in virtual time. Sockets, actors, stores and rings share one thread, and the clock advances when
+//! all of them are idle.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ fn a_zone_that_loses_its_only_bridge_is_told_and_nobody_in_it_looks_dead_to_othe
     assert!(cluster.nodes().all(|node| healthy(node) == 9 && node.problems().is_empty()));
     let zones = |node: &Node| node.members().zones().iter().map(|zone| zone.bridges).collect::<Vec<_>>();
     assert_eq!(zones(cluster.node(8)), [1, 1, 1]);
-    // Before all had joined, zones were without their bridges.
+    // Zones lacked their bridges until all nodes had joined.
     let skipped = || {
         let page = cluster.node(8).metrics();
         let name = "memberlist_client_zone_aware_routing_select_nodes_skipped_total ";
@@ -99,7 +99,7 @@ fn the_same_seed_gives_the_same_run() {
     assert_ne!(run(6).1, first.1);
 }
 
-/// How many shards each node has, by what its stream has said so far.
+/// Tracks each node's shards, as reported by its stream.
 fn follow(cluster: &Cluster, numbers: &[usize]) -> Vec<Arc<Mutex<BTreeSet<u32>>>> {
     let follow = |number: &usize| {
         let (held, mut shards) =

@@ -1,7 +1,7 @@
-//! What Go programs put on the wire is explained to the last layer, and what they refuse ends in an error that says
-//! where.
+//! Checks that `annulus decode` explains every layer of messages from Go programs, and reports where decoding fails for
+//! messages that they reject.
 //!
-//! Over the same golden bytes as `wire_vectors.rs`, through what `annulus decode` prints.
+//! Uses the same golden vectors as `wire_vectors.rs`.
 
 use std::fs;
 
@@ -10,13 +10,13 @@ use annulus_core::wire::{Key, Keyring, Label, PacketOptions, StreamSide};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-/// Go refuses these for what they say, which the wire format has nothing against.
+/// Well-formed vectors that Go rejects because of their content.
 const FOR_MEMBERSHIP: [&str; 2] = ["rej-ping-wrong-node", "rej-tcp-pushpull-vsn-incompatible"];
 
-/// What Annulus refuses and Go takes: a compound in a compound, and a packet whose digest does not fit.
+/// Vectors that Go accepts and Annulus rejects: a nested compound message, and a packet with a wrong digest.
 const STRICTER: [&str; 2] = ["in-compound-nested-crc", "in-dskit-packet-bad-md5"];
 
-/// Where the refused ones stop.
+/// Where decoding stops for each rejected vector.
 const STOPS: [(&str, &str, u64); 14] = [
     ("in-compound-nested-crc", "message", 0),
     ("in-dskit-packet-bad-md5", "grafana", 82),
@@ -59,13 +59,13 @@ impl Vector {
         })
     }
 
-    /// The layers that the independent decoder saw, by our names, and how many messages.
+    /// Returns the layers that the independent decoder found, under Annulus's names, and the number of messages.
     fn expected(&self) -> (Vec<&'static str>, usize) {
         let mut layers = Vec::new();
         if matches!(self.text("/transport"), "dskit-packet" | "dskit-stream") {
             layers.push("grafana");
         }
-        // An answer has no label header.
+        // A response has no label header.
         if !self.text("/config/label").is_empty() && !self.text("/transport").ends_with("-resp") {
             layers.push("label");
         }

@@ -1,7 +1,7 @@
-//! What Go programs put on the wire, Annulus reads; and where Go is deterministic, Annulus writes the same bytes.
+//! Checks that Annulus decodes messages from Go programs, and encodes the same bytes wherever Go is deterministic.
 //!
-//! `tests/data/wire/` holds bytes that were captured from memberlist, its Grafana fork, dskit, Serf and Alertmanager,
-//! or that were sent to them, with what an independent decoder made of them. See the README there for the format.
+//! `tests/data/wire/` holds bytes captured from or sent to memberlist, Grafana's fork, dskit, Serf and Alertmanager,
+//! with the output of an independent decoder. Its README describes the format.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use rand::{TryCryptoRng, TryRng};
 use serde_json::{Value, json};
 
-/// Vectors that Go refuses in the wire format, and why Annulus refuses them.
+/// Vectors that Go rejects as malformed, with Annulus's reason for rejecting each.
 const REFUSED: &[(&str, &str)] = &[
     ("rej-compress-algo9", "unknown_compression"),
     ("rej-crc-mismatch", "crc_mismatch"),
@@ -31,31 +31,32 @@ const REFUSED: &[(&str, &str)] = &[
     ("rej-unlabelled-to-labelled", "label_missing"),
 ];
 
-/// Vectors that Go takes only in part, or that Annulus takes only in part: why a part is refused.
+/// Vectors that Go or Annulus accepts only in part, with the reason that a part is rejected.
 const PARTLY: &[(&str, &str)] = &[
-    // Go takes the inner compound too. No sender nests compounds, and nesting multiplies work, so Annulus does not.
+    // Go also accepts the inner compound. Annulus rejects it, because no sender nests compounds and nesting multiplies
+    // work.
     ("in-compound-nested-crc", "misplaced_type"),
     ("rej-truncated-compound", "compound_truncated"),
 ];
 
-/// Vectors that Go refuses for what they say: the membership decides about them, and the wire format is in order.
+/// Well-formed vectors that Go rejects because of their content. The membership layer handles these.
 const FOR_MEMBERSHIP: &[&str] = &["rej-ping-wrong-node", "rej-tcp-pushpull-vsn-incompatible"];
 
-/// Vectors made by hand to be unusual: they are read, but nobody writes them so.
+/// Hand-made vectors with unusual encodings that decoders accept but no encoder produces.
 const UNUSUAL: &[&str] =
     &["in-alive-bin8-str8", "in-alive-keyorder", "in-alive-unknown-field", "in-user-compress-literal-lzw"];
 
-/// Vectors of programs with an old go-msgpack, which writes a length above 127 in another form; they lie in LZW, so
-/// that all of it differs.
+/// Vectors from programs with an old go-msgpack, which encodes lengths above 127 differently. They are LZW-compressed,
+/// so all their bytes differ.
 const OLD_MSGPACK: &[&str] = &["prog-serf094-tcp-pushpull-req", "prog-serf101-tcp-pushpull-req"];
 
-/// One file of the vectors.
+/// One vector file.
 struct Vector {
     name: String,
     json: Value,
 }
 
-/// What came out of the decoder.
+/// The decoder's output.
 enum Decoded {
     Packet(Packet),
     Stream(StreamMessage),
@@ -66,7 +67,7 @@ impl Vector {
         self.json.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// What the peer was configured with.
+    /// Returns the options that the peer was configured with.
     fn options(&self) -> Result<PacketOptions> {
         let key = hex::decode(self.text("/config/key_hex"))?;
         let keys = if key.is_empty() { Vec::new() } else { vec![Key::new(&key)?] };
@@ -87,7 +88,7 @@ impl Vector {
         })
     }
 
-    /// The nonce that the peer drew.
+    /// Returns the nonce that the peer generated.
     fn nonce(&self) -> Result<Vec<u8>> {
         let (body, label) = (self.body()?, self.options()?.label.header_len());
         let label = if self.text("/transport").ends_with("-resp") { 0 } else { label };
@@ -99,7 +100,7 @@ impl Vector {
         matches!(self.text("/transport"), "udp" | "dskit-packet")
     }
 
-    /// The packet, or everything that was written on the stream, without dskit's own framing.
+    /// Returns the packet or the whole stream, without dskit's framing.
     fn body(&self) -> Result<Vec<u8>> {
         let bytes = hex::decode(self.text("/hex"))?;
         Ok(match self.text("/transport") {
@@ -129,7 +130,7 @@ impl Vector {
         })
     }
 
-    /// The layer of this type that the independent decoder saw around the message.
+    /// Returns the enclosing layer of this type that the independent decoder found.
     fn layer(&self, kind: &str) -> Option<&Value> {
         let mut layer = &self.json["decoded"]["msg"];
         while let Some(found) = layer.get("type") {
@@ -141,8 +142,8 @@ impl Vector {
         None
     }
 
-    /// Whether a layer makes other bytes of what Annulus writes: snappy leaves its encoder free to choose; and where Go
-    /// says an empty slice and Annulus nil, everything that is encrypted or compressed around it differs.
+    /// Returns whether a layer makes Annulus's bytes differ from Go's. Snappy encoders may differ. Where Go writes an
+    /// empty slice and Annulus writes nil, any enclosing encryption or compression differs too.
     fn is_packed_otherwise(&self) -> bool {
         let compressed = self.layer("compress");
         let plain = self.json.pointer("/decoded/encryption/plaintext_hex").and_then(Value::as_str);
@@ -151,7 +152,8 @@ impl Vector {
             || [plain, unpacked].into_iter().flatten().any(|hex| hex.contains(&hex::encode(b"\xa4Meta\xa0")))
     }
 
-    /// The innermost message or compound that the independent decoder saw, and whether it lay in a checksum.
+    /// Returns the innermost message or compound that the independent decoder found, and whether it had a checksum
+    /// layer.
     fn expected(&self) -> (&Value, bool) {
         let mut message = &self.json["decoded"]["msg"];
         while let (Some("hasCrc" | "compress"), Some(inner)) = (message["type"].as_str(), message.get("inner")) {
@@ -161,7 +163,7 @@ impl Vector {
     }
 }
 
-/// Gives the nonce that a peer drew.
+/// A random source that replays the peer's nonce.
 struct Drawn(Vec<u8>);
 
 impl TryRng for Drawn {
@@ -215,7 +217,7 @@ fn listed(table: &[(&str, &str)], name: &str) -> bool {
     table.iter().any(|(listed, _)| *listed == name)
 }
 
-/// Whether somebody else than the wire format refuses this vector.
+/// Returns whether this vector is rejected by a layer other than the wire format.
 fn not_for_wire(name: &str) -> bool {
     FOR_MEMBERSHIP.contains(&name)
 }
@@ -231,7 +233,7 @@ fn every_vector_says_what_go_says() -> Result<()> {
         let decoded = vector.decode()?.with_context(|| name.clone())?;
         let (expected, _) = vector.expected();
         if expected.is_null() {
-            // The independent decoder was not run on what we made up; the note says why.
+            // The independent decoder was not run on hand-made vectors. The vector's note explains why.
             ensure!(not_for_wire(name) || name == "in-dskit-packet-bad-md5", "{name} says nothing");
             continue;
         }
@@ -311,7 +313,7 @@ fn what_go_wrote_is_written_byte_for_byte() -> Result<()> {
                 }
             }
         };
-        // Go tells an empty slice (raw of length 0) from none (nil); Annulus always writes nil.
+        // Go distinguishes an empty slice (raw of length 0) from nil. Annulus always writes nil.
         let as_nil = with_nil_meta(&body);
         if as_nil == body {
             assert_eq!(hex::encode(&written), hex::encode(&body), "{name}");
@@ -327,7 +329,7 @@ fn what_go_wrote_is_written_byte_for_byte() -> Result<()> {
     Ok(())
 }
 
-/// The same bytes with every empty `Meta` as nil, which has the same length.
+/// Replaces every empty `Meta` with nil, which has the same encoded length.
 fn with_nil_meta(body: &[u8]) -> Vec<u8> {
     let mut body = body.to_vec();
     for at in 0..body.len().saturating_sub(5) {
@@ -338,8 +340,8 @@ fn with_nil_meta(body: &[u8]) -> Vec<u8> {
     body
 }
 
-/// What the independent decoder said, without what is not compared: lengths, texts beside bytes, decoded user data,
-/// unknown fields; and with nil for every empty byte string.
+/// Normalises the independent decoder's output for comparison. Drops lengths, text forms of bytes, decoded user data
+/// and unknown fields, and replaces empty byte strings with nil.
 fn simplified(value: &Value) -> Value {
     match value {
         Value::Object(fields) if fields.len() == 1 && fields.get("hex").is_some_and(|hex| hex == "") => Value::Null,
