@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use super::*;
 use crate::stores::memory::Memory;
 
-/// How many of each operation ended in each way.
+/// Returns the request counts by operation and outcome.
 fn counted(requests: &Requests, name: &str) -> Vec<(&'static str, &'static str, u64)> {
     let all = requests.all();
     let (_, times) = all.iter().find(|(client, _)| client.name == name).unwrap();
@@ -37,7 +37,7 @@ async fn each_user_of_a_store_has_counts_of_its_own() {
 
     assert_eq!(counted(&requests, "one"), [("GET", "500", 1), ("CAS", "200", 2)]);
     assert_eq!(counted(&requests, "other"), [("GET", "200", 1), ("WatchPrefix", "200", 1)]);
-    // Who comes again goes on counting.
+    // A second wrapper with the same name continues the same counters.
     requests.timed(&env, &store, "one", PRIMARY).get("k").await.unwrap_err();
     assert_eq!(counted(&requests, "one")[0], ("GET", "500", 2));
 }

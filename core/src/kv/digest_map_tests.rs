@@ -24,12 +24,12 @@ fn entries() -> impl Strategy<Value = Vec<(Arc<str>, Arc<u8>)>> {
         .prop_map(|list| list.into_iter().map(|(key, value)| (key.to_string().into(), value.into())).collect())
 }
 
-/// The first entries alone.
+/// Returns a map with only the first few entries.
 fn few(map: &DigestMap<u8>) -> DigestMap<u8> {
     map.iter_shared().take(5).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// The totals, each worked out from the entries.
+/// Checks the totals against values computed from the entries.
 fn assert_totals(map: &DigestMap<u8>) {
     let anew: DigestMap<u8> = map.iter_shared().map(|(key, value)| (key.clone(), value.clone())).collect();
     assert_eq!(map.digest(), anew.digest());
@@ -79,7 +79,7 @@ proptest! {
         prop_assert_eq!(new.changes_since(&map).count(), wanted.changes_since(&map).count());
         assert_totals(&new);
 
-        // What a join has to look at, whichever way it is found.
+        // Both ways of finding the entries that a join must examine give the same result.
         for (here, there) in [(&map, &wanted), (&map, &few(&wanted))] {
             let news: Vec<_> = here.news_of(there).map(|(key, ours, theirs)| (key.clone(), ours.cloned(), theirs.clone())).collect();
             let all = there.iter_shared().map(|(key, theirs)| (key.clone(), here.get_shared(key).cloned(), theirs.clone()));

@@ -31,7 +31,7 @@ proptest! {
     #[test]
     fn equal_maps_have_equal_digests_and_no_others(a in map(), b in map(), stamp in 0_i64..4) {
         prop_assert_eq!(a.digest() == b.digest(), a == b);
-        // Also where it is kept up and not worked out.
+        // The same holds when the result is maintained incrementally.
         let mut kept = a.clone();
         let _ = kept.digest();
         kept.join(&b, at(10));

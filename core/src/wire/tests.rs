@@ -1,4 +1,4 @@
-//! Tests of the wire format as a whole: the bytes of Go, and the limits of packets.
+//! Tests of the whole wire format: compatibility with Go, and packet limits.
 
 #![allow(clippy::unwrap_used)]
 

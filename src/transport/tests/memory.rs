@@ -1,4 +1,4 @@
-//! What only the network in memory has: faults that can be switched on.
+//! Tests of fault injection in the in-memory network.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn pair() -> (MemoryNetwork, MemoryTransport, MemoryTransport) {
     (network, a, b)
 }
 
-/// How many packets wait at `to`, after one has been sent to mark the end.
+/// Sends an end marker and returns the number of packets queued at `to`.
 async fn waiting(from: &MemoryTransport, to: &MemoryTransport) -> usize {
     from.try_send_packet(to.local_addr(), b"end").unwrap();
     let mut packets = Vec::new();

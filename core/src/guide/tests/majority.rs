@@ -1,4 +1,4 @@
-//! Whoever leads and is cut off must not take the few that it sees for the fleet.
+//! A partitioned leader must not mistake the minority that it sees for the whole fleet.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn who_sees_no_more_than_half_decides_nothing_until_somebody_takes_it_upon_himse
     let taken = Epoch { overrides, ..first.clone() };
     assert!(matches!(decide(&taken, &["c", "d"], 0), Next::Issue(_)));
 
-    // Who was out of sight is not late: the fleet has all of its time again.
+    // Nodes that were unreachable do not count as late: the fleet's timeout starts again.
     let asked = Epoch { step: Step::Prepare { next: Stage::Shadow }, ..first };
     let looks: [(&[&str], u64); 4] = [(&[], 0), (&["c", "d"], 599), (&[], 700), (&[], 1300)];
     for (gone, seconds) in looks {

@@ -13,12 +13,12 @@ use super::*;
 use crate::kv::StoreKind;
 use crate::migration::Objection;
 
-/// An objection in these words.
+/// Returns a blocker with this text.
 fn because(words: &str) -> Objection {
     Objection::NotReady { problem: words.to_owned() }
 }
 
-/// A fleet that rests here, and is to go there.
+/// Returns a decision for a fleet that is idle at `stage` with this goal.
 fn rest(stage: Stage, goal: Stage) -> Epoch {
     Epoch {
         number: 0,
@@ -38,7 +38,7 @@ fn rest(stage: Stage, goal: Stage) -> Epoch {
     }
 }
 
-/// What a node answers that follows this and is there.
+/// Returns the acknowledgement of a node with this follower that has reached `stage`.
 fn ack(follower: &Follower, stage: Stage) -> Ack {
     let memory = follower.memory().unwrap();
     Ack {

@@ -44,7 +44,7 @@ fn remove(store: &mut GossipStore, now: Now, key: &str, name: &str) -> CasOutcom
     let write = &mut |old: Option<&Value>| {
         let mut map = old.unwrap().downcast_ref::<Map>().unwrap().clone();
         map.remove(now, name).unwrap();
-        // Left out altogether, as a reader without tombstones would do it.
+        // Omit the entry entirely, as a reader that sees no tombstones would.
         crate::kv::Mergeable::remove_tombstones(&mut map, None);
         CasAction::Write(Value::new(map))
     };

@@ -1,5 +1,5 @@
-//! Tests of the core: each rule on its own (`rules`, `reading`, `parity`), and fleets in virtual time (`world`,
-//! `fleet`, and `scenarios`, the list of what can go wrong).
+//! Tests of the migration core: individual rules (`rules`, `reading`, `parity`), and fleets in virtual time (`world`,
+//! `fleet`, and the fault scenarios in `scenarios`).
 #![allow(clippy::unwrap_used)]
 
 mod answers;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::ring::Shift;
 
-/// So many instances with 128 random tokens each, in three zones.
+/// Returns a ring of this many instances in three zones, with 128 random tokens each.
 fn ring(instances: usize) -> Desc {
     let mut draft = Draft { ring: Desc::default(), options: RingOptions::default(), taken: None, seed: 5 };
     for index in 0..instances {
@@ -43,10 +43,10 @@ fn what_one_who_goes_had_is_copied_once() {
     let plan = Plan::of(&ring, &options, &[remove("i4")]).unwrap();
     let gone = plan.instances.iter().find(|one| &*one.id == "i4").unwrap();
     assert_eq!((gone.keys_after, gone.lost), (0, gone.keys_before));
-    // All of its zone's keys are at the one who is left there.
+    // All of the zone's keys move to its only remaining instance.
     assert_eq!(plan.keys_to_copy, gone.lost);
     assert_eq!(plan.instances.iter().find(|one| &*one.id == "i1").unwrap().keys_after, 1 << 32);
-    // And the ranges that each would see moving add up to the same.
+    // The moved ranges of all instances add up to the same total.
     let mut after = ring.clone();
     after.instances.remove("i4");
     let build = |ring| Snapshot::build(ring, &options, Duration::ZERO);

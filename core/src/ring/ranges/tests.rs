@@ -44,7 +44,7 @@ fn a_newcomer_gains_what_the_owner_behind_it_loses() {
     assert_eq!(after.moved_for("c", &before, Operation::Write), std::slice::from_ref(&moved));
     assert_eq!([moved.shift("a"), moved.shift("b"), moved.shift("c")], [None, Some(Shift::Lost), Some(Shift::Gained)]);
     assert!(after.moved_for("a", &before, Operation::Write).is_empty());
-    // The way back is the opposite.
+    // The reverse change gives the opposite moves.
     let back = before.moved_for("c", &after, Operation::Write);
     assert_eq!(back, [RangeMove { range: range(100, 199), from: vec!["c".into()], to: vec!["b".into()] }]);
 }
@@ -54,7 +54,7 @@ fn the_first_replica_is_told_from_the_others() {
     let before = build(&ring([("a", &[100]), ("b", &[300])]), 2);
     let after = build(&ring([("a", &[100]), ("b", &[50, 300])]), 2);
     let moves = after.moved_since(&before, Operation::Write);
-    // From 300 on both knew b second and have it first now, and so before 50.
+    // For keys from 300 up and below 50, b moves from second replica to first.
     assert_eq!(moves.iter().map(|one| one.range).collect::<Vec<_>>(), [range(0, 49), range(300, u32::MAX)]);
     assert!(moves.iter().all(|one| one.shift("b") == Some(Shift::BecamePrimary)));
     assert!(moves.iter().all(|one| one.shift("a") == Some(Shift::NoLongerPrimary)));

@@ -14,7 +14,7 @@ use crate::swim::{MAX_USER_QUEUE, UserBroadcast, push_pull_interval, retransmit_
 use crate::wire::COMPOUND_PART;
 use crate::wire::compact::Beat;
 
-/// Members of other programs, and none of ours.
+/// An audience of non-Annulus members only.
 const ALL: Audience = Audience { compact: false, others: true, ours: false };
 
 fn user(key: &str, content: &[&str], version: u64, len: usize) -> UserBroadcast {
@@ -190,7 +190,7 @@ fn what_only_annulus_has_goes_to_those_who_know_it_and_to_nobody_else() {
     assert_eq!(broadcasts.len(), 1, "the last of them has gone");
 }
 
-/// A heartbeat of so many bytes.
+/// Returns a heartbeat of `len` bytes.
 fn heartbeat(local: bool, len: usize) -> UserBroadcast {
     UserBroadcast { local, beats: vec![Beat { print: 1, date: 1 }], ..user("ring", &["a"], 1, len) }
 }

@@ -1,4 +1,4 @@
-//! What a machine borrows, for tests of one machine without the others.
+//! Shared state for testing one state machine in isolation.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(in crate::swim) fn addr(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 7946))
 }
 
-/// Of a node "n1" at host 1 that knows live members up to this host.
+/// Returns the shared state of node "n1" at host 1, with live members up to host `hosts`.
 pub(in crate::swim) fn shared(now: Now, hosts: u8) -> Shared {
     let local = LocalNode { name: "n1".into(), addr: addr(1), meta: Bytes::new() };
     let (rng, nonces) = (SmallRng::seed_from_u64(1), StdRng::seed_from_u64(1));

@@ -1,4 +1,4 @@
-//! Whatever arrives, the core goes on, and never takes its own incarnation back.
+//! For any input, the core keeps running and never lowers its own incarnation.
 
 use std::time::Duration;
 

@@ -37,7 +37,7 @@ pub(super) fn alive(node: &str, host: u8, incarnation: u32) -> Alive {
 }
 
 impl One {
-    /// A node "me" at host 1. Nothing is periodic, so only messages make it do anything.
+    /// Creates node "me" at host 1. It has no periodic activity and only reacts to messages.
     pub(super) fn new() -> Self {
         let zero = Duration::ZERO;
         Self::with(SwimConfig {
@@ -212,7 +212,7 @@ fn an_accusation_with_a_higher_incarnation_confirms_a_suspicion_and_does_not_res
     one.suspect("n2", "n3", 1);
     for incarnation in 2..20 {
         assert!(one.tick(Duration::from_secs(1)).is_empty());
-        // The same accuser, which raises it each second: no news.
+        // The same accuser raises the incarnation every second, which adds no information.
         one.suspect("n2", "n3", incarnation);
     }
     assert_eq!(one.state("n2"), Some((S, 1)), "what it announces next clears it, however high that was raised");
@@ -227,10 +227,10 @@ fn an_accusation_with_a_higher_incarnation_confirms_a_suspicion_and_does_not_res
 fn however_many_suspects_come_they_leave_one_timer_a_member() {
     let mut one = One::new();
     one.alive(2, 1);
-    // One push/pull that names a member as often as it may, each time higher.
+    // One push/pull lists the same member the maximum number of times, with rising incarnations.
     one.push_pull((1..=65_536).map(|incarnation| push_node("n", 2, incarnation, S, Some(VSN))).collect());
     assert_eq!(one.swim.shared.effects.timers.suspicions(), 1);
-    // A forger that has its victim suspected and recovered in turns.
+    // Forged messages alternately mark the victim as suspect and alive.
     for incarnation in 2..100_000 {
         let from = "x".into();
         let suspect = Suspect { incarnation, node: "n".into(), from };

@@ -1,11 +1,11 @@
-//! Gossip that does not reach everybody.
+//! Gossip partitions during a migration.
 
 use super::*;
 
-/// How old a heartbeat in Consul may be: its period, an answer that is late, and the attempt after that.
+/// The maximum age of a heartbeat in Consul: one period, one late response and one retry.
 const FRESH: Duration = Duration::from_secs(15);
 
-/// Looks each second whether an instance ages in Consul.
+/// Checks every second that no instance's heartbeat goes stale in Consul.
 fn nothing_ages_in_consul(world: &mut World, from: u64, until: u64) {
     for second in from..until {
         world.plan(secs(second), |world| {

@@ -1,11 +1,11 @@
-//! Known faults that the tests put back, to show that the suites notice.
+//! Known bugs that tests reintroduce to show that the suites detect them.
 
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::migration::missing::{Missing, missing};
 use crate::migration::policy::Policy;
 
-/// See the [module documentation](self). The core is given it as its policy.
+/// A bug to reintroduce. It is passed to the core as its policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,

@@ -1,4 +1,4 @@
-//! What an application does while its instance joins and leaves, and instances that join one after the other.
+//! Application work while an instance joins and leaves, and instances that join one at a time.
 
 use super::*;
 
