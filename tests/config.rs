@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 const MINIMAL: &str = "node: { id: n1, address: '10.0.0.5:9095' }\n";
 
-/// The configuration block of the interface contract, with one key per line.
+/// Every configuration key of the interface contract.
 const ALL_KEYS: &str = r#"
 node: { id: ingester-1, zone: zone-a, address: 10.0.0.5:9095 }
 memberlist:

@@ -318,7 +318,8 @@ async fn keys_are_rotated_in_a_running_cluster(version: Release) {
     for (step, option, text) in
         [("add", "-install", &new_text), ("use", "-use", &new_text), ("remove", "-remove", &old_text)]
     {
-        // Annulus must install a key before the agents use it, and remove a key only after they stop using it.
+        // Annulus changes first when it must read what the agents are about to write, and last when they still write
+        // what it reads.
         let (first, change) = match step {
             "add" => (true, keys.add(new.clone())),
             "use" => (false, keys.use_key(&new)),
