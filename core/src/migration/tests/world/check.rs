@@ -68,7 +68,7 @@ impl World {
         tally
     }
 
-    /// Returns the age of node `n`'s heartbeat in `ring`. A node that is not in the ring has no age.
+    /// Returns the age of node `n`'s heartbeat in `ring`, or zero if the node is not in the ring.
     pub(crate) fn age(&self, ring: &Map, n: usize) -> Duration {
         let entry = ring.0.get(format!("node-{n}").as_str());
         entry.map_or(Duration::ZERO, |(at, _)| self.now().unix.saturating_sub(Duration::from_micros(*at)))
