@@ -1,5 +1,5 @@
-//! Nodes of Annulus and members of Grafana's dskit in one cluster with one ring: how they are started and told to
-//! write, and what all of them are waited for to see.
+//! Helpers for clusters in which Annulus nodes and dskit members share one ring: start them, write through them, and
+//! wait until they agree.
 
 #![allow(clippy::unwrap_used, reason = "for tests")]
 
@@ -17,27 +17,27 @@ use annulus::{Node, NodeBuilder};
 use crate::dskit_peer::{DskitPeer, gossip_like_grafana, ours, theirs};
 use crate::fleet::{self, RING, RING_KEY, live_members, ring_text, until, until_seen};
 
-/// The label of all, unless they are told another.
+/// The default cluster label.
 pub const LABEL: &str = "interop";
 
-/// A node that knows these members, before it starts.
+/// Returns a builder for a node with these seeds.
 pub fn builder(number: usize, seeds: &[SocketAddr], customise: impl Fn(&mut Config)) -> NodeBuilder {
     let mut config = fleet::config(number);
     gossip_like_grafana(&mut config, LABEL);
     config.memberlist.join_members = seeds.iter().map(ToString::to_string).collect();
-    // Who is told to come alone does not wait for others.
+    // A node without seeds should not wait for peers.
     config.memberlist.max_join_retries = 1;
     customise(&mut config);
-    // Its own ring has rules of its own; other keys below the prefix hold rings, too.
+    // The node's own ring registers its codec. This one covers the other rings under the prefix.
     Node::builder(config).codec("collectors/", Arc::new(RingCodec))
 }
 
-/// A node that knows these members.
+/// Starts a node with these seeds.
 pub async fn node(number: usize, seeds: &[SocketAddr], customise: impl Fn(&mut Config)) -> Node {
     builder(number, seeds, customise).start().await.unwrap()
 }
 
-/// A member with an instance of the same name in the ring.
+/// Starts a dskit member that registers an instance with the same name.
 pub async fn dskit(id: &str, options: &[&str]) -> Option<DskitPeer> {
     let (name, member, key) = (format!("-id={id}"), format!("-memberlist.nodename={id}"), format!("-key={RING_KEY}"));
     let mut arguments = vec![name.as_str(), &member, &key, "-tokens=64", "-memberlist.randomize-node-name=false"];
@@ -49,7 +49,7 @@ pub async fn dskit(id: &str, options: &[&str]) -> Option<DskitPeer> {
     DskitPeer::start(&arguments).await
 }
 
-/// Where a node gossips.
+/// Returns a node's gossip address.
 pub fn gossip(node: &Node) -> SocketAddr {
     node.gossip_addr().unwrap()
 }
@@ -83,7 +83,7 @@ pub async fn one_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
     }
 }
 
-/// Waits until a member is alive at this address, as everybody sees it.
+/// Waits until every node and peer sees the member alive at this address.
 pub async fn is_at(nodes: &[&Node], peers: &[&DskitPeer], name: &str, addr: SocketAddr) {
     for node in nodes {
         let seen = || {
@@ -105,22 +105,22 @@ pub fn rings(node: &Node) -> Kv<Desc> {
     Kv::new(node.store(), "collectors/")
 }
 
-/// Instances that are in a ring and not gone, with their tokens.
+/// The tokens of each instance that has not left.
 pub type Tokens = BTreeMap<String, Vec<u32>>;
 
-/// The ring under a key below "collectors/", as a node of ours has it.
+/// Returns the ring under a key below "collectors/", as an Annulus node sees it.
 pub async fn our_ring(node: &Node, key: &str) -> Tokens {
     let desc = rings(node).get(key).await.unwrap().unwrap_or_default();
     let live = desc.instances.iter().filter(|(_, it)| it.state != InstanceState::Left);
     live.map(|(id, it)| (id.to_string(), it.tokens.to_vec())).collect()
 }
 
-/// The same as dskit has it.
+/// Returns the ring under a key below "collectors/", as dskit sees it.
 pub async fn their_ring(peer: &DskitPeer, key: &str) -> Tokens {
     peer.ring(&format!("collectors/{key}")).await.into_iter().map(|(id, it)| (id, it.tokens)).collect()
 }
 
-/// A ring of so many instances with 512 tokens each: 800 of them take 2 MB.
+/// Returns a ring with 512 tokens per instance. 800 instances take 2 MB.
 pub fn many(instances: u32) -> Tokens {
     let token = |instance: u32, number: u32| (instance * 512 + number).wrapping_mul(0x9E37_79B9);
     let instance = |instance: u32| {
@@ -131,7 +131,7 @@ pub fn many(instances: u32) -> Tokens {
     (0..instances).map(instance).collect()
 }
 
-/// Waits until everybody has this ring under a key.
+/// Waits until every node and peer has this ring under `key`.
 pub async fn all_have(nodes: &[&Node], peers: &[&DskitPeer], key: &str, wanted: &Tokens) {
     let count = wanted.len();
     for node in nodes {
@@ -144,7 +144,7 @@ pub async fn all_have(nodes: &[&Node], peers: &[&DskitPeer], key: &str, wanted: 
     }
 }
 
-/// Writes instances into a ring by our hand.
+/// Writes instances to a ring through an Annulus node.
 pub async fn write(node: &Node, key: &str, instances: &Tokens) {
     let instances = instances.clone();
     let write = move |old: Option<Desc>| {
@@ -165,13 +165,14 @@ pub async fn write(node: &Node, key: &str, instances: &Tokens) {
     rings(node).cas(key, write).await.unwrap();
 }
 
-/// The same by dskit's.
+/// Writes an instance to a ring through dskit.
 pub async fn put(peer: &DskitPeer, key: &str, id: &str, tokens: &[u32]) {
     let tokens = tokens.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
     peer.tell(&format!("/put?key=collectors/{key}&id={id}&addr=127.0.0.1:1&tokens={tokens}")).await;
 }
 
-/// Whether a key is not in dskit's store, or only as deleted. Its own reads show it for another while.
+/// Returns whether a key is absent from dskit's store or marked as deleted. dskit's reads return a deleted key for a
+/// while.
 pub async fn deleted(peer: &DskitPeer, key: &str) -> bool {
     let store = &peer.tell("/memberlist").await["Store"];
     assert!(store[RING_KEY]["Deleted"] == false, "{store}");
@@ -179,8 +180,7 @@ pub async fn deleted(peer: &DskitPeer, key: &str) -> bool {
     entry.is_null() || entry["Deleted"] == true
 }
 
-/// Waits until the instances of the ring have sent so many more heartbeats: what was to be sent about anything else is
-/// sent, and states were exchanged.
+/// Waits for `count` more heartbeats, which gives pending broadcasts and push/pulls time to finish.
 pub async fn heartbeats(node: &Node, count: i64) {
     let beats = || -> BTreeMap<String, i64> {
         let desc = node.ring(RING).unwrap().desc();

@@ -1,4 +1,4 @@
-//! A real browser, and what drives it.
+//! Locates a real browser and the packages that automate it.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -11,12 +11,12 @@ pub struct Browser {
     pub packages: PathBuf,
 }
 
-/// What drives the browser, and looks whether its pages are accessible: from npm, when a test needs them.
+/// The npm packages for browser automation and accessibility checks. They are installed on demand.
 const PACKAGES: [&str; 2] = ["playwright-core@1", "axe-core@4"];
 
 impl Browser {
-    /// Chromium from the path, or that of `ANNULUS_CHROMIUM`, and Node.js with npm. `None`, and a reason on standard
-    /// output, where one of them cannot be had.
+    /// Finds Chromium (`ANNULUS_CHROMIUM` or the path) and Node.js with npm. Reports a skip and returns `None` if one
+    /// is missing.
     ///
     /// # Panics
     /// When it cannot be had and `ANNULUS_TEST_REQUIRE` wants everything.

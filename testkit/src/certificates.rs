@@ -1,4 +1,4 @@
-//! Authorities, and the files of members whose certificates they sign.
+//! Certificate authorities and TLS files for members.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Signs certificates.
+/// A certificate authority.
 pub struct Authority {
     name: String,
     key: String,
@@ -17,13 +17,13 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// An authority of this name, with a key of its own, for some years.
+    /// Creates an authority with a new key, valid for several years.
     pub fn new(name: &str) -> Self {
         let key = KeyPair::generate().unwrap().serialize_pem();
         Self::with(name, key, SystemTime::now() + 1000 * DAY)
     }
 
-    /// The same authority by a certificate that ends at another time.
+    /// Returns the same authority with a certificate that expires at `end`.
     pub fn until(&self, end: SystemTime) -> Self {
         Self::with(&self.name, self.key.clone(), end)
     }
@@ -43,7 +43,8 @@ impl Authority {
         self.issuer.pem()
     }
 
-    /// A certificate for these names and addresses, from 100 days ago until then, and its key.
+    /// Issues a certificate for these names and addresses, valid from 100 days ago until `end`. Returns it with its
+    /// key.
     pub fn certificate(&self, names: &[&str], end: SystemTime) -> (String, String) {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
         let key = KeyPair::generate().unwrap();
@@ -58,7 +59,7 @@ impl Authority {
 pub struct MemberFiles(tempfile::TempDir);
 
 impl MemberFiles {
-    /// A certificate for 127.0.0.1 and `members`, good for a year, signed by an authority that is trusted, too.
+    /// Creates files with a one-year certificate for 127.0.0.1 and `members`. `authority` signs it and is trusted.
     pub fn of(authority: &Authority) -> Self {
         let files = Self(tempfile::tempdir().unwrap());
         files.trust(&[authority]);
@@ -82,7 +83,7 @@ impl MemberFiles {
         replace(&self.path("key"), &key);
     }
 
-    /// Lets a node gossip with them, over TCP alone.
+    /// Configures a node to gossip with these files, over TCP only.
     pub fn apply(&self, config: &mut Config) {
         let path = |file| self.path(file).display().to_string();
         let memberlist = &mut config.memberlist;
@@ -92,24 +93,24 @@ impl MemberFiles {
         memberlist.tls_ca_path = path("ca");
     }
 
-    /// What tells dskit the same.
+    /// Returns the equivalent dskit flags.
     pub fn flags(&self) -> Vec<String> {
         let flag = |file| format!("-memberlist.tls-{file}-path={}", self.path(file).display());
         vec!["-memberlist.tls-enabled=true".to_owned(), flag("cert"), flag("key"), flag("ca")]
     }
 }
 
-/// So many days from now.
+/// Returns the time `days` days from now.
 pub fn in_days(days: u32) -> SystemTime {
     SystemTime::now() + days * DAY
 }
 
-/// Before today.
+/// Returns the time `days` days ago.
 pub fn days_ago(days: u32) -> SystemTime {
     SystemTime::now() - days * DAY
 }
 
-/// Puts another file in the place of one, in one moment.
+/// Replaces a file atomically.
 fn replace(path: &Path, text: &str) {
     let fresh = path.with_extension("new");
     fs::write(&fresh, text).unwrap();

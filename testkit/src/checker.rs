@@ -24,7 +24,7 @@ type Acknowledged = BTreeMap<String, BTreeMap<String, u64>>;
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
-    /// Ends lookups and writes on one node, before that node is ended on purpose.
+    /// Nodes whose load was stopped before a planned shutdown.
     retired: Mutex<BTreeSet<String>>,
     lookups: AtomicU64,
     writes: AtomicU64,
@@ -59,16 +59,15 @@ impl Workload {
         Self::with_pause(nodes, None)
     }
 
-    /// Lookups, and compare-and-swaps with this pause between them. All nodes write the same keys, and a store in
-    /// another process lets one of those win that write at the same moment: it needs a longer pause.
+    /// Starts lookups, and compare-and-swaps with this pause between them. All nodes write the same keys. An external
+    /// store accepts only one of several concurrent writes, so it needs a longer pause.
     pub fn with_pause(nodes: &[Node], pause: Option<Duration>) -> Self {
         let mut workload = Self { shared: Arc::default(), tasks: Vec::new(), pause };
         nodes.iter().for_each(|node| workload.add(node));
         workload
     }
 
-    /// The same on one more node, whose ring is complete, or on a retired one that is back. Every instance in its ring
-    /// must stay in it.
+    /// Adds load on a new or returning node, whose ring must be complete. Every instance in its ring must stay there.
     pub fn add(&mut self, node: &Node) {
         self.shared.retired.lock().unwrap().remove(node.id());
         let mut spawn = |task| self.tasks.push((node.id().to_owned(), task));
@@ -86,17 +85,17 @@ impl Workload {
         join(over).await;
     }
 
-    /// Lookups so far that were answered.
+    /// Returns the number of successful lookups.
     pub fn lookups_done(&self) -> u64 {
         self.shared.lookups.load(Ordering::Relaxed)
     }
 
-    /// Writes so far that were acknowledged.
+    /// Returns the number of acknowledged writes.
     pub fn writes_done(&self) -> u64 {
         self.shared.writes.load(Ordering::Relaxed)
     }
 
-    /// Waits until the load has gone on for a while, counted in operations.
+    /// Waits until a number of further operations have completed.
     pub async fn goes_on(&self) {
         let (lookups, writes) = (self.lookups_done(), self.writes_done());
         let more = wait_until(PATIENCE, async || {
@@ -106,16 +105,16 @@ impl Workload {
         assert!(more, "the load does not go on; {:?}", self.shared.writes_failed.lock().unwrap());
     }
 
-    /// As [`Self::goes_on`], while nothing can be written.
+    /// Like [`Self::goes_on`], but counts only lookups. Use it while writes are unavailable.
     pub async fn lookups_go_on(&self) {
         let lookups = self.lookups_done();
         assert!(wait_until(PATIENCE, async || self.lookups_done() >= lookups + 200).await, "no lookups");
     }
 
-    /// Ends all of it. Every write was acknowledged and is there, and the fleet is complete.
+    /// Stops the load. Asserts that every write was acknowledged and is still present, and that the fleet is complete.
     ///
     /// # Panics
-    /// When one of that is not so.
+    /// If a check fails.
     pub async fn ends_well(self, fleet: &Fleet) {
         let report = self.stop().await;
         report.assert_flawless();
@@ -123,7 +122,7 @@ impl Workload {
         fleet.complete().await;
     }
 
-    /// Ends all of it and waits for what is in flight.
+    /// Stops the load and waits for operations in flight.
     pub async fn stop(mut self) -> Report {
         self.shared.stop.store(true, Ordering::Release);
         join(std::mem::take(&mut self.tasks)).await;
@@ -137,7 +136,7 @@ async fn join(tasks: Vec<(String, tokio::task::JoinHandle<()>)>) {
     }
 }
 
-/// How the load went.
+/// The outcome of a workload.
 pub struct Report {
     shared: Arc<Shared>,
 }
@@ -160,12 +159,12 @@ impl Report {
         assert!(lost.is_empty(), "instances were lost: {lost:?}");
     }
 
-    /// What the failed compare-and-swaps said.
+    /// Returns the errors of the failed compare-and-swaps.
     pub fn failed_writes(&self) -> Vec<String> {
         self.shared.writes_failed.lock().unwrap().clone()
     }
 
-    /// Waits until every acknowledged write is found on every node; fails the test when one stays away.
+    /// Waits until every node has every acknowledged write. Fails the test on timeout.
     pub async fn assert_nothing_lost(&self, nodes: &[Node]) {
         for node in nodes {
             let mut absent = Vec::new();
@@ -198,7 +197,7 @@ impl Report {
     }
 }
 
-/// Looks up changing keys, and looks whether an instance that was there is gone.
+/// Looks up varying keys, and checks that no instance disappears.
 async fn look_up(node: Node, shared: Arc<Shared>) {
     let ring = node.ring(RING).unwrap();
     let expected: BTreeSet<_> = ring.snapshot().instances().iter().map(|instance| instance.id.clone()).collect();
@@ -220,7 +219,7 @@ async fn look_up(node: Node, shared: Arc<Shared>) {
     }
 }
 
-/// Compare-and-swaps on keys that all nodes share, each of an entry of its own.
+/// Writes to keys that all nodes share. Each compare-and-swap adds a new entry.
 async fn write(node: Node, shared: Arc<Shared>, pause: Duration) {
     let kv = node.kv::<LwwMap<Value>>(JSON_PREFIX);
     let mut number = 0_u64;
@@ -243,7 +242,8 @@ async fn write(node: Node, shared: Arc<Shared>, pause: Duration) {
             }
             Err(error) => shared.writes_failed.lock().unwrap().push(format!("{}: {key}: {error}", node.id())),
         }
-        // Where writes take long, all would be at it all the time, and one of them would lose again and again.
+        // Pause at least as long as the write took. Otherwise slow writes would always contend, and one writer would
+        // starve.
         tokio::time::sleep(pause.max(begun.elapsed())).await;
     }
 }

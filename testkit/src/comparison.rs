@@ -1,15 +1,15 @@
-//! Tables of two programs that did the same: ours, dskit, and how many times as much dskit took.
+//! Tables that compare Annulus with dskit.
 
 use serde_json::Value;
 
-/// A row: what it says, under which name both sides report the figure, and how that is written.
+/// A row's title, JSON field and formatter.
 pub type Row = (&'static str, &'static str, fn(f64) -> String);
 
-/// Lets both sides measure in turn, so often, and returns the least of each figure: ours, and dskit's. On a shared
-/// machine the same code takes twice as long for seconds at a time, and the least is that of the quiet machine.
+/// Runs `rounds` rounds and returns the minimum of each figure, for Annulus and for dskit. A shared machine can be
+/// twice as slow for seconds at a time, so the minimum best represents an idle machine.
 ///
 /// # Errors
-/// Those of a round.
+/// If a round fails.
 pub fn in_rounds(rounds: usize, round: impl Fn() -> anyhow::Result<[Value; 2]>) -> anyhow::Result<[Value; 2]> {
     let all = (0..rounds.max(1)).map(|_| round()).collect::<anyhow::Result<Vec<_>>>()?;
     Ok([0, 1].map(|side| {
@@ -29,7 +29,7 @@ pub fn print(rows: &[Row], ours: &Value, dskit: &Value) {
     }
 }
 
-/// How many times as much dskit took.
+/// Formats the ratio of dskit to Annulus.
 #[must_use]
 pub fn ratio(ours: Option<f64>, dskit: Option<f64>) -> String {
     match (ours, dskit) {
@@ -38,7 +38,7 @@ pub fn ratio(ours: Option<f64>, dskit: Option<f64>) -> String {
     }
 }
 
-/// Nanoseconds in the unit that suits them.
+/// Formats nanoseconds with a suitable unit.
 #[must_use]
 pub fn time(nanos: f64) -> String {
     match nanos {
@@ -48,7 +48,7 @@ pub fn time(nanos: f64) -> String {
     }
 }
 
-/// Three digits are what such figures are worth.
+/// Formats a figure to about three significant digits.
 #[must_use]
 pub fn digits(value: f64) -> String {
     match value {

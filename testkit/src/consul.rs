@@ -1,4 +1,4 @@
-//! A real Consul server of one's own, on free ports of the loopback interface, gone with the test.
+//! A real Consul server on free loopback ports, which stops when dropped.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -24,16 +24,16 @@ pub struct Consul {
 }
 
 impl Consul {
-    /// Starts a server and waits until it leads. `None`, with a message, where there is no Consul.
+    /// Starts a server and waits until it is the leader. Reports a skip and returns `None` if Consul is not installed.
     ///
     /// # Panics
-    /// When there is a Consul and it does not start, or when there is none and everything is required.
+    /// If Consul fails to start, or is missing while `ANNULUS_TEST_REQUIRE` is `all`.
     pub fn start() -> Option<Self> {
         Self::start_with(&[])
     }
 
-    /// A server that speaks HTTPS as well, with what [`certificates`] made, and there wants a certificate of its
-    /// clients if asked to. See [`Consul::https_host`].
+    /// Starts a server that also serves HTTPS, with files from [`certificates`]. `verify_incoming` requires client
+    /// certificates. See [`Consul::https_host`].
     ///
     /// # Panics
     /// As [`Consul::start`].
@@ -47,7 +47,7 @@ impl Consul {
         ])
     }
 
-    /// A server that takes values of at most so many bytes.
+    /// Starts a server that limits values to `bytes` bytes.
     ///
     /// # Panics
     /// As [`Consul::start`].
@@ -55,17 +55,17 @@ impl Consul {
         Self::start_with(&[format!("limits {{ kv_max_value_size = {bytes} }}")])
     }
 
-    /// A server that refuses whoever has no token, and this token may do everything.
+    /// Starts a server with ACLs that deny anonymous requests, and with this management token.
     ///
     /// # Panics
     /// As [`Consul::start`].
     pub fn start_acl(management: &str) -> Option<Self> {
-        // The older of its two names, which all versions understand.
+        // `master` is the setting's older name, which all versions accept.
         let tokens = format!("tokens {{\n master = \"{management}\"\n }}");
         Self::start_with(&[format!("acl {{\n enabled = true\n default_policy = \"deny\"\n {tokens}\n}}")])
     }
 
-    /// A server that listens at this socket as well.
+    /// Starts a server that also listens on this Unix socket.
     ///
     /// # Panics
     /// As [`Consul::start`].
@@ -110,9 +110,9 @@ impl Consul {
     }
 
     fn wait_for_leader(&mut self) -> Result<(), String> {
-        // Its address, in quotes; none while there is no leader. Where another test's server was faster to take our
-        // port, it is that one's: then ours ends, and is tried again with other ports. Two fleets with one Consul would
-        // be one.
+        // Consul returns the leader's address in quotes. Compare it in full, because another test's server may have
+        // taken the port, and two fleets that shared a Consul would merge. In that case this server exits and is
+        // restarted on other ports.
         let leader = format!("\"127.0.0.1:{}\"", self.ports[1]);
         let end = Instant::now() + START_DEADLINE;
         while Instant::now() < end {
@@ -131,13 +131,13 @@ impl Consul {
         self.exchange("GET", path, b"")
     }
 
-    /// A request without any HTTP library, so that nothing under test takes part in it. Blocks for a moment. Returns
-    /// the whole answer, headers included.
+    /// Sends a blocking request without an HTTP library, so that no code under test is involved. Returns the whole
+    /// response, including headers.
     ///
     /// # Panics
     /// When the server cannot be reached.
     pub fn request(&self, method: &str, path: &str, body: &[u8]) -> String {
-        // Consul closes a connection whose request it redirects before it has read it, and the answer may go with it.
+        // Retry: when Consul redirects a request, it closes the connection unread, which can discard the response.
         for _ in 0..5 {
             match self.exchange(method, path, body) {
                 Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {}
@@ -147,10 +147,10 @@ impl Consul {
         panic!("{method} {path}: Consul closes every connection");
     }
 
-    /// All that the server has at this moment, for [`Consul::restore`].
+    /// Takes a snapshot for [`Consul::restore`].
     ///
     /// # Panics
-    /// When the server cannot be reached or makes none.
+    /// If the server is unreachable or returns no snapshot.
     pub fn snapshot(&self) -> Vec<u8> {
         let mut answer = self.exchange_bytes("GET", "/v1/snapshot", b"").unwrap();
         let head = answer.windows(4).position(|window| window == b"\r\n\r\n").expect("an answer") + 4;
@@ -158,10 +158,10 @@ impl Consul {
         answer.split_off(head)
     }
 
-    /// Sets the server back to a snapshot: what was written since is gone, and the indexes are those of then.
+    /// Restores a snapshot. Later writes are lost, and the indexes go back to those of the snapshot.
     ///
     /// # Panics
-    /// When the server cannot be reached or does not take it.
+    /// If the server is unreachable or rejects the snapshot.
     pub fn restore(&self, snapshot: &[u8]) {
         let answer = self.request("PUT", "/v1/snapshot", snapshot);
         assert!(answer.starts_with("HTTP/1.0 200"), "{answer}");
@@ -205,17 +205,17 @@ impl Consul {
         format!("http://{}", self.addr())
     }
 
-    /// What the server wrote so far.
+    /// Returns the server's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.log.path()).unwrap_or_default()
     }
 
-    /// Stops the process where it stands, a moment later: connections stay open, nothing answers.
+    /// Suspends the process, with a short delay. Connections stay open but get no response.
     pub fn pause(&self) {
         self.child.pause();
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a suspended process.
     pub fn resume(&self) {
         self.child.resume();
     }
@@ -225,7 +225,7 @@ impl Consul {
         self.child.stop();
     }
 
-    /// Kills the server and starts an empty one on the same ports: its indexes start anew.
+    /// Kills the server and starts an empty one on the same ports, which resets the indexes.
     ///
     /// # Panics
     /// When the new one does not start.
@@ -245,12 +245,11 @@ impl Consul {
     }
 }
 
-/// A new authority with certificates of its own for 127.0.0.1, in files: `consul-agent-ca.pem`, and
-/// `dc1-server-consul-0.pem` and `dc1-client-consul-0.pem` with their keys beside them (`-key.pem`). Consul can make
-/// them. `None`, with a message, where there is no Consul.
+/// Uses Consul to create a CA and certificates for 127.0.0.1: `consul-agent-ca.pem`, `dc1-server-consul-0.pem` and
+/// `dc1-client-consul-0.pem`, with keys in `*-key.pem`. Reports a skip and returns `None` if Consul is not installed.
 ///
 /// # Panics
-/// When there is a Consul and it makes none, or when there is none and everything is required.
+/// If Consul fails to create them, or is missing while `ANNULUS_TEST_REQUIRE` is `all`.
 pub fn certificates() -> Option<tempfile::TempDir> {
     let Some(program) = program() else {
         skip_or_fail("consul is missing; run scripts/fetch-peers");
@@ -264,7 +263,7 @@ pub fn certificates() -> Option<tempfile::TempDir> {
     Some(directory)
 }
 
-/// `$ANNULUS_CONSUL`, what `scripts/fetch-peers` fetched, or the first `consul` on the path.
+/// Finds Consul: `$ANNULUS_CONSUL`, the download of `scripts/fetch-peers`, or the first `consul` on the path.
 pub fn program() -> Option<PathBuf> {
     if let Some(program) = std::env::var_os("ANNULUS_CONSUL") {
         return Some(program.into());

@@ -14,7 +14,7 @@ use tokio::net::UdpSocket;
 
 type Records = Mutex<HashMap<(Name, RecordType), Vec<RData>>>;
 
-/// Answers until it is dropped.
+/// A DNS server that runs until it is dropped.
 pub struct DnsServer {
     addr: SocketAddr,
     records: Arc<Records>,
@@ -36,7 +36,7 @@ impl DnsServer {
         self.addr
     }
 
-    /// Questions so far.
+    /// Returns the number of queries received.
     pub fn asked(&self) -> usize {
         self.asked.load(Ordering::SeqCst)
     }

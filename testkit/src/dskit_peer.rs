@@ -1,5 +1,4 @@
-//! Members that are Grafana's own code: `interop/dskit-peer`, built where there is Go; and nodes of ours that gossip as
-//! they do.
+//! Runs real dskit members (`interop/dskit-peer`, which needs Go), and configures Annulus nodes to gossip with them.
 
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "every test uses its own part of this")]
 
@@ -24,10 +23,10 @@ use crate::{go, skip_or_fail, wait_until};
 /// How long a request may take. A compare-and-swap that changes nothing takes dskit nine seconds.
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// The peer program, built once in a process. `None`, with a message, where there is no Go.
+/// Builds the peer program, once per process. Reports a skip and returns `None` if Go is not installed.
 ///
 /// # Panics
-/// When there is Go and it does not build, or when there is none and everything is required.
+/// If the build fails, or Go is missing while `ANNULUS_TEST_REQUIRE` is `all`.
 pub fn program() -> Option<&'static Path> {
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
     let program = PROGRAM.get_or_init(|| go::build("dskit-peer", "dskit-peer", &[]));
@@ -37,7 +36,7 @@ pub fn program() -> Option<&'static Path> {
     program.as_deref()
 }
 
-/// Which dskit it is: the commit that `interop/go.mod` names.
+/// Returns the dskit commit in `interop/go.mod`.
 pub fn version() -> String {
     let modules = crate::root().join("interop/go.mod");
     let modules = std::fs::read_to_string(modules).unwrap();
@@ -45,7 +44,7 @@ pub fn version() -> String {
     line.rsplit('-').next().unwrap().to_owned()
 }
 
-/// Lets a node gossip as the Grafana databases do, over their transport, with the timings of [`DskitPeer::start`].
+/// Configures a node with dskit's transport and the timings of [`DskitPeer::start`].
 pub fn gossip_like_grafana(config: &mut Config, label: &str) {
     let memberlist = &mut config.memberlist;
     memberlist.transport = TransportKind::Tcp;
@@ -60,10 +59,10 @@ pub fn gossip_like_grafana(config: &mut Config, label: &str) {
     config.rings[0].heartbeat_timeout = Duration::from_secs(60);
 }
 
-/// Tokens and registration by id: what makes an instance the same one.
+/// Tokens and registration time by instance id. Together they identify an instance.
 pub type Identities = BTreeMap<String, (Vec<u32>, i64)>;
 
-/// The ring as a node of ours sees it.
+/// Returns the ring as an Annulus node sees it.
 pub fn ours(node: &Node) -> Identities {
     fleet::identities(node).into_iter().map(|(id, (tokens, registered))| (id, (tokens.to_vec(), registered))).collect()
 }
@@ -74,7 +73,7 @@ pub async fn theirs(peer: &DskitPeer) -> Identities {
     ring.filter(|(_, it)| it.state != "LEFT").map(|(id, it)| (id, (it.tokens, it.registered))).collect()
 }
 
-/// Waits until both find the same owners for many keys. Each follows its store with a delay of its own.
+/// Waits until both return the same owners for many keys. Each side's ring lags its store independently.
 pub async fn same_owners(node: &Node, peer: &DskitPeer) {
     let keys: Vec<u32> = (0..400_u32).map(|n| n.wrapping_mul(0x9E37_79B9)).collect();
     let find = |key: &u32| {
@@ -157,25 +156,25 @@ impl DskitPeer {
         Some(Self { child: child.into(), http, gossip: SocketAddr::from(([127, 0, 0, 1], port)), log })
     }
 
-    /// Where it answers requests, `/metrics` among them.
+    /// Returns its HTTP address, which also serves `/metrics`.
     pub fn http(&self) -> SocketAddr {
         self.http
     }
 
-    /// Where it gossips.
+    /// Returns its gossip address.
     pub fn gossip(&self) -> SocketAddr {
         self.gossip
     }
 
-    /// What it logged.
+    /// Returns its log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.log.path()).unwrap_or_default()
     }
 
-    /// Asks it something.
+    /// Sends an HTTP request to the peer.
     ///
     /// # Errors
-    /// What it said when it could not.
+    /// The peer's error message, if the request failed.
     pub async fn ask(&self, path: &str) -> Result<Value, String> {
         let answer = tokio::time::timeout(ANSWER, self.request(path)).await;
         let answer =
@@ -189,17 +188,17 @@ impl DskitPeer {
 
     async fn request(&self, path: &str) -> std::io::Result<String> {
         let mut stream = TcpStream::connect(self.http).await?;
-        // Some pages are dskit's, and for people unless they are told otherwise.
+        // Some pages come from dskit, which returns JSON only on request.
         stream.write_all(format!("GET {path} HTTP/1.0\r\nAccept: application/json\r\n\r\n").as_bytes()).await?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await?;
         Ok(answer)
     }
 
-    /// As [`Self::ask`]; fails the test when it could not.
+    /// Like [`Self::ask`], but fails the test on error.
     ///
     /// # Panics
-    /// Then.
+    /// If the request fails.
     pub async fn tell(&self, path: &str) -> Value {
         self.ask(path).await.unwrap_or_else(|error| panic!("{error}; its log ends: {}", tail(&self.log())))
     }
@@ -216,7 +215,7 @@ impl DskitPeer {
         ring["ingesters"].as_object().unwrap_or(&empty).iter().map(|(id, it)| (id.clone(), instance(it))).collect()
     }
 
-    /// The members that it takes for alive or suspects, itself included: name and address.
+    /// Returns the names and addresses of its alive and suspect members, including itself.
     pub async fn members(&self) -> BTreeMap<String, String> {
         let page = self.tell("/memberlist").await;
         let member = |it: &Value| {
@@ -226,15 +225,15 @@ impl DskitPeer {
         page["SortedMembers"].as_array().unwrap().iter().map(member).collect()
     }
 
-    /// Tells it to join through a node of ours.
+    /// Makes the peer join through an Annulus node.
     ///
     /// # Errors
-    /// What it said when it could not.
+    /// The peer's error message, if the join failed.
     pub async fn join(&self, node: &Node) -> Result<Value, String> {
         self.ask(&format!("/join?through={}", node.gossip_addr().unwrap())).await
     }
 
-    /// Who owns each of these keys, names in order; an error is one text.
+    /// Returns the sorted owners of each key. A failed lookup yields a single error text.
     pub async fn owners(&self, keys: &[u32]) -> Vec<Vec<String>> {
         let keys = keys.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
         let answer = self.tell(&format!("/owners?keys={keys}")).await;
@@ -251,7 +250,7 @@ impl DskitPeer {
         serde_json::from_value(answer).unwrap()
     }
 
-    /// Lets it leave, and waits until it has ended.
+    /// Makes the peer leave, and waits until it exits.
     ///
     /// # Panics
     /// When it does not end.

@@ -1,4 +1,4 @@
-//! A real etcd server of one's own, on free ports of the loopback interface, gone with the test.
+//! A real etcd server on free loopback ports, which stops when dropped.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -16,7 +16,7 @@ use super::{PortLease, skip_or_fail};
 /// How long a server may take to start and elect itself. It needs about a second on an idle machine.
 const START_DEADLINE: Duration = Duration::from_secs(90);
 
-/// The versions that there may be here, by the names that `scripts/fetch-peers` knows, newest first.
+/// The tested versions, newest first, as named in `scripts/fetch-peers`.
 pub const VERSIONS: [&str; 2] = ["etcd-3.5", "etcd-3.4"];
 
 /// A running etcd with a directory of its own, so that a restart keeps everything.
@@ -38,10 +38,10 @@ impl Etcd {
         Self::start_version(version)
     }
 
-    /// Starts a server and waits until it leads. `None`, with a message, where there is none of this version.
+    /// Starts a server and waits until it is the leader. Reports a skip and returns `None` if this version is missing.
     ///
     /// # Panics
-    /// When it does not start, or when there is none and everything is required.
+    /// If etcd fails to start, or is missing while `ANNULUS_TEST_REQUIRE` is `all`.
     pub fn start_version(version: &str) -> Option<Self> {
         Self::start_with(version, &[])
     }
@@ -169,12 +169,12 @@ impl Etcd {
         answer["header"]["revision"].as_str().unwrap().parse().unwrap()
     }
 
-    /// Forgets all history before the present revision.
+    /// Compacts all history before the current revision.
     pub fn compact(&self) {
         self.call("/v3/kv/compaction", &json!({ "revision": self.revision().to_string(), "physical": true }));
     }
 
-    /// Switches accounts on: root, who may do everything, and another user, who may read and write below a prefix.
+    /// Enables authentication, with a root user and a user that may read and write under `prefix`.
     pub fn enable_accounts(&mut self, user: &str, password: &str, prefix: &str) {
         self.call("/v3/auth/user/add", &json!({ "name": "root", "password": "root" }));
         self.call("/v3/auth/role/add", &json!({ "name": "root" }));
@@ -202,17 +202,17 @@ impl Etcd {
         self.addr().to_string()
     }
 
-    /// What the server wrote since its last start.
+    /// Returns the server's log since its last start.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 
-    /// Stops the process where it stands, a moment later: connections stay open, nothing answers.
+    /// Suspends the process, with a short delay. Connections stay open but get no response.
     pub fn pause(&self) {
         self.child.pause();
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a suspended process.
     pub fn resume(&self) {
         self.child.resume();
     }
@@ -231,7 +231,7 @@ impl Etcd {
         self.relaunch();
     }
 
-    /// Kills the server and starts an empty one in its place: revisions start anew.
+    /// Kills the server and starts an empty one in its place, which resets the revisions.
     ///
     /// # Panics
     /// When it does not start.
@@ -264,7 +264,7 @@ fn encode(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
-/// `$ANNULUS_ETCD_3_5` and the like, or what `scripts/fetch-peers` fetched.
+/// Finds etcd: a variable such as `$ANNULUS_ETCD_3_5`, or the download of `scripts/fetch-peers`.
 fn program(version: &str) -> Option<PathBuf> {
     let variable = format!("ANNULUS_{}", version.to_uppercase().replace(['-', '.'], "_"));
     if let Some(program) = std::env::var_os(variable) {

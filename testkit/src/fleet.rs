@@ -24,7 +24,7 @@ pub const RING: &str = "ingester";
 /// The ring's key in every store.
 pub const RING_KEY: &str = "collectors/ring";
 
-/// Longer than anything takes that does come, also on a machine with other work. Nothing is asserted about less time.
+/// A timeout that only a hang reaches, even on a busy machine. Tests assert nothing about shorter times.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Waits for a condition; fails the test with its name when it does not come true.
@@ -32,7 +32,7 @@ pub async fn until(what: &str, condition: impl AsyncFnMut() -> bool) {
     assert!(wait_until(PATIENCE, condition).await, "waited {PATIENCE:?} in vain until {what}");
 }
 
-/// As [`until`]; shows what was there in the end.
+/// Like [`until`], but prints the last observed state on failure.
 pub async fn until_seen<T: std::fmt::Debug>(what: &str, seen: impl Fn() -> T, condition: impl AsyncFnMut() -> bool) {
     assert!(wait_until(PATIENCE, condition).await, "waited {PATIENCE:?} in vain until {what}: {:?}", seen());
 }
@@ -73,7 +73,7 @@ pub fn id(number: usize) -> String {
     format!("node-{number}")
 }
 
-/// Lets a configuration use two stores.
+/// Configures a multi store with this primary and secondary.
 pub fn two_stores(config: &mut Config, primary: StoreKind, secondary: StoreKind) {
     config.kv.store = StoreKind::Multi;
     config.kv.multi.primary = primary;
@@ -82,7 +82,7 @@ pub fn two_stores(config: &mut Config, primary: StoreKind, secondary: StoreKind)
 
 type Customise = Box<dyn Fn(usize, &mut Config) + Send + Sync>;
 
-/// Nodes of one fleet, and what they share.
+/// The nodes of one fleet and their shared state.
 pub struct Fleet {
     /// The store of `kv.store: inmemory`.
     pub memory: Memory,
@@ -92,7 +92,7 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// A fleet without nodes. `customise` is asked for every node that is started, with its number.
+    /// Creates an empty fleet. `customise` is called with the number and configuration of each node that starts.
     pub fn empty(customise: impl Fn(usize, &mut Config) + Send + Sync + 'static) -> Self {
         Self { memory: Memory::new(), nodes: Vec::new(), customise: Box::new(customise) }
     }
@@ -129,13 +129,13 @@ impl Fleet {
         node
     }
 
-    /// Takes a node out of the list; it goes on until it is stopped or its last handle is dropped.
+    /// Removes a node from the list. It keeps running until it is stopped or its last handle is dropped.
     pub fn take(&mut self, id: &str) -> Node {
         let place = self.nodes.iter().position(|node| node.id() == id).expect("a node of this fleet");
         self.nodes.remove(place)
     }
 
-    /// Restarts a node in good order with gossip alone, as the last step of a move from another store wants it.
+    /// Restarts a node gracefully with gossip as its only store, as in the last step of a migration.
     pub async fn tear_down(&mut self, number: usize) -> Node {
         let report = self.take(&id(number)).leave().await;
         assert!(report.unfinished.is_empty(), "{report:?}");
@@ -147,8 +147,8 @@ impl Fleet {
         node
     }
 
-    /// Waits until every node sees every node of the list, and no other, healthy and ACTIVE in the ring, with the same
-    /// tokens everywhere; and as members, where there is gossip.
+    /// Waits until every node sees exactly the listed nodes as healthy and ACTIVE, with the same tokens. Nodes that
+    /// gossip must also see them as members.
     pub async fn complete(&self) {
         let count = self.nodes.len();
         for node in &self.nodes {
@@ -175,7 +175,7 @@ impl Fleet {
         .await;
     }
 
-    /// Waits until a store is primary on every node and nothing is left to be done for it.
+    /// Waits until `store` is the primary on every node and the switch is complete.
     pub async fn primary(&self, store: StoreKind) {
         for node in &self.nodes {
             until_seen(
@@ -208,7 +208,7 @@ impl Fleet {
     /// Waits until every node has written two more heartbeats, and the last one without an error.
     pub async fn heartbeats_go_on(&self) {
         let own = |node: &Node| node.ring(RING).unwrap().own().unwrap();
-        // Counted from now on by all, and not by each from when the one before it had written enough.
+        // Take all baselines first, so that the waits overlap.
         let before: Vec<u64> = self.nodes.iter().map(|node| own(node).heartbeats).collect();
         for (node, before) in self.nodes.iter().zip(before) {
             let goes_on = async || own(node).heartbeats >= before + 2 && own(node).last_error.is_none();
@@ -216,7 +216,7 @@ impl Fleet {
         }
     }
 
-    /// Looks at every node again and again until a time is over.
+    /// Calls `look` on every node repeatedly for `time`.
     pub async fn look_for(&self, time: Duration, look: impl Fn(&Node)) {
         let end = tokio::time::Instant::now() + time;
         while tokio::time::Instant::now() < end {
@@ -225,7 +225,7 @@ impl Fleet {
         }
     }
 
-    /// Looks for this long that no instance is lost on any node, and that lookups are answered.
+    /// Checks for `time` that no node loses an instance and that lookups succeed.
     pub async fn endure(&self, time: Duration) {
         self.look_for(time, |node| {
             assert!(is_complete(node, self.nodes.len()), "{}: {:?}", node.id(), ring_text(node));
@@ -234,7 +234,7 @@ impl Fleet {
         .await;
     }
 
-    /// Ends all nodes at once, without a goodbye.
+    /// Stops all nodes at once, without leaving.
     pub async fn stop(self) {
         for node in &self.nodes {
             node.stop().await;
@@ -253,7 +253,7 @@ pub fn is_complete(node: &Node, count: usize) -> bool {
         })
 }
 
-/// A node's ring in few words, for messages.
+/// Summarises a node's ring for failure messages.
 pub fn ring_text(node: &Node) -> Vec<String> {
     let snapshot = node.ring(RING).unwrap().snapshot();
     let text = |instance: &annulus::ring::RingInstance| {
@@ -267,7 +267,7 @@ pub fn ring_ids(node: &Node) -> Vec<String> {
     node.ring(RING).unwrap().snapshot().instances().iter().map(|instance| instance.id.to_string()).collect()
 }
 
-/// The names of the members that a node takes for alive or suspects.
+/// Returns the names of a node's alive and suspect members.
 pub fn live_members(node: &Node) -> Vec<String> {
     names(&node.members(), |state| matches!(state, MemberState::Alive | MemberState::Suspect))
 }
@@ -281,7 +281,7 @@ fn names(members: &Arc<Members>, wanted: impl Fn(MemberState) -> bool) -> Vec<St
     members.list.iter().filter(|member| wanted(member.state)).map(|member| member.name.to_string()).collect()
 }
 
-/// What makes an instance the same one: tokens and registration time, by id, as a node sees them.
+/// Tokens and registration time by instance id. Together they identify an instance.
 pub type Identities = BTreeMap<String, (Arc<[u32]>, i64)>;
 
 /// See [`Identities`].
@@ -293,7 +293,7 @@ pub fn identities(node: &Node) -> Identities {
     snapshot.instances().iter().map(identity).collect()
 }
 
-/// What every node of a fleet sees, to compare with later.
+/// Records every node's view, for later comparison.
 pub fn all_identities(fleet: &Fleet) -> Vec<Identities> {
     fleet.nodes.iter().map(identities).collect()
 }
@@ -310,7 +310,7 @@ pub fn restarts(node: &Node, actor: &str) -> u64 {
     node.actors().iter().find(|status| status.name == actor).map_or(0, annulus::node::ActorStatus::total_restarts)
 }
 
-/// An address as it stands in `join_members`.
+/// Formats an address for `join_members`.
 pub fn seed(addr: SocketAddr) -> Vec<String> {
     vec![addr.to_string()]
 }

@@ -1,12 +1,12 @@
-//! Programs in Go that tests build from `interop/` and run.
+//! Builds the Go programs in `interop/`.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Builds `interop/PACKAGE` as `target/peers/go/NAME`, and says where that is; `None` without Go. Go's own cache makes
-/// it quick when nothing changed.
+/// Builds `interop/PACKAGE` as `target/peers/go/NAME` and returns that path, or `None` if Go is not installed. Go's
+/// cache makes repeated builds fast.
 ///
 /// # Panics
 /// When it does not build.
@@ -14,20 +14,20 @@ pub fn build(name: &str, package: &str, options: &[&str]) -> Option<PathBuf> {
     let root = crate::root();
     let directory = root.join("target/peers/go");
     fs::create_dir_all(&directory).unwrap();
-    // Test binaries may run side by side, and a program that runs cannot be written.
+    // Test binaries may run concurrently, and a running executable cannot be overwritten.
     let lock = File::create(directory.join(".lock")).unwrap();
     lock.lock().unwrap();
-    // What needs other versions of what the others need is a module of its own.
+    // A package that needs different dependency versions is a separate module.
     let own = root.join("interop").join(package);
     let (folder, package) = match own.join("go.mod").exists() {
         true => (own, ".".to_owned()),
         false => (root.join("interop"), format!("./{package}")),
     };
     let (program, fresh) = (directory.join(name), directory.join(format!(".{name}.new")));
-    // Go does not link again, which takes seconds, where it finds the program up to date; else it replaces the file.
+    // Go skips linking, which takes seconds, if the output is up to date. Otherwise it replaces the file.
     let _ = fs::hard_link(&program, &fresh);
     let built = Command::new("go")
-        // Nobody debugs them, and what a debugger reads takes a good part of the time to compile and link.
+        // Omit debug information, which takes much of the compile and link time.
         .args(["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", "-o"])
         .arg(&fresh)
         .args(options)

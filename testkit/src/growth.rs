@@ -1,22 +1,21 @@
-//! How the cost of something grows with its size, measured so that a busy machine does not change the answer much:
-//! every size several times, in turns, and of each the quickest run, less the time that it waited for a processor.
+//! Measures how running time grows with input size. To tolerate a busy machine, it runs the sizes in turn several
+//! times, subtracts the time spent waiting for a CPU, and keeps each size's fastest run.
 
-// Unit tests of the crate use it as well.
+// The crate's unit tests also include this file.
 #![allow(dead_code, unreachable_pub)]
 
 use std::time::{Duration, Instant};
 
-/// Above this the cost does not grow like `n log n`. Of what is quadratic it is 2.
+/// The largest exponent accepted as `n log n` growth. Quadratic growth has exponent 2.
 const MOST: f64 = 1.7;
 
-/// Runs in turns at first, and in all when the first were not good enough.
+/// The initial number of runs, and the maximum if the first results are too noisy.
 const RUNS: (usize, usize) = (3, 40);
 
-/// Measures what `prepare` returns for each size, prints a line of a table, and fails when the cost grows faster than
-/// the size does, roughly.
+/// Times the closure that `prepare` returns for each size, prints a table row, and asserts roughly linear growth.
 ///
 /// # Panics
-/// When it does.
+/// If the time grows faster.
 pub fn assert_near_linear(what: &str, sizes: [usize; 3], mut prepare: impl FnMut(usize) -> Box<dyn FnOnce()>) {
     let mut quickest = [Duration::MAX; 3];
     let mut exponent = f64::INFINITY;
@@ -40,13 +39,13 @@ pub fn assert_near_linear(what: &str, sizes: [usize; 3], mut prepare: impl FnMut
     assert!(exponent < MOST, "{what} grows like n^{exponent:.2}");
 }
 
-/// For how long this thread has waited for a processor so far, where the system says that.
+/// Returns how long this thread has waited for a CPU, if the OS reports it.
 fn waited() -> Duration {
     let figures = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     Duration::from_nanos(figures.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or_default())
 }
 
-/// The exponent of the power of the size that fits the times best.
+/// Fits a power law to the times and returns its exponent.
 fn fit(sizes: [usize; 3], times: [Duration; 3]) -> f64 {
     let points =
         sizes.into_iter().zip(times).map(|(size, time)| ((size as f64).ln(), time.as_secs_f64().max(1e-7).ln()));

@@ -1,4 +1,4 @@
-//! A fleet in virtual time that can be led from store to store.
+//! A fleet in virtual time for testing guided migrations.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use annulus::testing::Cluster;
 
 use crate::fleet::two_stores;
 
-/// Nodes with their ring in a store that all share, and gossip beside it.
+/// Starts nodes that keep their ring in a shared store and also gossip.
 #[must_use]
 pub fn fleet(nodes: usize, seed: u64) -> Cluster {
     fleet_with(nodes, seed, |_| {})
 }
 
-/// The same with other settings.
+/// Like [`fleet`], with custom settings.
 #[must_use]
 pub fn fleet_with(nodes: usize, seed: u64, customise: impl Fn(&mut Config) + 'static) -> Cluster {
     let memory = Memory::default();
@@ -27,14 +27,14 @@ pub fn fleet_with(nodes: usize, seed: u64, customise: impl Fn(&mut Config) + 'st
     builder.build_with(move |_, builder| builder.memory_store(memory.clone())).start()
 }
 
-/// The settings of such a node.
+/// Applies the settings of such a node.
 pub fn configure(config: &mut Config) {
     two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
     config.migration.enabled = true;
     config.migration.steady_for = Duration::from_secs(10);
 }
 
-/// The stage of the last decision that a node knows, if the fleet rests there.
+/// Returns the stage of the node's latest decision, if the fleet has settled there.
 fn rests(cluster: &Cluster, node: &Node) -> Option<Stage> {
     let status = cluster.run(node.guide_status()).unwrap();
     let epoch = status.epoch.filter(|epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal && !status.leads)?;
@@ -46,7 +46,7 @@ fn rests(cluster: &Cluster, node: &Node) -> Option<Stage> {
         .then_some(epoch.stage)
 }
 
-/// Lets time pass until a node says that the fleet rests at a stage.
+/// Advances time until node `asked` reports that the fleet has settled at `stage`.
 ///
 /// # Panics
 /// After ten minutes.

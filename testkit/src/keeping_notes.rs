@@ -1,7 +1,6 @@
-//! Notes in a store of any kind: how tests write and read them, and the scenes that tests of Consul and of etcd have in
-//! common.
+//! Helpers that read and write notes in any store, and scenarios that the Consul and etcd tests share.
 //!
-//! [`crate::store_suite`] is what every store promises. This is for stores on a server that a test can take away.
+//! [`crate::store_suite`] tests the contract of every store. This module is for stores whose server a test can stop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use crate::notes::{Notes, NotesCodec};
 use crate::trouble::{Trouble, Way};
 use crate::wait_until;
 
-/// Longer than anything takes that does come; a test that waits this long has failed.
+/// A timeout that only a hang reaches.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Codecs for notes under any key.
@@ -26,7 +25,7 @@ pub fn codecs() -> Arc<Codecs> {
 /// Writes one note.
 ///
 /// # Errors
-/// What the store says.
+/// The store's error.
 pub async fn set<S: Store + ?Sized>(
     store: &Arc<S>,
     key: &str,
@@ -37,7 +36,7 @@ pub async fn set<S: Store + ?Sized>(
     store.cas(key, Box::new(move |current: Option<&Value>| with_note(current, name, &text))).await
 }
 
-/// What a writer answers who adds one note to those that there are.
+/// Returns the compare-and-swap action that adds one note to the current value.
 pub fn with_note(current: Option<&Value>, name: &str, text: &str) -> CasAction {
     let mut notes = Notes::of(current);
     notes.set(name, text);
@@ -59,7 +58,7 @@ pub async fn read<S: Store + ?Sized>(store: &Arc<S>, key: &str) -> Notes {
     Notes::of(store.get(key).await.unwrap().map(|entry| entry.value).as_ref())
 }
 
-/// The next change that a watch tells of.
+/// Returns the watch's next change.
 pub async fn next(watch: &mut Watch) -> KeyChange {
     tokio::time::timeout(PATIENCE, watch.next()).await.expect("no change came").expect("the watch ended")
 }
@@ -74,7 +73,7 @@ pub async fn next_where(watch: &mut Watch, mut condition: impl FnMut(&KeyChange)
     }
 }
 
-/// The notes that a change tells of.
+/// Returns the notes in a change.
 pub fn notes(change: &KeyChange) -> Notes {
     Notes::of(change.entry.as_ref().map(|entry| &entry.value))
 }
@@ -96,7 +95,7 @@ pub async fn three_writers_lose_no_increment<S: Store + ?Sized>(a: &Arc<S>, b: &
     assert_eq!(read(a, "counter").await.get("count"), Some((3 * each).to_string().as_str()));
 }
 
-/// Under `key` is the note `a: x`, and the way to the server is one that can be closed.
+/// Expects the note `a: x` under `key`, and a path to the server that can be closed.
 pub async fn a_watch_begins_when_the_server_appears<S: Store + ?Sized>(way: &Way, open: impl FnOnce() -> Arc<S>) {
     way.set(Trouble::Down);
     let store = open();
@@ -114,7 +113,7 @@ pub async fn a_watch_begins_when_the_server_appears<S: Store + ?Sized>(way: &Way
     }
 }
 
-/// `lose_everything` lets the server begin anew, with the note `new: x` under `key`, and tells which version that has.
+/// `lose_everything` must reset the server, write the note `new: x` under `key`, and return its version.
 pub async fn a_watch_never_shows_less<S: Store + ?Sized>(store: &Arc<S>, lose_everything: impl AsyncFnOnce() -> u64) {
     for round in 0..20 {
         set(store, "key", "old", &round.to_string()).await.unwrap();

@@ -1,27 +1,27 @@
-//! The steps of a rollout of labels (docs/labels.md), as what a node is told at each. Tests of the core, which knows no
-//! configuration, include this file.
+//! The settings at each step of a label rollout (docs/labels.md). The core's tests also include this file, so it does
+//! not use the configuration types.
 
 #![allow(unreachable_pub, reason = "it is included by tests of the core, too")]
 
 /// A step of the rollout of a label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// 0.
+    /// Step 0: before the rollout.
     Before,
-    /// 1, the wide way: no label, anything is accepted.
+    /// Step 1, permissive variant: send no label, accept any.
     AcceptAll,
-    /// 1, the narrow way: no label, the own one is accepted too.
+    /// Step 1, strict variant: send no label, also accept the cluster's label.
     AcceptNamed,
-    /// 2, the wide way: the label, anything is accepted.
+    /// Step 2, permissive variant: send the label, accept any.
     SendAll,
-    /// 2, the narrow way: the label, none is accepted too.
+    /// Step 2, strict variant: send the label, also accept unlabelled traffic.
     SendNamed,
-    /// 3.
+    /// Step 3: send the label and accept no other.
     Verify,
 }
 
 impl Step {
-    /// The label that a cluster with this one sends.
+    /// Returns the label sent at this step by a cluster whose final label is `own`.
     pub fn sends(self, own: &str) -> &str {
         if matches!(self, Self::Before | Self::AcceptAll | Self::AcceptNamed) { "" } else { own }
     }
@@ -31,7 +31,7 @@ impl Step {
         !matches!(self, Self::AcceptAll | Self::SendAll)
     }
 
-    /// What is accepted beside the label that is sent.
+    /// Returns the label accepted in addition to the one that is sent.
     pub fn accepts_too(self, own: &str) -> Option<&str> {
         match self {
             Self::AcceptNamed => Some(own),

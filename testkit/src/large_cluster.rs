@@ -1,7 +1,7 @@
-//! Thousands of nodes in virtual time: the real cores of membership and gossip store, which exchange real bytes,
-//! without the actors around them and without an index for lookups. Whole nodes need too much memory for that.
+//! Simulates thousands of nodes in virtual time. The real membership and gossip store cores exchange real bytes. Actors
+//! and lookup indexes are omitted, because complete nodes need too much memory.
 //!
-//! It begins as a cluster that has formed: all know all, and have the same ring.
+//! The cluster starts out converged: all nodes know each other and have the same ring.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -24,10 +24,10 @@ use crate::large_ring;
 const RING: &str = "ring";
 const UPDATES: &str = "updates";
 
-/// The way from one node to another.
+/// One-way latency between nodes.
 const LATENCY: Duration = Duration::from_micros(500);
 
-/// Marks the id of a stream that another node opened. Below it is its place in `LargeCluster::streams`.
+/// Marks the id of an inbound stream. The lower bits are its index in `LargeCluster::streams`.
 const INBOUND: u64 = 1 << 63;
 
 /// Nodes with the gossip of the LAN profile, over UDP.
@@ -35,14 +35,14 @@ pub struct LargeCluster {
     nodes: Vec<Cores>,
     now: Now,
     rng: SmallRng,
-    /// What is on its way: when it arrives, and where.
+    /// Messages in flight, with arrival time and destination.
     under_way: VecDeque<(Instant, usize, Input)>,
     timers: BinaryHeap<Reverse<(Instant, usize)>>,
-    /// Who opened each stream, and under which id.
+    /// The node that opened each stream, and its exchange id.
     streams: Vec<(usize, ExchangeId)>,
     /// When the last update came to each node that has it.
     arrivals: Vec<Instant>,
-    /// The part of all packets that is lost, 0 to 1.
+    /// Packet loss rate, from 0 to 1.
     pub loss: f64,
     /// Bytes that all nodes have sent, in packets and streams, without the headers of IP, UDP and TCP.
     pub sent: u64,
@@ -51,12 +51,12 @@ pub struct LargeCluster {
 struct Cores {
     swim: Swim,
     store: GossipStore,
-    /// Its entry in `LargeCluster::timers` that counts.
+    /// The node's current entry in `LargeCluster::timers`. Other entries are stale.
     timer: Option<Instant>,
 }
 
 impl LargeCluster {
-    /// So many nodes with empty stores.
+    /// Creates `count` nodes with empty stores.
     #[must_use]
     pub fn new(count: usize, seed: u64) -> Self {
         let (now, mut rng, codecs) = (Now::read(), SmallRng::seed_from_u64(seed), Arc::new(Codecs::default()));
@@ -137,7 +137,7 @@ impl LargeCluster {
         }
     }
 
-    /// Does for a node what its actors would.
+    /// Handles a node's outputs, as its actors would.
     fn carry_out(&mut self, n: usize) {
         loop {
             if let Some(output) = self.nodes[n].store.poll_output() {
@@ -208,7 +208,7 @@ impl LargeCluster {
 pub struct Heartbeats {
     ring: Desc,
     period: Duration,
-    /// When each was written, and its date.
+    /// The write time and timestamp of each heartbeat.
     written: Vec<(Instant, i64)>,
 }
 
@@ -239,7 +239,8 @@ impl Heartbeats {
         }
     }
 
-    /// Of the heartbeats of the second that ended `ago`, at all nodes: the part that has not arrived, 0 to 1.
+    /// Returns the fraction of heartbeats still missing across all nodes, among those written in the second that ended
+    /// `ago`.
     #[must_use]
     pub fn missing(&self, cluster: &LargeCluster, ago: Duration) -> f64 {
         let is_due = |at: Instant| (ago..ago + Duration::from_secs(1)).contains(&(cluster.now.mono - at));
@@ -255,7 +256,7 @@ impl Heartbeats {
     }
 }
 
-/// A core that is resumed exchanges its state with others, for what it may have missed. These have missed nothing.
+/// Skips the push/pulls that a resumed core starts to catch up, because these nodes have missed nothing.
 fn skip_repair(swim: &mut Swim, now: Now) {
     while let Some(output) = swim.poll_output() {
         match output {

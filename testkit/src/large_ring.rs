@@ -1,10 +1,10 @@
-//! The ring that benches measure with. `interop/measure` makes the same one with dskit, token by token, so that both
-//! sides can be held to the same answers. What the benches do with its insides is here, too.
+//! The ring that benchmarks use, and helpers to modify it. `interop/measure` builds an identical ring with dskit, so
+//! that both sides' results can be compared.
 
 use annulus::clock::Now;
 use annulus::ring::{Desc, Instance};
 
-/// Numbers that look random, each once: the last step of MurmurHash3, which maps no two numbers to one.
+/// Maps numbers one-to-one to pseudo-random numbers, with the finalizer of MurmurHash3.
 #[must_use]
 pub const fn scramble(mut number: u32) -> u32 {
     number ^= number >> 16;
@@ -20,7 +20,7 @@ pub fn id(index: usize) -> String {
     format!("ingester-{index}")
 }
 
-/// A ring of so many instances in three zones, each with so many tokens and a heartbeat of this moment.
+/// Builds a ring in three zones, with `tokens` tokens per instance and current heartbeats.
 #[must_use]
 pub fn desc(instances: usize, tokens: usize) -> Desc {
     let now = Now::read().unix_secs();
@@ -41,7 +41,7 @@ pub fn desc(instances: usize, tokens: usize) -> Desc {
     desc
 }
 
-/// What travels for a heartbeat: one instance alone, with this date.
+/// Returns the delta of a heartbeat: one instance with this timestamp.
 ///
 /// # Panics
 /// When it is not in the ring.
@@ -52,7 +52,7 @@ pub fn heartbeat(desc: &Desc, index: usize, date: i64) -> Desc {
     Desc { instances: [(id.into(), instance)].into_iter().collect(), ..Desc::default() }
 }
 
-/// What a compare-and-swap writes for a heartbeat: the whole ring, with this date at one instance.
+/// Returns the whole ring with one instance's timestamp changed, as a compare-and-swap writes it.
 ///
 /// # Panics
 /// When it is not in the ring.

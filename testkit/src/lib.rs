@@ -1,31 +1,31 @@
-//! What the tests and benches of Annulus share: real servers and peers, proxies that break connections, fleets of
-//! nodes, and what every store must keep. Not published.
+//! Shared fixtures for the tests and benchmarks of Annulus: real servers and peers, fault-injecting proxies, fleets of
+//! nodes, and the store contract. Not published.
 //!
-//! | module | what it gives |
+//! | module | contents |
 //! |---|---|
-//! | `fleet`, `runtime_file`, `problems` | nodes in this process, and what their tests ask again and again |
-//! | `guided` | whole nodes in virtual time that can be led from store to store |
-//! | `checker`, `witness` | a load that remembers what was acknowledged; who looks on while something goes wrong |
-//! | `certificates` | authorities, and the files of members that speak TLS |
-//! | `consul`, `etcd`, `dns` | real servers, started on loopback; a DNS server that answers as told |
-//! | `proxy`, `relay`, `port`, `trouble` | what stands between a client and a server and breaks things |
+//! | `fleet`, `runtime_file`, `problems` | in-process nodes and common assertions |
+//! | `guided` | complete nodes in virtual time, for guided migrations |
+//! | `checker`, `witness` | a workload that records acknowledged writes; a monitor of ring invariants |
+//! | `certificates` | certificate authorities and TLS files |
+//! | `consul`, `etcd`, `dns` | real servers on loopback; a DNS server with configurable records |
+//! | `proxy`, `relay`, `port`, `trouble` | fault injection between a client and a server |
 //! | `lossy` | a network in memory that loses packets |
-//! | `zone_lines` | what stands between members over TCP, so that a zone can be cut off |
+//! | `zone_lines` | TCP relays between members, for cutting off a zone |
 //! | `interop`, `dskit_peer`, `go` | programs that speak our protocols: memberlist, Serf, Alertmanager, dskit |
-//! | `beside_dskit`, `mixed_fleet` | nodes of ours and members of dskit's in one ring, also with partitions |
+//! | `beside_dskit`, `mixed_fleet` | Annulus nodes and dskit members in one ring, optionally with partitions |
 //! | `store_suite` | the contract of every store |
-//! | `browser` | a real browser, and what drives it |
-//! | `notes`, `keeping_notes` | a type of values as a user would write it; scenes with it that servers share |
+//! | `browser` | a real browser and its automation packages |
+//! | `notes`, `keeping_notes` | a user-defined value type; store scenarios that use it |
 //! | `label_step` | the rollout of a label, step by step |
-//! | `manifests` | the kit for Kubernetes, rendered, and its pods as processes |
-//! | `growth` | how the time of something grows with its size |
-//! | `operated`, `runbook` | a fleet on hosts, and what runbooks have somebody type there |
+//! | `manifests` | the rendered Kubernetes manifests, and their pods as processes |
+//! | `growth` | checks how running time grows with input size |
+//! | `operated`, `runbook` | a fleet on simulated hosts; the runbooks' commands |
 //! | `prometheus`, `watched` | a real Prometheus; such a fleet, watched by it |
-//! | `running` | programs that end with their test; the `annulus` command without settings from outside |
+//! | `running` | child processes that stop with their test; commands with a clean environment |
 //! | `propagation` | how long an update takes to reach every node |
-//! | `timing`, `process` | how long something takes; what Linux counts for a process |
-//! | `large_ring`, `comparison` | the ring that benches measure with; tables with dskit beside us |
-//! | `ring_in_consul` | the ring as somebody reads it who looks into Consul |
+//! | `timing`, `process` | timing; process statistics from Linux |
+//! | `large_ring`, `comparison` | the ring that benchmarks use; tables that compare Annulus with dskit |
+//! | `ring_in_consul` | reads the ring directly from Consul |
 //! | `releases` | the baselines of released interfaces and data |
 
 #![forbid(unsafe_code)]
@@ -85,7 +85,7 @@ use annulus::Node;
 use annulus::http::{Api, Method, in_process};
 use http_body_util::BodyExt as _;
 
-/// Asks again and again until the condition holds (`true`) or the time is over (`false`).
+/// Polls until the condition holds. Returns `false` on timeout.
 #[must_use = "a condition that does not come true must fail the test"]
 pub async fn wait_until(deadline: Duration, mut condition: impl AsyncFnMut() -> bool) -> bool {
     let end = Instant::now() + deadline;
@@ -100,7 +100,7 @@ pub async fn wait_until(deadline: Duration, mut condition: impl AsyncFnMut() -> 
     }
 }
 
-/// What a node answers over HTTP to this program itself, without a server: the status, and the text.
+/// Calls a node's HTTP handler in process, and returns the status and body.
 pub async fn page(node: &Node, path: &str) -> (u16, String) {
     let response = Api::new(node.clone()).handle(in_process(Method::GET, path, "").unwrap()).await;
     let status = response.status().as_u16();
@@ -114,7 +114,7 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// The first sample on a page of metrics that begins so: with a name, and perhaps labels. 0 where there is none.
+/// Returns the first sample whose line starts with `name`, which may include labels. Returns 0 if there is none.
 #[must_use]
 pub fn figure(metrics: &str, name: &str) -> f64 {
     let line = metrics.lines().find(|line| line.starts_with(name));
@@ -137,10 +137,10 @@ pub fn skip_or_fail(reason: &str) {
     }
 }
 
-/// Free ports of 127.0.0.1, for TCP and UDP, that nobody else gets before [`PortLease::release`].
+/// Free TCP and UDP ports on 127.0.0.1, reserved until [`PortLease::release`].
 ///
-/// Programs that do not tell which port the system gave them must be told one. The lease closes all of the window but
-/// the moment between release and their own bind; whoever starts a program must still be ready to try other ports.
+/// Use it for programs that cannot report a port chosen by the OS. Another process can still take a port between the
+/// release and the program's bind, so the caller must be ready to retry with other ports.
 pub struct PortLease {
     held: Vec<(TcpListener, UdpSocket)>,
 }
@@ -156,7 +156,7 @@ impl PortLease {
             if held.len() == count {
                 break;
             }
-            // Below those that the system gives to outgoing connections, of which tests make thousands.
+            // Stay below the ephemeral range, because tests open thousands of outgoing connections.
             let addr = ("127.0.0.1", rand::random_range(10_000..32_768));
             if let (Ok(tcp), Ok(udp)) = (TcpListener::bind(addr), UdpSocket::bind(addr)) {
                 held.push((tcp, udp));
@@ -171,7 +171,7 @@ impl PortLease {
         self.held.iter().map(|(tcp, _)| tcp.local_addr().unwrap().port()).collect()
     }
 
-    /// Lets go of the ports, right before a program binds them.
+    /// Releases the ports. Call it just before the program binds them.
     pub fn release(self) -> Vec<u16> {
         self.ports()
     }

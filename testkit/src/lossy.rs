@@ -1,4 +1,4 @@
-//! An endpoint of a network in memory that loses packets as a test says, while streams pass.
+//! An in-memory network endpoint that drops the packets a test selects. Streams are unaffected.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use annulus::transport::{BoxFuture, Counters, InboundPacket, MemberAddresses, Me
 
 type Decide<T> = Box<dyn Fn(&[u8]) -> T + Send + Sync>;
 
-/// See [the module](self). Nothing is lost until it is told to.
+/// See [the module](self). It drops nothing by default.
 pub struct Lossy {
     inner: MemoryTransport,
     send: Decide<std::io::Result<()>>,
@@ -19,14 +19,14 @@ impl Lossy {
         Self { inner, send: Box::new(|_| Ok(())), let_in: Box::new(|_| true) }
     }
 
-    /// Asked for each packet that goes out; an error is what the system would answer.
+    /// Sets a hook for outgoing packets. Its error is returned as the send error.
     #[must_use]
     pub fn sending(mut self, send: impl Fn(&[u8]) -> std::io::Result<()> + Send + Sync + 'static) -> Self {
         self.send = Box::new(send);
         self
     }
 
-    /// Asked for each packet that comes in, whether it does.
+    /// Sets a filter for incoming packets. A packet is dropped if it returns `false`.
     #[must_use]
     pub fn letting_in(mut self, let_in: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
         self.let_in = Box::new(let_in);

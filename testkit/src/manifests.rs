@@ -1,5 +1,5 @@
-//! The kit in `deploy/kubernetes` as a cluster has it: rendered by `interop/manifests`, and its pods as what a kubelet
-//! makes of them: a command line, an environment and files.
+//! Renders `deploy/kubernetes` with `interop/manifests`, and turns each pod into a command line, an environment and
+//! files, as a kubelet would.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,20 +11,21 @@ use serde_json::Value;
 
 use crate::{go, skip_or_fail};
 
-/// What a folder renders to.
+/// The rendered output of one folder.
 #[derive(Debug, Deserialize)]
 pub struct Rendered {
     pub folder: String,
-    /// Each as its type in Kubernetes writes it.
+    /// The objects, serialised by their Kubernetes types.
     pub objects: Vec<Value>,
     /// The YAML files in ConfigMaps: by the map's name, then by the file's.
     settings: BTreeMap<String, BTreeMap<String, Value>>,
 }
 
-/// What the guides say: each block of YAML, by the heading above it.
+/// The YAML blocks of a guide, each with its heading.
 pub type Guide = Vec<(String, Value)>;
 
-/// Renders folders, by their paths from the top of the repository, or anywhere. `None`, with a message, without Go.
+/// Renders folders, given as absolute paths or relative to the repository root. Reports a skip and returns `None` if Go
+/// is not installed.
 ///
 /// # Panics
 /// When one does not render, or has a field that Kubernetes does not know.
@@ -43,7 +44,7 @@ pub fn guide(page: &str) -> Option<Guide> {
 }
 
 fn read(paths: &[String]) -> Option<impl Iterator<Item = String>> {
-    // It runs for a moment, and Kubernetes' types take long to optimise.
+    // Disable optimisation: the program runs briefly, and the Kubernetes types are slow to optimise.
     const PLAIN: &[&str] = &["-gcflags=k8s.io/...=-dwarf=false -N -l", "-gcflags=sigs.k8s.io/...=-dwarf=false -N -l"];
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
     let Some(program) = PROGRAM.get_or_init(|| go::build("manifests", "manifests", PLAIN)) else {
@@ -56,10 +57,10 @@ fn read(paths: &[String]) -> Option<impl Iterator<Item = String>> {
     Some(text.lines().map(str::to_owned).collect::<Vec<_>>().into_iter())
 }
 
-/// The name without the hash of the content that kustomize puts behind names of generated objects.
+/// Strips the content hash that kustomize appends to the names of generated objects.
 #[must_use]
 pub fn plain_name(name: &str) -> &str {
-    // Ten characters, of which none can be read as a word.
+    // The hash has ten characters, from an alphabet that cannot spell words.
     let hash = |end: &str| end.len() == 10 && end.bytes().all(|byte| b"bcdfghkmt2456789".contains(&byte));
     name.rsplit_once('-').filter(|(_, end)| hash(end)).map_or(name, |(name, _)| name)
 }
@@ -70,7 +71,7 @@ pub struct Pod {
     pub name: String,
     pub arguments: Vec<String>,
     pub environment: BTreeMap<String, String>,
-    /// By their paths.
+    /// File contents by path.
     pub files: BTreeMap<String, String>,
 }
 
@@ -89,7 +90,7 @@ impl Rendered {
         found.and_then(|(_, files)| files.get(file)).unwrap_or_else(|| panic!("{} has no {map}/{file}", self.folder))
     }
 
-    /// The pods that its StatefulSets ask for.
+    /// Returns the pods of its StatefulSets.
     ///
     /// # Panics
     /// When a pod refers to something that is not there.
@@ -107,7 +108,7 @@ impl Rendered {
 }
 
 impl Pod {
-    /// What a kubelet makes of a pod, or of the template of one, among these objects.
+    /// Resolves a pod or pod template against these objects, as a kubelet would.
     ///
     /// # Panics
     /// When it refers to something that is not there.
@@ -165,7 +166,7 @@ impl Pod {
         Self { name: name.to_owned(), arguments, environment, files }
     }
 
-    /// The same pod with its folders elsewhere: where the process runs whose paths these are.
+    /// Returns the pod with its paths moved under `root`.
     #[must_use]
     pub fn below(self, root: &Path) -> Self {
         let moved = |text: &str| {
@@ -193,7 +194,7 @@ impl Pod {
             #[cfg(unix)]
             {
                 use std::os::unix::fs::PermissionsExt as _;
-                // What `fsGroup` makes of a file that only its owner may read.
+                // The mode that `fsGroup` gives to a file that only its owner may read.
                 std::fs::set_permissions(&fresh, std::fs::Permissions::from_mode(0o440)).unwrap();
             }
             std::fs::rename(&fresh, path).unwrap();

@@ -1,5 +1,4 @@
-//! Fleets of which some nodes are ours and the others Grafana's dskit, each an instance of one ring and the owner of a
-//! partition.
+//! Fleets that mix Annulus nodes and dskit members. Each is an instance of one ring and owns a partition.
 
 #![allow(clippy::unwrap_used, reason = "for tests")]
 
@@ -18,7 +17,7 @@ const LABEL: &str = "partitions";
 /// The key of the partition ring.
 pub const KEY: &str = "collectors/ingester-partitions";
 
-/// A node that owns the partition of its number, unless it knows of no partitions.
+/// Starts a node. If `owns` is true, it owns the partition with its number.
 pub async fn node(number: usize, seeds: &[SocketAddr], owns: bool) -> Node {
     let mut config = fleet::config(number);
     gossip_like_grafana(&mut config, LABEL);
@@ -49,7 +48,7 @@ pub async fn dskit(partition: usize) -> Option<DskitPeer> {
     DskitPeer::start(&arguments.each_ref().map(String::as_str)).await
 }
 
-/// The partition ring of a node of ours.
+/// Returns the partition ring of an Annulus node.
 pub fn partitions(node: &Node) -> PartitionRingHandle {
     node.partition_ring("ingest").unwrap()
 }
@@ -57,13 +56,13 @@ pub fn partitions(node: &Node) -> PartitionRingHandle {
 /// Each partition with its state and its owners.
 pub type Seen = BTreeMap<i32, (String, Vec<String>)>;
 
-/// As a node of ours sees them.
+/// Returns the partitions as an Annulus node sees them.
 pub fn ours(node: &Node) -> Seen {
     let status = partitions(node).status().partitions.into_iter();
     status.map(|one| (one.partition, (one.state.to_string(), one.owners))).collect()
 }
 
-/// As dskit sees them.
+/// Returns the partitions as dskit sees them.
 pub async fn theirs(peer: &DskitPeer) -> Seen {
     let answer = peer.tell("/partitions").await;
     let one = |(number, one): (&String, &Value)| {
@@ -84,9 +83,9 @@ pub async fn all_see(nodes: &[&Node], peers: &[&DskitPeer], wanted: &Seen) {
     }
 }
 
-/// Waits until both write the same keys to the same partitions, of the whole ring and of tenants, and checks that they
-/// have the same owners for the same keys. A Go node that has just begun makes its partition anew, and everybody
-/// believes it for a moment.
+/// Waits until both route keys to the same partitions, in the whole ring and in tenants' shards, then checks that they
+/// agree on the owners. The wait is needed because a Go node recreates its partition at startup, and all nodes briefly
+/// accept that.
 pub async fn route_alike(node: &Node, peer: &DskitPeer) {
     let keys: Vec<u32> = (0..500_u32).map(|key| key_hash(key.to_le_bytes())).collect();
     let tenants: Vec<String> = (0..50).map(|number| format!("tenant-{number}")).collect();

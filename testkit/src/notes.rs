@@ -1,4 +1,4 @@
-//! A small mergeable value for tests of stores: named texts, of which the one that was written last wins.
+//! A small mergeable value for store tests: a last-write-wins map of texts.
 
 use std::collections::BTreeMap;
 
@@ -41,12 +41,12 @@ impl Notes {
         self.0.get(name)?.text.as_deref()
     }
 
-    /// Changes a text; its date is set when the change is stored.
+    /// Sets a text. Its timestamp is assigned when the change is stored.
     pub fn set(&mut self, name: &str, text: &str) {
         self.0.insert(name.to_owned(), Note { at: 0, text: Some(text.to_owned()) });
     }
 
-    /// Takes a name out, as if it had never been there.
+    /// Removes a name without leaving a tombstone.
     pub fn forget(&mut self, name: &str) {
         self.0.remove(name);
     }
@@ -102,7 +102,7 @@ impl Mergeable for Notes {
     }
 }
 
-/// JSON as it is.
+/// Encodes notes as plain JSON.
 pub struct NotesCodec;
 
 impl Codec for NotesCodec {

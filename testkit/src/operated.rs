@@ -1,9 +1,7 @@
-//! A fleet as an operator has it: each node a process on a host of its own, with its files; and a shell on such a host,
-//! in which somebody types what a runbook says.
+//! A fleet as an operator sees it: one node process per simulated host, and a shell on each host for runbook commands.
 //!
-//! A host is an address of the loopback interface, 127.x.y.1 and so on, and a directory. What a runbook asks of the
-//! host (`systemctl`, `chronyc`, a firewall) is a script there that hands the command to the test, and waits until it
-//! is done.
+//! A host is a loopback address (127.x.y.1 and up) and a directory. Host commands such as `systemctl`, `chronyc` and
+//! the firewall are stub scripts, which pass the command to the test and wait until it is handled.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -14,7 +12,7 @@ use tempfile::TempDir;
 use crate::fleet::{PATIENCE, until};
 use crate::running::{Running, unconfigured};
 
-/// What hosts have besides `annulus`.
+/// The host commands that are stubbed.
 const STAND_INS: [&str; 3] = ["systemctl", "chronyc", "ufw"];
 
 const STAND_IN: &str = "#!/bin/sh
@@ -28,7 +26,7 @@ pub struct Host {
     pub name: String,
     /// Where everything on it listens.
     pub ip: Ipv4Addr,
-    /// What its node's environment has besides.
+    /// Additional environment variables for its node.
     pub environment: Vec<(String, String)>,
     directory: PathBuf,
     agent: Option<Running>,
@@ -40,7 +38,7 @@ impl Host {
         self.directory.join(name)
     }
 
-    /// Replaces a file at once, as tools of operators do.
+    /// Replaces a file atomically.
     pub fn write(&self, name: &str, text: &str) {
         let next = self.file("next");
         std::fs::write(&next, text).unwrap();
@@ -52,17 +50,17 @@ impl Host {
         format!("http://{}:8080", self.ip)
     }
 
-    /// What its node wrote since it was started last.
+    /// Returns its node's log since the last start.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.file("log")).unwrap_or_default()
     }
 
-    /// Ends its node without a goodbye.
+    /// Kills its node.
     pub fn kill(&mut self) {
         self.agent = None;
     }
 
-    /// Stops its node where it stands, or lets it go on.
+    /// Sends a signal to its node, for example to suspend or resume it.
     pub fn signal(&self, name: &str) {
         self.agent.as_ref().expect("a running node").signal(name);
     }
@@ -91,7 +89,7 @@ impl Operated {
             std::fs::write(&path, STAND_IN).unwrap();
             std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         }
-        // Nobody else in it: another test's nodes would be neighbours.
+        // Pick an unused subnet, so that these nodes cannot meet those of another test.
         let free = |[x, y]: &[u8; 2]| TcpListener::bind((Ipv4Addr::new(127, *x, *y, 1), 7946)).is_ok();
         let network = std::iter::repeat_with(|| [rand::random_range(1..=254), rand::random()]).find(free).unwrap();
         Self { program: program.into(), directory, network, hosts: Vec::new() }
@@ -136,7 +134,7 @@ impl Operated {
         .await;
     }
 
-    /// Ends the node of a host in good order.
+    /// Stops a host's node gracefully.
     pub async fn stop(&mut self, name: &str) {
         let host = self.host(name);
         let Some(mut agent) = host.agent.take() else { return };
@@ -144,12 +142,12 @@ impl Operated {
         until(&format!("{name} has left"), async || !agent.runs()).await;
     }
 
-    /// Types commands on a host, where `annulus` asks its node, and gives back what they printed. `asked` is told what
-    /// is asked of the host, unless it is to start or stop the node: that is done here. Addresses 10.0.0.N are those of
-    /// hosts.
+    /// Runs shell commands on a host and returns their output. `annulus` connects to that host's node, and addresses
+    /// 10.0.0.N refer to the hosts. Commands that start or stop the node are handled here. Other host commands are
+    /// passed to `asked`.
     ///
     /// # Panics
-    /// When a command fails that is not meant to: the shell ends with the first.
+    /// If a command fails. The shell stops at the first failure.
     pub async fn type_in(&mut self, name: &str, commands: &str, mut asked: impl AsyncFnMut(&str)) -> String {
         let (bin, folder) = (self.directory.path().join("bin"), self.directory.path().join("asked"));
         let [x, y] = self.network;
@@ -186,10 +184,10 @@ impl Operated {
         read(&output)
     }
 
-    /// What is printed, as if the hosts were in a usual network: for pages that show it.
+    /// Rewrites loopback addresses in `output` to 10.0.0.N, for use in the documentation.
     pub fn as_elsewhere(&self, output: &str) -> String {
         let [x, y] = self.network;
-        // Streams leave a host from its first address.
+        // Outgoing streams use 127.0.0.1 as their source address.
         output.replace(&format!("127.{x}.{y}."), "10.0.0.").replace("127.0.0.1", "10.0.0.5")
     }
 }

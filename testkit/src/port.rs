@@ -1,5 +1,4 @@
-//! A port in front of a member that lets streams through, and packets only once it is told to: what a firewall does
-//! that was opened for TCP alone.
+//! Simulates a firewall in front of a member that is open only for TCP, until the test also allows UDP.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -19,7 +18,7 @@ impl Port {
     /// Relays what comes to `outside` to `inside`, and the answers back.
     ///
     /// # Panics
-    /// When somebody else has the port.
+    /// If the port is in use.
     pub async fn start(outside: SocketAddr, inside: SocketAddr) -> Self {
         let takes_packets = Arc::<AtomicBool>::default();
         let (streams, packets) = (TcpListener::bind(outside).await.unwrap(), UdpSocket::bind(outside).await.unwrap());
@@ -48,7 +47,7 @@ impl Drop for Port {
 }
 
 async fn relay_packets(outside: Arc<UdpSocket>, inside: SocketAddr, open: Arc<AtomicBool>) {
-    // A socket for each sender, so that answers find their way.
+    // One socket per sender, so that replies can be routed back.
     let mut senders = HashMap::<SocketAddr, Arc<UdpSocket>>::new();
     let mut buffer = vec![0; 65_536];
     while let Ok((length, sender)) = outside.recv_from(&mut buffer).await {

@@ -1,4 +1,4 @@
-//! The problems that a node in this process tells of.
+//! Helpers for the problems that an in-process node reports.
 
 use annulus::{Node, Problem};
 
@@ -9,7 +9,7 @@ pub fn problem(node: &Node, code: &str) -> Option<Problem> {
     node.problems().into_iter().find(|problem| problem.code == code)
 }
 
-/// Waits until a node tells of a problem.
+/// Waits until a node reports this problem.
 pub async fn told(node: &Node, code: &str) -> Problem {
     let mut found = None;
     let tells = async || {
@@ -20,7 +20,7 @@ pub async fn told(node: &Node, code: &str) -> Problem {
     found.unwrap()
 }
 
-/// Waits until a node has this problem no more.
+/// Waits until a node stops reporting this problem.
 pub async fn over(node: &Node, code: &str) {
     until_seen(&format!("{code} is over on {}", node.id()), || node.problems(), async || problem(node, code).is_none())
         .await;

@@ -1,4 +1,4 @@
-//! What Linux counts for a process, and a network of its own for one whose traffic is counted.
+//! Process statistics from Linux, and network namespaces for measuring one process's traffic.
 
 use std::fs;
 use std::path::Path;
@@ -23,9 +23,9 @@ pub fn cpu_seconds() -> Result<f64> {
 /// Memory of this process that is resident, in KiB.
 #[derive(Clone, Copy)]
 pub struct Memory {
-    /// All of it: with the parts of the program's file that were used.
+    /// The total, including mapped pages of the executable.
     pub resident: f64,
-    /// What it made for itself: heap and stacks.
+    /// Anonymous memory: heap and stacks.
     pub anonymous: f64,
 }
 
@@ -41,7 +41,7 @@ impl Memory {
     }
 }
 
-/// What the loopback interface of this network namespace carried so far: bytes and packets.
+/// Returns the bytes and packets that this network namespace's loopback interface has carried.
 pub fn loopback() -> Result<(f64, f64)> {
     let devices = fs::read_to_string("/proc/net/dev")?;
     let line = devices.lines().find_map(|line| line.trim().strip_prefix("lo:")).context("no loopback interface")?;
@@ -58,7 +58,7 @@ pub fn in_namespace(program: &Path) -> Command {
     command
 }
 
-/// Whether [`in_namespace`] works here. Says what that means for the figures where it does not.
+/// Returns whether [`in_namespace`] works here. If not, prints how that affects the figures.
 #[must_use]
 pub fn has_namespaces() -> bool {
     let probe = in_namespace(Path::new("true")).stderr(Stdio::null()).status();

@@ -1,4 +1,4 @@
-//! A real Prometheus of one's own, with the rules and the targets that a test gives it; and promtool.
+//! Runs promtool, and a real Prometheus with a test's rules and targets.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::fleet::{PATIENCE, until};
 use crate::running::Running;
 use crate::{skip_or_fail, wait_until};
 
-/// What of Prometheus is here: `$ANNULUS_PROMETHEUS`, `$ANNULUS_PROMTOOL`, or what `scripts/fetch-peers` fetched.
+/// Finds a program: `$ANNULUS_PROMETHEUS`, `$ANNULUS_PROMTOOL`, or the download of `scripts/fetch-peers`.
 fn program(name: &str) -> Option<PathBuf> {
     let given = std::env::var_os(format!("ANNULUS_{}", name.to_uppercase())).map(PathBuf::from);
     let fetched = crate::root().join("target/peers").join(name).join("usr/bin").join(name);
@@ -23,10 +23,10 @@ fn program(name: &str) -> Option<PathBuf> {
     found
 }
 
-/// Runs `promtool`. `None`, with a message, where there is none.
+/// Runs `promtool`. Reports a skip and returns `None` if it is missing.
 ///
 /// # Panics
-/// When there is none and everything is required.
+/// If it is missing and `ANNULUS_TEST_REQUIRE` is `all`.
 pub fn promtool(arguments: &[&str], directory: &Path) -> Option<Output> {
     Some(Command::new(program("promtool")?).args(arguments).current_dir(directory).output().unwrap())
 }
@@ -36,13 +36,13 @@ pub fn promtool(arguments: &[&str], directory: &Path) -> Option<Output> {
 pub struct Target {
     /// Its name in alerts.
     pub instance: String,
-    /// The namespace that it is in: fleets are told apart by it.
+    /// Its `namespace` label, which distinguishes fleets.
     pub namespace: String,
     /// `HOST:PORT`.
     pub address: String,
 }
 
-/// A running Prometheus. It ends with it.
+/// A running Prometheus. Killed when dropped.
 pub struct Prometheus {
     directory: TempDir,
     url: String,
@@ -51,11 +51,11 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts one that looks at its targets every second, and at its rules twice as often. `None`, with a message,
-    /// where there is none.
+    /// Starts a Prometheus that scrapes every second and evaluates rules twice per second. Reports a skip and returns
+    /// `None` if it is missing.
     ///
     /// # Panics
-    /// When it does not start, or when there is none and everything is required.
+    /// If it fails to start, or is missing while `ANNULUS_TEST_REQUIRE` is `all`.
     pub async fn start(job: &str, rules: &str) -> Option<Self> {
         let program = program("prometheus")?;
         let directory = tempfile::tempdir().unwrap();
@@ -95,17 +95,17 @@ impl Prometheus {
         Some(prometheus)
     }
 
-    /// Where it answers.
+    /// Returns its URL.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// What it wrote so far.
+    /// Returns its log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 
-    /// Says what is scraped from now on.
+    /// Replaces the scrape targets.
     pub fn scrape(&self, targets: &[Target]) {
         let labels = |target: &Target| json!({ "instance": target.instance, "namespace": target.namespace });
         let targets: Vec<_> =
@@ -125,12 +125,12 @@ impl Prometheus {
     /// The series that a query gives now.
     ///
     /// # Panics
-    /// When it is no query.
+    /// If the query is invalid.
     pub async fn query(&self, query: &str) -> Vec<Value> {
         self.get("query", &[("query", query)]).await["result"].as_array().unwrap().clone()
     }
 
-    /// The names of all metrics that there ever were.
+    /// Returns the names of all metrics seen so far.
     pub async fn names(&self) -> BTreeSet<String> {
         serde_json::from_value(self.get("label/__name__/values", &[]).await).unwrap()
     }
@@ -138,7 +138,7 @@ impl Prometheus {
     /// The alerts that fire, by name.
     ///
     /// # Panics
-    /// When one of them has a text that could not be made.
+    /// If an alert's template failed to expand.
     pub async fn firing(&self) -> BTreeSet<String> {
         let alerts = self.get("alerts", &[]).await["alerts"].as_array().unwrap().clone();
         let firing = alerts.iter().filter(|alert| alert["state"] == "firing").map(|alert| {
@@ -154,7 +154,7 @@ impl Prometheus {
         until(&format!("{alert} fires"), async || self.firing().await.contains(alert)).await;
     }
 
-    /// Waits until an alert is over. Some problems are told for a minute and a half after they were seen last.
+    /// Waits until an alert stops firing. Some problems are reported for 90 seconds after they last occurred.
     pub async fn resolves(&self, alert: &str) {
         let over = wait_until(PATIENCE * 2, async || !self.firing().await.contains(alert)).await;
         assert!(over, "{alert} still fires");

@@ -1,4 +1,5 @@
-//! How long an update takes to reach every node, in virtual time: whole nodes, whose packets arrive at once or never.
+//! Measures how long an update takes to reach every node. Complete nodes run in virtual time, and packets either arrive
+//! immediately or are lost.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -21,25 +22,25 @@ const KEY: &str = "updates";
 /// Time between two updates.
 const APART: Duration = Duration::from_millis(150);
 
-/// After this time an update that somebody lacks counts as lost there.
+/// An update that has not reached a node after this long counts as lost.
 const LONG: Duration = Duration::from_secs(30);
 
-/// What was measured, in milliseconds.
+/// Propagation times in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Propagation {
-    /// To one node: half of all are faster.
+    /// Median time to reach one node.
     pub one_p50: f64,
     pub one_p99: f64,
-    /// To all nodes.
+    /// Median time to reach all nodes.
     pub all_p50: f64,
     pub all_p99: f64,
     pub all_max: f64,
 }
 
-/// Writes so many updates at random nodes of a cluster that loses this part of its packets.
+/// Writes `updates` updates at random nodes of a cluster with packet loss rate `loss`.
 ///
 /// # Panics
-/// When a node does not hear of one.
+/// If an update does not reach a node.
 pub fn measure(nodes: u8, updates: usize, loss: f64, seed: u64) -> Propagation {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, run(nodes, updates, loss, seed))
@@ -62,7 +63,7 @@ async fn run(count: u8, updates: usize, loss: f64, seed: u64) -> Propagation {
     while nodes.iter().any(|node| node.members().list.len() < nodes.len()) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    // After the storm of the beginning.
+    // Let the startup traffic subside.
     tokio::time::sleep(LONG).await;
     network.set_loss(loss, seed);
 

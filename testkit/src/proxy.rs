@@ -1,7 +1,7 @@
 //! An HTTP proxy in front of a server, which makes the network and the server misbehave on demand.
 //!
-//! It forwards one request for each connection, so a fault holds from the next request on, and breaks those that are
-//! being answered at the moment.
+//! The proxy forwards one request per connection. A fault applies from the next request on, and also breaks requests in
+//! flight.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// What goes wrong.
+/// A fault to inject.
 #[derive(Clone, Debug)]
 pub enum Fault {
     /// Nothing.
@@ -26,7 +26,7 @@ pub enum Fault {
     Cut,
     /// Requests with this method are handled, but their answers come later.
     Late { method: &'static str, by: Duration },
-    /// As [`Fault::Late`], but only a share of them, 0 to 1, chosen by a seed and the number of the request.
+    /// Like [`Fault::Late`], for a fraction (0 to 1) of requests, selected by the seed and the request number.
     SomeLate { method: &'static str, by: Duration, share: f64, seed: u64 },
     /// Requests with this method do not reach the server; this is answered instead: status line, headers, body.
     Answer { method: &'static str, status: &'static str, headers: String, body: String },
@@ -45,7 +45,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// An answer without special headers.
+    /// Returns a fault that sends this response, without extra headers.
     pub fn answer(method: &'static str, status: &'static str, body: &str) -> Self {
         Self::Answer { method, status, headers: String::new(), body: body.to_owned() }
     }
@@ -54,7 +54,7 @@ impl Fault {
 #[derive(Debug, Default)]
 struct Seen {
     requests: Mutex<Vec<String>>,
-    /// Requests since the fault was set that it could have hit.
+    /// Requests that matched the fault since it was set.
     matched: AtomicU64,
     /// Answers that overtook another.
     overtook: watch::Sender<u64>,
@@ -88,7 +88,7 @@ impl FaultProxy {
         self.addr.to_string()
     }
 
-    /// Sets what goes wrong from now on.
+    /// Sets the current fault.
     pub fn set(&self, fault: Fault) {
         self.seen.matched.store(0, Ordering::Relaxed);
         self.fault.send_replace(fault);
@@ -99,7 +99,7 @@ impl FaultProxy {
         self.seen.requests.lock().unwrap().clone()
     }
 
-    /// Requests that something went wrong with. Refused connections are not among them: they never came.
+    /// Returns the number of requests that a fault affected, excluding refused connections.
     pub fn injected(&self) -> u64 {
         self.seen.injected.load(Ordering::Relaxed)
     }
@@ -152,7 +152,7 @@ async fn broken(faults: &mut watch::Receiver<Fault>, seen: &Seen) {
     }
 }
 
-/// A request: its head as text, where its body begins, and all of it. `None`: the client went away.
+/// Reads a request. Returns its head, the offset of its body and all its bytes, or `None` if the client disconnected.
 async fn request(client: &mut TcpStream) -> std::io::Result<Option<(String, usize, Vec<u8>)>> {
     let mut request = Vec::new();
     let head = loop {
@@ -233,7 +233,7 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
             answer.truncate(answer.len() / 2);
             client.write_all(&answer).await?;
             client.flush().await?;
-            // Closed with a reset, not in good order.
+            // A zero linger time closes the connection with a reset.
             return socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO));
         }
         Fault::Overtaken { at_most, .. } if number.is_multiple_of(2) => {
@@ -256,7 +256,7 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
     client.write_all(&answer).await
 }
 
-/// Whether something may go wrong with requests of this method after the server was asked.
+/// Returns whether the fault affects responses to this method.
 fn concerns(fault: &Fault, method: &str) -> bool {
     match fault {
         Fault::Late { method: which, .. }
@@ -268,7 +268,7 @@ fn concerns(fault: &Fault, method: &str) -> bool {
     }
 }
 
-/// Says nothing until the client gives up.
+/// Waits, without responding, until the client disconnects.
 async fn until_gone(client: &mut TcpStream) -> std::io::Result<()> {
     let mut rest = [0; 64];
     while client.read(&mut rest).await? > 0 {}

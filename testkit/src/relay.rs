@@ -1,5 +1,5 @@
-//! A relay of bytes in front of a server, for protocols that keep a connection: it breaks and slows connections on
-//! demand.
+//! A TCP relay in front of a server that breaks or slows connections on demand, for protocols with persistent
+//! connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// What the relay does with connections.
+/// How the relay treats connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Line {
     /// Relays them.
@@ -21,22 +21,22 @@ pub enum Line {
     Open,
     /// Relays nothing more, and keeps everything open.
     Stuck,
-    /// Closes them at once, those that there are and new ones.
+    /// Closes existing and new connections immediately.
     Closed,
     /// Everything comes this much later, both ways.
     Slow(Duration),
-    /// As [`Line::Slow`], but only on every other connection: what comes later on the others overtakes it.
+    /// Like [`Line::Slow`], but only on every second connection, so that later traffic on the others overtakes it.
     Uneven(Duration),
-    /// Resets every connection in the middle of this piece of what the server answers.
+    /// Resets every connection in the middle of the response chunk with this number.
     Torn(usize),
-    /// Half-open: what clients send does not come through. Everything stays open.
+    /// Half-open: data from clients is not delivered. Connections stay open.
     Unheard,
-    /// Half-open: what the server answers does not come through. Everything stays open.
+    /// Half-open: data from the server is not delivered. Connections stay open.
     Unanswered,
 }
 
 impl Line {
-    /// Whether nothing comes through this way. A connection on which something was held does not recover.
+    /// Returns whether this direction is blocked. A connection whose data was blocked does not recover.
     fn silences(self, way: Way) -> bool {
         self == Self::Stuck || matches!((self, way), (Self::Unheard, Way::Request) | (Self::Unanswered, Way::Answer))
     }
@@ -55,16 +55,16 @@ enum Way {
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     line: Line,
-    /// How often everything was closed: it may be open again before anybody looked.
+    /// Counts the closings, because the line may reopen before a connection notices.
     closed: usize,
 }
 
-/// A place in what clients send at which they are held up.
+/// A point in the clients' data at which the relay pauses.
 #[derive(Debug)]
 struct Hold {
     /// The bytes that are looked for. They must come in one piece.
     pattern: Vec<u8>,
-    /// At the how many-th occurrence, counted from 1 over all connections.
+    /// The occurrence to pause at, counted from 1 across all connections.
     at: usize,
 }
 
@@ -99,8 +99,8 @@ impl Relay {
         Self::launch(upstream, None).await
     }
 
-    /// A relay that looks for a pattern in what clients send, and holds what contains its `at`-th occurrence, and all
-    /// behind it, until [`Relay::release`].
+    /// Starts a relay that searches the clients' data for `pattern`. It holds back the chunk with occurrence number
+    /// `at`, and all later data, until [`Relay::release`].
     ///
     /// # Panics
     /// When no port can be bound.
@@ -131,7 +131,7 @@ impl Relay {
         });
     }
 
-    /// Breaks every connection that there is; new ones work.
+    /// Breaks all existing connections. New ones work.
     pub fn cut(&self) {
         self.set(Line::Closed);
         self.set(Line::Open);
@@ -152,7 +152,7 @@ impl Relay {
         *self.seen.occurrences.borrow()
     }
 
-    /// Lets go of what is held. The pattern is counted on.
+    /// Releases the held data. Occurrences are still counted.
     pub fn release(&self) {
         self.hold.send_modify(|hold| {
             if let Some(hold) = hold {
@@ -199,7 +199,7 @@ async fn accept(
     }
 }
 
-/// Resolves when a connection is over: everything was closed, or it was silent and is not to be any more.
+/// Resolves when a connection must end: the line was closed, or it was blocked and has been unblocked.
 async fn broken(states: &mut watch::Receiver<State>, mut before: State) {
     while states.changed().await.is_ok() {
         let now = *states.borrow_and_update();
@@ -225,7 +225,7 @@ async fn relay(
     tokio::try_join!(requests, answers).map(drop)
 }
 
-/// Moves what comes one way, as the line is. What is late does not hold up what comes behind it any longer.
+/// Copies one direction according to the line's state. Delays of consecutive chunks do not add up.
 async fn pump(
     way: Way,
     mut from: ReadHalf<'_>,
@@ -281,7 +281,7 @@ async fn give(
         {
             seen.hit();
             to.write_all(&piece[..piece.len() / 2]).await?;
-            // Closed with a reset, not in good order.
+            // A zero linger time closes the connection with a reset.
             socket2::SockRef::from(to.as_ref()).set_linger(Some(Duration::ZERO))?;
             return Err(std::io::ErrorKind::ConnectionReset.into());
         }

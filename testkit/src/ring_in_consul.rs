@@ -1,4 +1,4 @@
-//! Looking at the ring in Consul from outside, without a node.
+//! Reads the ring directly from Consul, without a node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,11 +19,11 @@ pub const RING_KEY: &str = "collectors/ring";
 /// An entry is stale from this age on: five heartbeats of the benchmark.
 const STALE: Duration = Duration::from_secs(10);
 
-/// What was seen in Consul over time.
+/// Statistics over repeated reads of the ring.
 #[derive(Debug, Default)]
 pub struct Ages {
     pub looks: u64,
-    /// Looks that found a stale entry.
+    /// Reads that found a stale entry.
     pub stale_looks: u64,
     /// Most entries that were stale at one time.
     pub most_stale: usize,
@@ -31,12 +31,12 @@ pub struct Ages {
     pub oldest: i64,
     /// Fewest instances that were there and not LEFT.
     pub fewest: Option<usize>,
-    /// Instances that were LEFT, with how often.
+    /// How often each instance was seen as LEFT.
     pub left: BTreeMap<String, u64>,
 }
 
 impl Ages {
-    /// Looks once.
+    /// Reads the ring once and updates the statistics.
     pub fn look(&mut self, consul: &Consul) -> Result<()> {
         let desc = ring(consul)?;
         let now = Now::read().unix_secs();

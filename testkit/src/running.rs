@@ -1,4 +1,4 @@
-//! Programs that tests start, and that end with them.
+//! Child processes that stop with their test.
 
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
@@ -10,11 +10,11 @@ use crate::skip_or_fail;
 /// An example, built by `cargo build --examples --bins` beside the tests.
 ///
 /// # Panics
-/// When nobody knows where this program lies.
+/// If the path of the test executable is unknown.
 pub fn example(name: &str) -> Option<PathBuf> {
     let programs = std::env::current_exe().expect("this program has a path");
     let programs = programs.parent()?.parent()?;
-    // Those that are packages of their own, and the small ones.
+    // An example is either a separate package or a single file.
     let found =
         [programs.join(name), programs.join("examples").join(name)].into_iter().find(|program| program.exists());
     if found.is_none() {
@@ -23,7 +23,7 @@ pub fn example(name: &str) -> Option<PathBuf> {
     found
 }
 
-/// A command that takes nothing from the environment of the tests that could configure a node.
+/// Returns a command without the environment variables that could configure a node.
 pub fn unconfigured(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -34,7 +34,7 @@ pub fn unconfigured(program: &str) -> Command {
     command
 }
 
-/// What gives a process another clock: `$ANNULUS_LIBFAKETIME`, or what `scripts/fetch-peers` fetched.
+/// Finds libfaketime, which shifts a process's clock: `$ANNULUS_LIBFAKETIME`, or the download of `scripts/fetch-peers`.
 pub fn libfaketime() -> Option<PathBuf> {
     let given = std::env::var_os("ANNULUS_LIBFAKETIME").filter(|path| !path.is_empty()).map(PathBuf::from);
     let fetched = || {
@@ -84,27 +84,27 @@ impl Running {
         self.0.try_wait().unwrap().is_none()
     }
 
-    /// Sends it a signal: `TERM`.
+    /// Sends a signal by name, such as `TERM`.
     ///
     /// # Panics
     /// When it cannot be sent.
     pub fn signal(&self, name: &str) {
-        // The shell has this command itself; not every machine has it as a program.
+        // Use the shell's builtin, because some machines have no `kill` executable.
         let sent = Command::new("sh").args(["-c", &format!("kill -s {name} {}", self.0.id())]).status().unwrap();
         assert!(sent.success(), "kill -s {name} failed");
     }
 
-    /// Stops it where it stands, a moment later: connections stay open, nothing answers.
+    /// Suspends the process, with a short delay. Connections stay open but get no response.
     pub fn pause(&self) {
         self.signal("STOP");
     }
 
-    /// Lets a paused one go on.
+    /// Resumes a suspended process.
     pub fn resume(&self) {
         self.signal("CONT");
     }
 
-    /// Ends it without a goodbye, and waits until it is gone.
+    /// Kills the process and waits until it exits.
     pub fn stop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

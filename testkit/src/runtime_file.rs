@@ -1,4 +1,4 @@
-//! The runtime file of a fleet, and what an operator writes into it during a move.
+//! A fleet's runtime file, and its contents at each step of a migration.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ pub const MIRROR: &str = "multi_kv_config: { mirror_enabled: true }\n";
 /// The ring is read from gossip, and still written to both.
 pub const FLIPPED: &str = "multi_kv_config: { mirror_enabled: true, primary: memberlist }\n";
 
-/// A runtime file, rewritten as an operator's tools do: whole, by a rename.
+/// A runtime file that is replaced atomically, by renaming.
 pub struct RuntimeFile {
     directory: tempfile::TempDir,
     path: PathBuf,
@@ -49,7 +49,7 @@ impl RuntimeFile {
         std::fs::rename(&next, &self.path).unwrap();
     }
 
-    /// Overwrites it in place, as an editor does that is caught half way.
+    /// Overwrites the file in place, to simulate a partial write by an editor.
     pub fn scribble(&self, text: &str) {
         std::fs::write(&self.path, text).unwrap();
     }

@@ -1,7 +1,7 @@
-//! What every store promises, as one suite that runs on any two clients of one store.
+//! The contract of every store, as a suite that runs on any two clients of one store.
 //!
-//! It asks for no more than the weakest store keeps: two nodes of a gossip store see each other's writes some time
-//! later, so everything that one client wrote is awaited, by a watch with a deadline, before the other relies on it.
+//! The suite assumes only eventual consistency, which is all that the gossip store provides. After one client writes,
+//! the suite waits on a watch with a deadline before the other client relies on that write.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -25,16 +25,16 @@ pub fn codecs() -> Arc<Codecs> {
     codecs
 }
 
-/// Runs [`run`] and what a store in one place promises on top: compare-and-swap is atomic over all clients (invariant
-/// 35), also when the key is deleted and created anew in between (invariant 39).
+/// Runs [`run`] and the additional tests for centralised stores: compare-and-swap is atomic across clients (invariant
+/// 35), even if the key is deleted and recreated in between (invariant 39).
 pub async fn run_linearizable(store_a: SharedStore, store_b: SharedStore) {
     run(store_a.clone(), store_b.clone()).await;
     concurrent_increments_are_one_history(&store_a, &store_b).await;
     a_write_never_reaches_a_key_that_was_created_anew(&store_a, &store_b).await;
 }
 
-/// Runs the suite of what every store promises. The store must hold no key below `suite/` yet. Panics at the first
-/// broken promise.
+/// Runs the tests that every store must pass, and panics at the first failure. The store must have no keys under
+/// `suite/`.
 pub async fn run(store_a: SharedStore, store_b: SharedStore) {
     a_missing_key_is_absent(&store_a).await;
     a_write_is_seen_by_both_clients(&store_a, &store_b).await;
@@ -301,7 +301,7 @@ async fn watches_of_two_writers_go_forward_to_the_same_end(a: &SharedStore, b: &
     }
 }
 
-/// Invariant 37, while somebody writes: a new watch begins at once, and not with the past.
+/// Invariant 37, with concurrent writes: a new watch starts immediately, and not with an outdated value.
 async fn a_watch_begins_with_nothing_older_than_what_was_read(store: &SharedStore) {
     let key = "suite/begin";
     for number in 1..=10 {
@@ -314,14 +314,14 @@ async fn a_watch_begins_with_nothing_older_than_what_was_read(store: &SharedStor
     }
 }
 
-/// Invariant 35: each increment sees the one before, whoever made it, and none is lost.
+/// Invariant 35: each increment sees the previous one, from either client, and none is lost.
 pub async fn concurrent_increments_are_one_history(a: &SharedStore, b: &SharedStore) {
     const EACH: usize = 25;
     let key = "suite/history";
     let count = |store: &SharedStore| {
         let store = store.clone();
         async move {
-            // What each acknowledged increment began with, and the version that it got.
+            // The starting value and resulting version of each acknowledged increment.
             let mut history = Vec::new();
             while history.len() < EACH {
                 let seen = Arc::new(Mutex::new(0));
@@ -351,7 +351,7 @@ pub async fn concurrent_increments_are_one_history(a: &SharedStore, b: &SharedSt
     assert_eq!(read(a, key).await, expected(&[("count", 3 * EACH as i64)]));
 }
 
-/// Invariant 39: who read a key before it was deleted and created anew does not write over the new one.
+/// Invariant 39: a client that read a key before it was deleted and recreated does not overwrite the new value.
 async fn a_write_never_reaches_a_key_that_was_created_anew(a: &SharedStore, b: &SharedStore) {
     const LIVES: i64 = 25;
     let key = "suite/lives";
@@ -360,7 +360,7 @@ async fn a_write_never_reaches_a_key_that_was_created_anew(a: &SharedStore, b: &
         tokio::spawn(async move {
             while !done.load(std::sync::atomic::Ordering::SeqCst) {
                 let callback = |old: Option<&Value>| {
-                    // Only what exists is changed, so that a life begins with the one who created it.
+                    // Only modify an existing key, so that each incarnation starts with its creator's write.
                     let Some(old) = old else { return CasAction::Keep };
                     let mut map = old.downcast_ref::<Map>().expect("a map").clone();
                     let touched = map.get("touched").copied().unwrap_or(0);
@@ -384,7 +384,7 @@ async fn a_write_never_reaches_a_key_that_was_created_anew(a: &SharedStore, b: &
             CasAction::Write(Value::new(map))
         };
         a.cas(key, Box::new(callback)).await.expect("cas");
-        // Each look gives the writers a chance to come too late.
+        // Each read gives the writers time to race with the deletion.
         for _ in 0..3 {
             let found = read(a, key).await.expect("it exists");
             assert_eq!(found.get("life"), Some(&life), "a write that was meant for another life: {found:?}");
@@ -442,7 +442,7 @@ async fn a_join_neither_removes_nor_ages(a: &SharedStore, b: &SharedStore) {
     let outcome = b.join(key, Value::new(delta)).await.expect("join");
     assert!(matches!(outcome, CasOutcome::Unchanged), "{outcome:?}");
 
-    // And the same decided by a callback: only where the key is there.
+    // Repeat with a callback that joins only if the key exists.
     let join = |delta: &Map| {
         let delta = delta.clone();
         Box::new(move |found: Option<&Value>| {

@@ -1,5 +1,4 @@
-//! How long an operation takes, for benches that time two programs side by side. `interop/measure` times the other side
-//! in the same way.
+//! Times operations for comparative benchmarks. `interop/measure` times the Go side in the same way.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -10,11 +9,11 @@ const SAMPLES: usize = 11;
 /// How long a batch should take.
 const BATCH: Duration = Duration::from_millis(20);
 
-/// Most operations in a batch: what they are given waits in memory.
+/// The maximum batch size. All inputs of a batch are in memory at once.
 const LARGEST_BATCH: usize = 1000;
 
-/// Nanoseconds of one `run`: the median over batches. What `prepare` gives it is made and dropped beside the clock;
-/// what it returns is dropped on it, as a program would have to.
+/// Returns the nanoseconds per `run`, as the median over batches. Creating and dropping the input from `prepare` is not
+/// timed. Dropping the result is timed, because a real program pays for it too.
 pub fn nanos<T, R>(mut prepare: impl FnMut() -> T, mut run: impl FnMut(&mut T) -> R) -> f64 {
     let mut batch = |count: usize| {
         let mut given: Vec<T> = (0..count).map(|_| prepare()).collect();
@@ -29,12 +28,12 @@ pub fn nanos<T, R>(mut prepare: impl FnMut() -> T, mut run: impl FnMut(&mut T) -
     median((0..SAMPLES).map(|_| batch(count)))
 }
 
-/// The middle one; 0 of none.
+/// Returns the median, or 0 if there are no values.
 pub fn median(values: impl Iterator<Item = f64>) -> f64 {
     quantile(&mut values.collect::<Vec<_>>(), 0.5)
 }
 
-/// The value that this share of the others is below; 0 of none. Sorts them.
+/// Sorts the values and returns the `share` quantile, or 0 if there are none.
 pub fn quantile(values: &mut [f64], share: f64) -> f64 {
     values.sort_by(f64::total_cmp);
     let index = ((values.len() as f64 * share) as usize).min(values.len().saturating_sub(1));

@@ -1,5 +1,4 @@
-//! Everything that can go wrong on the way to a server, by one name for Consul behind the proxy and etcd behind the
-//! relay.
+//! Network faults with one interface for Consul (behind the proxy) and etcd (behind the relay).
 
 #![allow(dead_code, unreachable_pub, reason = "every test uses its own part of this")]
 
@@ -10,18 +9,18 @@ use annulus::config::Config;
 use crate::proxy::{Fault, FaultProxy};
 use crate::relay::{Line, Relay};
 
-/// What goes wrong between the nodes and a server.
+/// A fault between the nodes and a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// Answers come late, but in time.
+    /// Responses are delayed, but arrive before the timeout.
     Delay,
     /// Connections break before an answer.
     Lost,
-    /// Connections are reset in the middle of an answer: what was asked for is done.
+    /// Connections are reset in the middle of a response, after the request took effect.
     Torn,
     /// Later answers overtake earlier ones.
     Overtaken,
-    /// Half-open: nothing reaches the server, and nobody says so.
+    /// Half-open: requests are silently dropped.
     Unheard,
     /// Half-open: everything reaches the server, and nothing comes back.
     Unanswered,
@@ -30,16 +29,16 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// Each of them.
+    /// All faults.
     pub const ALL: [Self; 7] =
         [Self::Delay, Self::Lost, Self::Torn, Self::Overtaken, Self::Unheard, Self::Unanswered, Self::Down];
 
-    /// Whether a store that this happens to can become primary.
+    /// Returns whether a store with this fault can become primary.
     pub fn becoming_primary(self) -> Becoming {
         match self {
             Self::Delay | Self::Overtaken => Becoming::Primary,
             Self::Lost | Self::Unheard | Self::Unanswered | Self::Down => Becoming::Never,
-            // What was asked for is done, but the ring changes faster than that is found out.
+            // Requests take effect, but the ring may change before the client can confirm that.
             Self::Torn => Becoming::Perhaps,
         }
     }
@@ -53,14 +52,14 @@ pub enum Becoming {
     Perhaps,
 }
 
-/// The way to a server.
+/// The proxy or relay in front of a server.
 pub enum Way {
     Http(FaultProxy),
     Bytes(Relay),
 }
 
 impl Way {
-    /// Lets something go wrong from now on.
+    /// Injects a fault.
     pub fn set(&self, trouble: Trouble) {
         match self {
             Self::Http(proxy) => proxy.set(match trouble {
@@ -73,7 +72,7 @@ impl Way {
                 Trouble::Down => Fault::Refuse,
             }),
             Self::Bytes(relay) => relay.set(match trouble {
-                // Not more: of those that compare and swap one key, the one on the slowest line would not get a turn.
+                // A longer delay would starve the slowest of the clients that compare-and-swap one key.
                 Trouble::Delay => Line::Slow(Duration::from_millis(50)),
                 Trouble::Torn => Line::Torn(5),
                 Trouble::Overtaken => Line::Uneven(Duration::from_millis(50)),
@@ -84,7 +83,7 @@ impl Way {
         }
     }
 
-    /// Puts it right again.
+    /// Removes the fault.
     pub fn heal(&self) {
         match self {
             Self::Http(proxy) => proxy.set(Fault::None),
@@ -92,7 +91,7 @@ impl Way {
         }
     }
 
-    /// How often something went wrong so far.
+    /// Returns the number of faults injected.
     pub fn injected(&self) -> u64 {
         match self {
             Self::Http(proxy) => proxy.injected(),
@@ -100,7 +99,7 @@ impl Way {
         }
     }
 
-    /// Sends a node this way to its store.
+    /// Configures a node to reach its store through this proxy or relay.
     pub fn point(&self, config: &mut Config) {
         match self {
             Self::Http(proxy) => config.kv.consul.host = proxy.host(),

@@ -1,4 +1,4 @@
-//! Looks at the rings of nodes all the time, and remembers what should not be there.
+//! Polls the nodes' rings continuously and records violations.
 
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "every test uses its own part of this")]
 
@@ -14,12 +14,12 @@ use crate::fleet::RING;
 /// How often each node is looked at.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// What every node must see without a break, from the moment that it is watched.
+/// The state that every watched node must show at all times.
 #[derive(Clone)]
 struct Promise {
     /// Living instances.
     ids: BTreeSet<String>,
-    /// With these owners.
+    /// The expected owners.
     owners: Arc<Snapshot>,
 }
 
@@ -27,7 +27,7 @@ struct Promise {
 struct Shared {
     nodes: Mutex<Vec<Node>>,
     phase: Mutex<String>,
-    /// Living instances that were LEFT or not there, or owners that moved, or heartbeats that went back.
+    /// Violations: a live instance was LEFT or missing, owners changed, or a heartbeat went backwards.
     broken: Mutex<BTreeSet<String>>,
     looks: Mutex<BTreeMap<String, u64>>,
 }
@@ -55,21 +55,21 @@ impl Witness {
         self.shared.nodes.lock().unwrap().push(node.clone());
     }
 
-    /// Does not look at a node any more.
+    /// Stops watching a node.
     pub fn leave_out(&self, node: &Node) {
         self.shared.nodes.lock().unwrap().retain(|other| other.id() != node.id());
     }
 
-    /// What is going on, for messages. Printed with the time, so that a test that takes long shows where.
+    /// Names the current phase for failure messages. Also prints it with the time, to show where a slow test spends it.
     pub fn phase(&self, phase: &str) {
         println!("{:6.1} s: {phase}", self.begin.elapsed().as_secs_f32());
         phase.clone_into(&mut self.shared.phase.lock().unwrap());
     }
 
-    /// Fails the test unless all was well on every node at every look.
+    /// Asserts that no violation was recorded.
     ///
     /// # Panics
-    /// Then.
+    /// If one was.
     pub fn assert_flawless(&self) {
         let broken = self.shared.broken.lock().unwrap();
         assert!(broken.is_empty(), "{} promises were broken: {:#?}", broken.len(), broken.iter().take(10));
@@ -84,7 +84,7 @@ impl Drop for Witness {
     }
 }
 
-/// What a node showed last.
+/// A node's last observed state.
 #[derive(Default)]
 struct Seen {
     ring: Option<Arc<Snapshot>>,
@@ -112,7 +112,7 @@ async fn watch(shared: Arc<Shared>, promise: Promise) {
 
 fn look(node: &Node, promise: &Promise, seen: &mut Seen) -> Vec<String> {
     let snapshot = node.ring(RING).unwrap().snapshot();
-    // To compare owners is much work, and finds nothing new in the same ring.
+    // Comparing owners is expensive, so skip it if the snapshot is unchanged.
     if seen.ring.as_ref().is_some_and(|last| Arc::ptr_eq(last, &snapshot)) {
         return Vec::new();
     }

@@ -1,8 +1,8 @@
-//! Lines to members that gossip over TCP as the Grafana databases do, which a zone can be cut off from.
+//! Relays for members that gossip over dskit's TCP transport, so that a test can cut off a zone.
 //!
-//! Each member tells others to dial a line of its own, and the line leads to it. A packet begins with the address that
-//! its sender advertises, so a line knows whether it comes from another zone. A stream does not say from whom it is:
-//! while a zone is cut off, none passes anywhere, also within a zone.
+//! Each member advertises the address of its own relay ("line"). A packet starts with its sender's advertised address,
+//! so the relay can tell whether it comes from another zone. A stream does not identify its sender, so all streams are
+//! blocked while a zone is cut off, even within a zone.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,13 +22,13 @@ pub struct ZoneLines(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The zone of whoever advertises this address.
+    /// Zones by advertised address.
     zones: BTreeMap<String, String>,
     cut_off: Option<String>,
 }
 
 impl State {
-    /// Whether a packet from whoever advertises `from` gets to a member in `zone`.
+    /// Returns whether a packet from the advertised address `from` may reach a member in `zone`.
     fn passes(&self, from: &str, zone: &str) -> bool {
         let Some(cut_off) = &self.cut_off else { return true };
         let is_inside = |zone: Option<&str>| zone == Some(cut_off.as_str());
@@ -64,12 +64,12 @@ impl ZoneLines {
         ZoneLine { addr, member, task }
     }
 
-    /// Nobody in this zone hears anybody outside, nor they it.
+    /// Blocks traffic between this zone and all others.
     pub fn cut_off(&self, zone: &str) {
         self.0.lock().unwrap().cut_off = Some(zone.to_owned());
     }
 
-    /// Everybody hears everybody again.
+    /// Unblocks all traffic.
     pub fn heal(&self) {
         self.0.lock().unwrap().cut_off = None;
     }
@@ -102,12 +102,12 @@ impl ZoneLines {
 }
 
 impl ZoneLine {
-    /// What the member is to advertise.
+    /// Returns the address that the member must advertise.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// The member listens here.
+    /// Sets the member's real address.
     pub fn leads_to(&self, member: SocketAddr) {
         self.member.send_replace(Some(member));
     }

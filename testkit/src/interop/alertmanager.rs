@@ -19,7 +19,7 @@ use crate::skip_or_fail;
 pub const V025: Release = Release::new(Peer::Alertmanager025, "alertmanager-0.25", PROGRAM);
 /// Alertmanager 0.28: memberlist 0.5.0.
 pub const V028: Release = Release::new(Peer::Alertmanager028, "alertmanager-0.28", PROGRAM);
-/// What Debian's development branch has.
+/// The version in Debian's development branch.
 pub const SID: Release = Release::new(Peer::AlertmanagerSid, "alertmanager-sid", PROGRAM);
 
 const PROGRAM: &str = "prometheus-alertmanager";
@@ -35,7 +35,7 @@ pub fn swim_config() -> SwimConfig {
     }
 }
 
-/// Debian's builds read their templates from here, whatever they are told, and end without them.
+/// Debian's builds always read their templates from here, and exit if they are missing.
 const TEMPLATES: &str = "/usr/share/prometheus/alertmanager";
 
 /// Runs a program where `/usr/share` holds nothing but the templates of its own package: in a mount namespace, so that
@@ -43,7 +43,7 @@ const TEMPLATES: &str = "/usr/share/prometheus/alertmanager";
 const WITH_TEMPLATES: &str = "mount -t tmpfs tmpfs /usr/share && mkdir -p /usr/share/prometheus && \
      cp -r \"$0\" /usr/share/prometheus/alertmanager && exec \"$@\"";
 
-/// A command that starts a program which finds its templates. `None` where that cannot be done.
+/// Returns a command that runs `program` with its templates in place, or `None` if that is not possible here.
 fn with_templates(program: &Path) -> Option<Command> {
     let templates = program.ancestors().nth(3)?.join(TEMPLATES.trim_start_matches('/'));
     // As an ordinary user in a user namespace, or as root without one: containers forbid one or the other.
@@ -73,13 +73,13 @@ pub struct Alertmanager {
 }
 
 impl Alertmanager {
-    /// Starts a server on this address, with short timings, and waits until it answers. `None`, with a message, where
-    /// there is none.
+    /// Starts a server with short timings and waits until it responds. Reports a skip and returns `None` if the program
+    /// is missing.
     pub async fn start(version: Release, at: &Loopback, options: &[String]) -> Option<Self> {
         Self::start_probing(version, at, Duration::from_millis(500), options).await
     }
 
-    /// As [`Alertmanager::start`], with a probe every so often: a suspicion lasts four times as long.
+    /// Like [`Alertmanager::start`], with probe interval `every`. A suspicion lasts four intervals.
     pub async fn start_probing(version: Release, at: &Loopback, every: Duration, options: &[String]) -> Option<Self> {
         let program = version.program()?;
         let Some(mut command) = with_templates(&program) else {
@@ -107,7 +107,7 @@ impl Alertmanager {
         Some(server)
     }
 
-    /// Where its gossip listens.
+    /// Returns its gossip address.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
@@ -126,12 +126,12 @@ impl Alertmanager {
         status["cluster"]["name"].is_string().then_some(status)
     }
 
-    /// Its name in the cluster, which it makes up when it starts.
+    /// Returns its member name, which it generates at startup.
     pub async fn name(&self) -> String {
         self.status().await.unwrap()["cluster"]["name"].as_str().unwrap().to_owned()
     }
 
-    /// Those that it takes for alive or suspect, itself included, by address.
+    /// Returns the addresses of its alive and suspect members, including itself.
     pub async fn members(&self) -> Vec<String> {
         let status = self.status().await.unwrap_or_default();
         let peers = status["cluster"]["peers"].as_array().cloned().unwrap_or_default();
@@ -147,7 +147,7 @@ impl Alertmanager {
         until(&format!("{} sees {wanted:?}", self.addr), async || self.members().await, |seen| *seen == wanted).await
     }
 
-    /// Sets a silence, of which it tells all others. Those with a long comment do not fit a packet.
+    /// Creates a silence, which the server gossips. A silence with a long comment does not fit in a packet.
     pub async fn silence(&self, comment: &str) {
         let silence = json!({
             "matchers": [{ "name": "alertname", "value": "none", "isRegex": false, "isEqual": true }],
@@ -175,17 +175,17 @@ impl Alertmanager {
         self.process.runs()
     }
 
-    /// Asks it to end: it says goodbye.
+    /// Terminates it gracefully, so that it leaves the cluster.
     pub fn terminate(&self) {
         self.process.terminate();
     }
 
-    /// Stops it where it stands.
+    /// Suspends the process.
     pub fn pause(&self) {
         self.process.pause();
     }
 
-    /// Lets it go on.
+    /// Resumes the process.
     pub fn resume(&self) {
         self.process.resume();
     }

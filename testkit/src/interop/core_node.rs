@@ -1,7 +1,7 @@
-//! The membership core on real sockets: a member of a memberlist cluster in which a test sees and does everything.
+//! Runs the membership core on real sockets, as a memberlist member that a test fully controls.
 //!
-//! `annulus::Node` keeps user messages and state for its own store. Here they belong to the test, so that what other
-//! programs send and expect can be looked at byte by byte.
+//! `annulus::Node` reserves user messages and user state for its store. Here the test owns them, so it can check the
+//! exact bytes that other programs send and expect.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -21,13 +21,13 @@ use tokio::task::JoinHandle;
 
 use super::until;
 
-/// Exchanges that peers began.
+/// Marks the ids of exchanges that a peer started.
 const INBOUND: u64 = 1 << 63;
 
 /// Packets taken from the socket at a time.
 const BATCH: usize = 64;
 
-/// What a test sees of a node.
+/// The node's state, as visible to the test.
 #[derive(Debug, Default)]
 struct View {
     members: Vec<Arc<Member>>,
@@ -50,7 +50,7 @@ enum Happening {
     Reply { exchange: ExchangeId, result: Result<Option<StreamMessage>, String> },
 }
 
-/// A node. Dead when dropped.
+/// A node. Killed when dropped.
 pub struct CoreNode {
     name: String,
     addr: SocketAddr,
@@ -121,7 +121,7 @@ impl CoreNode {
         self.member(name).map(|member| member.state)
     }
 
-    /// The names of those that are alive; the suspected do not count.
+    /// Returns the names of alive members, excluding suspects.
     pub fn alive(&self) -> Vec<String> {
         let alive = |member: &&Arc<Member>| member.state == MemberState::Alive;
         let mut names: Vec<String> =
@@ -187,7 +187,7 @@ impl CoreNode {
     /// Joins through a member.
     ///
     /// # Errors
-    /// Why that one did not let it.
+    /// If the join fails.
     pub async fn join(&self, seed: SocketAddr) -> Result<(), String> {
         let (done, outcome) = oneshot::channel();
         self.command(Command::Join(seed, done));
@@ -199,7 +199,7 @@ impl CoreNode {
         }
     }
 
-    /// Says goodbye and waits until the others were told; then it is gone.
+    /// Leaves gracefully, waits until the leave message is sent, and stops.
     pub async fn leave(&self) {
         let (done, left) = oneshot::channel();
         self.command(Command::Leave(done));
@@ -207,18 +207,18 @@ impl CoreNode {
         self.kill();
     }
 
-    /// Is gone, without a word.
+    /// Stops without a leave message.
     pub fn kill(&self) {
         self.task.abort();
         self.transport.close();
     }
 
-    /// Tells one member: in a packet if it fits one, over a stream otherwise.
+    /// Sends a user message to one member: in a packet if it fits, otherwise over a stream.
     pub fn send(&self, to: &str, message: impl Into<Bytes>) {
         self.command(Command::Input(Input::SendUser { to: NodeName::from(to), bytes: message.into() }));
     }
 
-    /// Tells everyone.
+    /// Broadcasts a user message.
     pub fn broadcast(&self, key: &str, message: impl Into<Bytes>) {
         self.command(Command::Input(Input::Broadcast(UserBroadcast {
             key: key.into(),
@@ -232,22 +232,22 @@ impl CoreNode {
         })));
     }
 
-    /// Says something else about itself.
+    /// Updates the node's metadata.
     pub fn set_meta(&self, meta: impl Into<Bytes>) {
         self.command(Command::Input(Input::UpdateMeta(meta.into())));
     }
 
-    /// What its push/pulls carry from now on.
+    /// Sets the user state for future push/pulls.
     pub fn set_state(&self, state: impl Into<Bytes>) {
         self.command(Command::State(state.into()));
     }
 
-    /// Goes on with other keys, as the same member.
+    /// Replaces the keyring, keeping the member's identity.
     pub fn set_keys(&self, keys: Keyring) {
         self.command(Command::Keys(keys));
     }
 
-    /// Cuts it off: nothing that it sends arrives, and nothing reaches it.
+    /// Drops all inbound and outbound traffic while `muted` is true.
     pub fn mute(&self, muted: bool) {
         self.muted.store(muted, Ordering::SeqCst);
     }
@@ -259,7 +259,7 @@ impl Drop for CoreNode {
     }
 }
 
-/// Runs the core: what the actors do in a whole node.
+/// Drives the core, as the actors do in a complete node.
 struct Driver {
     swim: Swim,
     config: SwimConfig,
@@ -349,7 +349,7 @@ impl Driver {
             match output {
                 Output::SendPacket { to, bytes } => {
                     if !self.is_muted() {
-                        // A packet that is not sent is a packet lost.
+                        // Treat a failed send as packet loss.
                         let _ = self.transport.try_send_packet(to, &bytes);
                     }
                 }
@@ -430,7 +430,7 @@ impl Driver {
         let (happened, options, timeout) =
             (self.happened.clone(), self.config.packet.clone(), self.config.stream_timeout);
         tokio::spawn(tokio::time::timeout(timeout, async move {
-            // Who sends nonsense is not told.
+            // Close the stream without a reply if the input is invalid.
             let Ok((label, message)) = read(&mut stream, &options, StreamSide::Accepted).await else { return };
             let (answer, answered) = oneshot::channel();
             let _ = happened.send(Happening::Request { from, label, message, answer });

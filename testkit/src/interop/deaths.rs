@@ -1,4 +1,4 @@
-//! How soon the two that are left of three notice that the third was killed.
+//! Failure detection times in clusters of three.
 
 use std::time::Duration;
 
@@ -9,20 +9,19 @@ use super::matrix::Scenario;
 /// Three clusters of three, in each of which one was killed.
 #[derive(Debug)]
 pub struct Deaths {
-    /// A peer was killed, and two of ours noticed.
+    /// The time for two Annulus nodes to detect a killed peer.
     pub by_us: Duration,
-    /// One of ours was killed, and two peers noticed.
+    /// The time for two peers to detect a killed Annulus node.
     pub by_them: Duration,
-    /// The same among peers alone.
+    /// The time for two peers to detect a killed peer.
     pub among_them: Duration,
 }
 
 impl Deaths {
-    /// Notes all three, and fails when one that we took part in took much longer than the one among peers, and longer
-    /// than the rules allow.
+    /// Records all three times, and checks the two that involve Annulus.
     ///
     /// # Panics
-    /// Then.
+    /// If one is both much longer than the time among peers and longer than the protocol allows.
     pub fn are_noticed_in_time(&self, config: &SwimConfig, passed: impl Fn(Scenario, Duration)) {
         passed(Scenario::TheirDeath, self.by_us);
         passed(Scenario::OurDeath, self.by_them);
@@ -32,9 +31,8 @@ impl Deaths {
     }
 }
 
-/// The longest that it can take by the rules: the prober is in the middle of a round of probes, and its own health is
-/// not perfect; the suspicion is as long as one without confirmations gets. Times three, for a machine that has other
-/// work.
+/// Returns the protocol's worst case, tripled for busy machines. It assumes that the prober is in the middle of a probe
+/// round, that its health score is degraded, and that the suspicion gets no confirmations.
 fn longest(config: &SwimConfig) -> Duration {
     3 * config.probe_interval * (2 * 2 + 1 + config.suspicion_mult)
 }

@@ -34,10 +34,10 @@ impl Library {
         }
     }
 
-    /// The peer program, built once in a process. `None`, with a message, where there is no Go.
+    /// Builds the peer program, once per process. Reports a skip and returns `None` if Go is not installed.
     ///
     /// # Panics
-    /// When there is Go and it does not build, or when there is none and everything is required.
+    /// If the build fails, or Go is missing while `ANNULUS_TEST_REQUIRE` is `all`.
     pub fn program(self) -> Option<&'static Path> {
         static HASHICORP: OnceLock<Option<PathBuf>> = OnceLock::new();
         static GRAFANA: OnceLock<Option<PathBuf>> = OnceLock::new();
@@ -70,7 +70,7 @@ impl Settings {
             .with("tcp-timeout", "5s")
     }
 
-    /// With an option of the program.
+    /// Adds a command-line option.
     #[must_use]
     pub fn with(mut self, option: &str, value: impl ToString) -> Self {
         self.arguments.push(format!("-{option}={}", value.to_string()));
@@ -134,7 +134,7 @@ impl GoPeer {
         &self.version
     }
 
-    /// What its library logged.
+    /// Returns memberlist's log.
     pub fn process_log(&self) -> String {
         self.process.log()
     }
@@ -170,7 +170,7 @@ impl GoPeer {
     /// Joins through a member.
     ///
     /// # Errors
-    /// Why that did not work.
+    /// The peer's error message, if the join failed.
     pub async fn join(&self, seed: SocketAddr) -> Result<(), String> {
         let answer = self.ask(&format!("join {seed}")).await;
         match answer["error"].as_str() {
@@ -179,7 +179,7 @@ impl GoPeer {
         }
     }
 
-    /// Those that are alive or suspect, by name, with address and metadata.
+    /// Returns the name, address and metadata of each alive or suspect member.
     pub async fn members(&self) -> Vec<(String, String, String)> {
         let answer = self.tell("members").await;
         let text = |member: &Value, what: &str| member[what].as_str().unwrap_or_default().to_owned();
@@ -207,12 +207,12 @@ impl GoPeer {
         until(&what, async || self.process_log(), |_| self.lines().iter().any(&wanted)).await
     }
 
-    /// Whether it ever said that a member is gone: it does not tell the dead from those that left.
+    /// Returns whether it ever reported the member as gone. It does not distinguish dead members from those that left.
     pub fn lost(&self, name: &str) -> bool {
         self.lines().iter().any(|line| line["event"] == "leave" && line["node"]["name"] == name)
     }
 
-    /// Waits until it was told this by a member.
+    /// Waits until it receives this user message.
     pub async fn hears(&self, text: &str) -> Duration {
         self.reports("a message", |line| line["event"] == "message" && line["text"] == text).await
     }
@@ -222,12 +222,12 @@ impl GoPeer {
         self.reports("a state", |line| line["event"] == "state" && line["text"] == text).await
     }
 
-    /// Stops it where it stands.
+    /// Suspends the process.
     pub fn pause(&self) {
         self.process.pause();
     }
 
-    /// Lets it go on.
+    /// Resumes the process.
     pub fn resume(&self) {
         self.process.resume();
     }
@@ -238,7 +238,7 @@ impl GoPeer {
     }
 }
 
-/// The version as people write it: without the date of a pseudo-version, but with its commit.
+/// Shortens a module version: a pseudo-version loses its date and keeps its commit.
 fn version(module: &str) -> String {
     match module.rsplit_once('-') {
         Some((_, commit)) if commit.len() == 12 => commit.to_owned(),

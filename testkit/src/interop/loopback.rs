@@ -3,8 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The port that whoever uses an address listens on, so that nobody else takes the address. Below those that the system
-/// hands out by itself.
+/// The holder of an address listens on this port to reserve it. It is below the ephemeral port range.
 const LEASE_PORT: u16 = 19_999;
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -22,7 +21,7 @@ impl Loopback {
     /// # Panics
     /// When the system does not let programs use all of 127.0.0.0/8.
     pub fn lease() -> Self {
-        // Processes begin at different places, and go on when they meet.
+        // Each process starts at a different address, and skips addresses that are taken.
         let begin = std::process::id().wrapping_mul(0x9E37_79B1) >> 10;
         for _ in 0..1_000 {
             let number = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) & 0x003F_FFFF;

@@ -1,7 +1,7 @@
-//! What the interop tests share: real programs as peers, and this crate's own nodes beside them.
+//! Shared fixtures of the interop tests: real programs as peers, and Annulus nodes to run next to them.
 //!
-//! Every peer has an address of the loopback network to itself ([`loopback`]), so that it can use its usual ports and
-//! tests never meet each other. Each result goes into the table of `docs/interop.md` ([`matrix`]).
+//! Each peer has its own loopback address ([`loopback`]), so it can use its default ports without colliding with other
+//! tests. Each result goes into the table in `docs/interop.md` ([`matrix`]).
 
 pub mod alertmanager;
 pub mod core_node;
@@ -38,13 +38,12 @@ macro_rules! for_each_version {
 }
 pub use for_each_version;
 
-/// Longer than anything takes that does come, also on a machine with other work.
+/// A timeout that only a hang reaches, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Asks again and again until the condition holds, and returns how long that took. Fails the test when it does not, and
-/// shows what was there in the end.
+/// Polls until the condition holds, and returns the elapsed time. On timeout, fails the test and prints the last value.
 ///
-/// Slower than `support::wait_until`: what is asked here often costs a process.
+/// Polls less often than [`crate::wait_until`], because each poll often starts a process.
 pub async fn until<T: Debug>(what: &str, seen: impl AsyncFn() -> T, mut holds: impl FnMut(&T) -> bool) -> Duration {
     let begin = Instant::now();
     loop {
@@ -57,11 +56,11 @@ pub async fn until<T: Debug>(what: &str, seen: impl AsyncFn() -> T, mut holds: i
     }
 }
 
-/// A program that `scripts/fetch-peers` fetched, by its name there: what its variable says, or what lies below
-/// `target/peers`. `None`, with a message, where it is not there.
+/// Finds a program by its name in `scripts/fetch-peers`: through its environment variable, or under `target/peers`.
+/// Reports a skip and returns `None` if it is missing.
 ///
 /// # Panics
-/// When it is not there and everything is required.
+/// If it is missing and `ANNULUS_TEST_REQUIRE` is `all`.
 pub fn fetched(name: &str, program: &str) -> Option<PathBuf> {
     let variable = format!("ANNULUS_{}", name.to_uppercase().replace(['-', '.'], "_"));
     let path = match std::env::var_os(variable) {
@@ -82,7 +81,7 @@ pub fn package_version(name: &str) -> String {
     if version.is_empty() { "unknown".to_owned() } else { version }
 }
 
-/// Where programs to test against are.
+/// Returns the directory of the downloaded peer programs.
 pub fn peers() -> PathBuf {
     crate::root().join("target/peers")
 }

@@ -21,7 +21,7 @@ impl Process {
         Self::spawn(command, log)
     }
 
-    /// Starts a program that is talked to by its standard input and output; only its errors go to the log.
+    /// Starts a program that is controlled through standard input and output. Only standard error goes to the log.
     ///
     /// # Panics
     /// When it cannot be started.
@@ -39,7 +39,7 @@ impl Process {
         Self { child: child.into(), log }
     }
 
-    /// What it wrote to its log so far.
+    /// Returns its log.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.log.path()).unwrap_or_default()).into_owned()
     }
@@ -49,12 +49,12 @@ impl Process {
         self.child.runs()
     }
 
-    /// Stops it where it stands: connections stay open, nothing answers.
+    /// Suspends the process. Connections stay open but get no response.
     pub fn pause(&self) {
         self.child.pause();
     }
 
-    /// Lets it go on.
+    /// Resumes the process.
     pub fn resume(&self) {
         self.child.resume();
     }
