@@ -1,5 +1,5 @@
-//! The promise: `annulus` does what its help says, tells in one line what went wrong and what to do, and its exit codes
-//! can be relied on: 0 done, 1 refused or failed, 2 wrong usage.
+//! `annulus` behaves as its help describes, and reports each error and its remedy in one line. Exit codes are 0 for
+//! success, 1 for a refusal or failure, and 2 for a usage error.
 
 #![cfg(unix)]
 
@@ -31,7 +31,7 @@ http: { listen: '127.0.0.1:0' }
 
 const PARTITIONS: &str = "partition_rings: [{ name: ingest, partitions: [7], min_partition_owners_duration: 0s }]\n";
 
-/// The command, in an environment that does not matter to it.
+/// Returns the command with a clean environment.
 fn annulus(arguments: &[&str]) -> Command {
     let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
     command.args(arguments).stdin(Stdio::null());
@@ -64,24 +64,24 @@ fn written(text: &str) -> (TempDir, String) {
     (dir, path.to_str().unwrap().to_owned())
 }
 
-/// An agent that runs. Killed if the test ends before it does.
+/// A running agent. Killed when dropped.
 struct Agent {
     child: Running,
     url: String,
-    /// What it logs after it has started.
+    /// Log lines after startup.
     log: mpsc::Receiver<String>,
     _dir: TempDir,
 }
 
 impl Agent {
-    /// Starts it on ports that the system chooses, and reads from its log which they are.
+    /// Starts an agent on ports chosen by the OS, and reads them from its log.
     fn start(config: &str) -> Self {
         let agent = Self::start_with(config, &[]);
         agent.eventually_in_ring("ACTIVE");
         agent
     }
 
-    /// The same with more arguments, and does not wait until it serves.
+    /// Starts an agent with extra arguments, without waiting until it is ready.
     fn start_with(config: &str, arguments: &[&str]) -> Self {
         let (dir, path) = written(config);
         let mut child = annulus(&["agent", "--config", &path, "--log-format", "json"])
@@ -134,7 +134,7 @@ impl Agent {
         stdout(&self.ask(arguments))
     }
 
-    /// What it prints with `--output json`: one object and nothing else.
+    /// Runs a command with `--output json`, and parses its output as a single object.
     fn json(&self, arguments: &[&str]) -> Value {
         serde_json::from_str(&self.text(&[arguments, &["--output", "json"]].concat())).unwrap()
     }
@@ -349,7 +349,7 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
     let refused = agent.ask(&["partitions", "state", "ingest", "7", "active"]);
     assert_ends(&refused, 1, &["the state of partition 7 is locked"]);
 
-    // One more of two gets half of the keys, more or less, from the ring of a node as from a file.
+    // Adding a second instance moves about half of the keys, whether the ring comes from a node or a file.
     let plan = agent.text(&["ring", "plan", "ingester", "--add", "n2=z"]);
     assert!(plan.contains(" of all data would be copied, in ") && plan.contains("\nn2        z     0.0 %"), "{plan}");
     let (_saved, file) = written(&agent.json(&["ring", "ingester", "--tokens"]).to_string());
@@ -397,7 +397,7 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
 fn an_agent_serves_when_the_server_beside_it_accepts_connections() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
     let _inside = runtime.enter();
-    // A port that is taken, and refuses until somebody listens.
+    // A bound port refuses connections until it listens.
     let server = tokio::net::TcpSocket::new_v4().unwrap();
     server.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = server.local_addr().unwrap().to_string();
@@ -425,7 +425,7 @@ fn a_new_key_is_another_each_time_and_as_long_as_was_asked_for() {
     assert_ends(&run(&["keygen", "--bits", "100"]), 2, &["--bits"]);
 }
 
-/// Two agents of one cluster, and how both are named on the command line.
+/// Starts two agents of one encrypted cluster. Also returns the argument that names both.
 fn encrypted_pair() -> (Agent, Agent, String) {
     let keyed = "bind_port: 0, encryption_keys: ['MDEyMzQ1Njc4OWFiY2RlZg=='], cluster_label: lab";
     let first = Agent::start(&GOOD.replace("bind_port: 0", keyed));
@@ -476,7 +476,7 @@ fn keys_are_changed_on_all_nodes_or_on_none() {
     assert!(stdout(&text).contains(&format!("n2    {new}  256   yes")), "{text:?}");
     assert_ends(&run(&["members", "--node", &both]), 1, &["queries one node"]);
 
-    // A key is shown nowhere, not even where a wrong one was given.
+    // Keys never appear in output, not even invalid ones.
     first.child.signal("TERM");
     let log: Vec<String> = first.log.iter().collect();
     assert!(log.iter().any(|line| line.contains("gossip key installed")), "{log:?}");
@@ -508,7 +508,7 @@ impl RuntimeFile {
     fn config(&self, primary: &str, secondary: &str) -> String {
         let stores = format!("kv: {{ store: multi, multi: {{ primary: {primary}, secondary: {secondary} }} }}\n");
         let follows = format!("runtime_config: {{ file: ['{}'], period: 100ms }}\n", self.path().display());
-        // A write that waits for the mirror closes a gate for a moment. Here nobody writes meanwhile.
+        // A pending mirror write briefly closes a gate, so keep heartbeats out of the test.
         let quiet = GOOD.replace("num_tokens: 4", "num_tokens: 4, heartbeat_period: 10m, heartbeat_timeout: 1h");
         format!("{quiet}{stores}{follows}")
     }
@@ -522,7 +522,7 @@ fn text_of(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// The lines of a text with one blank between its words, however wide its columns are.
+/// Returns the lines of a text with column padding collapsed to single spaces.
 fn lines_of(text: &str) -> Vec<String> {
     text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
 }
@@ -534,7 +534,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
     let (parity, preflight) = (["migrate", "parity"], ["migrate", "preflight"]);
     let as_json = |command: &[&str]| agent.ask(&[command, &["--output", "json"]].concat());
 
-    // The other store is empty. What differs is an answer, not an error.
+    // The other store is empty. Differences are a result, not an error.
     let output = as_json(&parity);
     assert_ends(&output, 1, &[]);
     assert!(output.stderr.is_empty(), "{output:?}");
@@ -583,7 +583,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
     );
 }
 
-/// Takes half a minute: nothing counts as compared before it has been so for ten seconds.
+/// Takes 30 seconds, because parity counts only after it has held for ten seconds.
 #[test]
 fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     let config = format!(
@@ -610,7 +610,7 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     let refused = agent.ask(&["migrate", "flip", "--canary", "zone=nowhere"]);
     assert_ends(&refused, 1, &["no node is in zone nowhere"]);
     let flipped = agent.text(&["migrate", "flip", "--reason", "it is time", "--canary", "5%", "--soak", "1s"]);
-    // The command shows what it finds when it asks, so only what lasts is sure to be there. The log has every step.
+    // The command polls, so it may miss short-lived states. The log has every step.
     for part in [
         "shadow → flipped: n1 first",
         "all nodes are at flipped",
@@ -619,7 +619,7 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
         assert!(flipped.contains(part), "{flipped}");
     }
     assert_eq!(agent.json(&["migrate", "status"])["primary"], "memberlist");
-    // It does not begin with a check that fails. One that fails later has it go back; while one is content, it stays.
+    // A failing check prevents the flip, and one that fails later rolls it back. With a passing check, the flip stays.
     let refused = agent.ask(&["migrate", "flip", "--check", "echo no such program; false"]);
     assert_ends(&refused, 1, &["nothing was changed: the check already fails", "no such program"]);
     let folder = TempDir::new().unwrap();
@@ -635,7 +635,7 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     assert!(status.contains("flipped: both stores are written, the new one is read"), "{status}");
     agent.text(&["migrate", "seal"]);
     assert_ends(&agent.ask(&["migrate", "rollback"]), 1, &["cannot roll back: the fleet is at sealed"]);
-    // Over is over: since when, and what is left, without a word about an old store that grows old.
+    // A finished migration shows its end time and remaining steps, and no warning about a stale old store.
     let says = |parts: &[&str]| {
         let status = agent.text(&["migrate", "status"]);
         assert!(parts.iter().all(|part| status.contains(part)), "{status}");
@@ -683,7 +683,7 @@ fn an_order_waits_for_its_time_and_a_dry_run_names_who_objects_unless_overridden
     }
 }
 
-/// What dashboards of rings and gossip ask, each as a condition that holds for a member of five that is well.
+/// Queries from ring and gossip dashboards, written as conditions that hold for a healthy member of five.
 const DASHBOARD_QUERIES: [&str; 12] = [
     r#"ring_members{state="ACTIVE"} == 5"#,
     r#"ring_members{state="Unhealthy"} == 0"#,
@@ -731,7 +731,7 @@ async fn a_query_of_a_real_prometheus_watches_over_a_flip() {
     assert_ends(&flip("rate("), 1, &["nothing was changed", "Prometheus rejected the query"]);
     assert_ends(&flip("1 + 1"), 1, &["nothing was changed", "not a Prometheus instant vector"]);
     assert_ends(&flip("vector(7) > 5"), 1, &["nothing was changed", "1 series, such as 7"]);
-    // It is content until the node has flipped.
+    // The check passes until the node has flipped.
     let flipped = flip(r#"multikv_primary_store{store="memberlist"} == 1"#);
     assert_ends(&flipped, 1, &["the check failed, rolling back", "multikv_primary_store"]);
     assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
@@ -755,7 +755,7 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
     let address = first.json(&["members"])["members"][0]["address"].as_str().unwrap().to_owned();
     let joins = format!("bind_port: 0, join_members: ['{address}']");
     let second = Agent::start(&config.replace("bind_port: 0", &joins).replace("n1", "n2"));
-    // A member that cannot be asked, as those of the Grafana family.
+    // A member whose API cannot be queried, like a dskit member.
     let third = Agent::start(&GOOD.replace("bind_port: 0", &joins).replace("n1", "n3"));
     for agent in [&first, &second, &third] {
         let all = |answer: &Value| answer["rings"][0]["instances"].as_array().is_some_and(|all| all.len() == 3);
@@ -797,11 +797,11 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
     let text = text_of(&output);
     assert!(text.contains("NOT SAFE YET:\n") && text.contains(forgotten) && text.contains("use --partial"), "{text}");
 
-    // Whoever queries one node is told of that node, and whom it does not speak for.
+    // Querying one node gives a report on that node, and lists the nodes that it does not cover.
     let report = json_of(&preflight(&first.url, &["--output", "json"]));
     assert_eq!((&report["safe"], &report["warnings"]), (&json!(true), &json!(["cluster members not checked: n2, n3"])));
 
-    // A node that was named and does not answer is in the way, partial or not.
+    // An explicitly named node that does not respond is a blocker, even in a partial check.
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let output = preflight(&format!("{both},{free}"), &["--partial", "--output", "json"]);
     assert_ends(&output, 1, &[]);
@@ -947,7 +947,7 @@ fn an_agent_whose_node_fails_ends_with_the_cause() {
     assert_ends(&run(&arguments), 1, &["the node failed: membership: could not join any seed"]);
 }
 
-/// What `annulus decode` says to this input.
+/// Runs `annulus decode` on this input.
 fn decode(arguments: &[&str], input: &[u8]) -> Output {
     let mut command = annulus(&[&["decode", "--output", "json"], arguments].concat());
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -1053,12 +1053,12 @@ fn a_second_signal_ends_an_agent_at_once() {
     assert_eq!(agent.ends_with(), Some(1));
 }
 
-/// The help of a command and of all below it, in the order in which the help lists them.
+/// Returns the help of a command and all its subcommands, in the order listed.
 pub(crate) fn helps(command: &str) -> Vec<(String, String)> {
     let arguments: Vec<_> = command.split_whitespace().chain(["--help"]).collect();
     let help = stdout(&run(&arguments));
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    // A name is indented by two; what does not fit behind it goes on in lines that are indented further.
+    // Names are indented by two spaces. Continuation lines are indented further.
     let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).filter(|name| !name.is_empty());
     let below: Vec<_> = names.filter(|name| *name != "help").map(|name| format!("{command} {name}")).collect();
     let mut all = vec![(command.trim().to_owned(), help)];

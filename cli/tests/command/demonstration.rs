@@ -1,5 +1,5 @@
-//! The main job, as a user runs it: the demonstration in this process, with five `annulus agent` processes on a real
-//! Consul, and on a real etcd. It exits 1 if anything was lost.
+//! Runs the migration demonstration as a user would, with five `annulus agent` processes, on a real Consul and a real
+//! etcd. The demonstration exits with 1 if anything was lost.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -45,7 +45,7 @@ fn assert_nothing_was_lost(output: &Output) {
     }
     assert_eq!(summary["parity_before_flip"], true, "{summary}");
     assert_eq!(summary["ownership_delta"].as_f64(), Some(0.0), "{summary}");
-    // One entry a key: the ring, the key that is written now, and others only while the backfill carries them.
+    // The outbox has one entry per key: the ring, the key being written, and others only during the backfill.
     let outbox = summary["outbox_max"].as_u64().unwrap();
     assert!(outbox < summary["cas"].as_u64().unwrap() / 5, "{summary}");
 }

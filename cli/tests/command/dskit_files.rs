@@ -1,6 +1,6 @@
-//! The promise: who comes from Mimir, Loki or Tempo brings their configuration along. Every setting in the blocks that
-//! these programs have from dskit is taken over or named with what to write; files in the forms of their documentation
-//! are converted, and a node lives in a cluster of dskit's members with each.
+//! Mimir, Loki and Tempo configurations can be converted. Every dskit setting is either converted or reported with
+//! advice. The tests convert files in the forms that those projects document, and join a dskit cluster with each
+//! result.
 //!
 //! A dozen nodes and the members that they join take some eight seconds to start.
 
@@ -53,11 +53,11 @@ fn sample(kind: &str, key: &str) -> &'static str {
     }
 }
 
-/// What is said of a setting that nobody has thought of.
+/// Messages that the converter prints for a setting that it does not know.
 const FORGOTTEN: [&str; 4] =
     ["unknown key", "Flags unrelated to", "Settings unrelated to gossip", "is not a known ring"];
 
-/// Converts one setting alone. It has to be in the result: as a key of ours, or by its name with what became of it.
+/// Converts a single setting. The result must contain it as an Annulus key, or name it with an explanation.
 fn assert_known(program: Program, key: &str, flag: &str, kind: &str) {
     let value = sample(kind, key);
     let in_file = key.rsplit('.').fold(format!("\"{value}\""), |inner, name| format!("{{{name}: {inner}}}"));
@@ -108,7 +108,7 @@ fn every_setting_of_their_blocks_is_taken_over_or_named() {
     assert!(count > 250, "only {count} settings were looked at");
 }
 
-/// The list of settings is what dskit has now.
+/// The list of settings matches dskit's.
 #[test]
 fn the_list_of_their_settings_is_that_of_dskit_itself() {
     let Some(program) = go::build("dskit-keys", "dskit-keys", &[]) else {
@@ -122,7 +122,7 @@ fn the_list_of_their_settings_is_that_of_dskit_itself() {
     assert_eq!(found, printed, "run this test with ANNULUS_WRITE_DOCS=1 to write {}", path.display());
 }
 
-/// A node with what was made of their file, and only what the test has in the place of addresses.
+/// Starts a node from a converted file, overriding only the addresses.
 async fn start(yaml: &Path, name: &str, seeds: &[&DskitPeer], consul: &Consul) -> Node {
     let loader = Config::loader().file(yaml).expand_env_from([("HOSTNAME", name)]);
     let mut loader = loader.set("memberlist.bind_addr=127.0.0.1").set("memberlist.bind_port=0");
@@ -151,7 +151,7 @@ async fn files_of_their_documentation_are_converted_and_a_node_lives_beside_dski
         assert!(output.stderr.is_empty(), "{name} is left with something to do: {output:?}");
         let yaml = directory.path().join(format!("{name}.yaml"));
         fs::write(&yaml, text(&output)).unwrap();
-        // A cluster of dskit's for each label that the files have.
+        // Start one dskit cluster per label in the files.
         let loaded = Config::loader().file(&yaml).expand_env_from([("HOSTNAME", &name)]).load().unwrap().config;
         let label = loaded.memberlist.cluster_label.clone();
         if !loaded.memberlist.join_members.is_empty() && !peers.contains_key(&label) {
@@ -187,7 +187,7 @@ async fn files_of_their_documentation_are_converted_and_a_node_lives_beside_dski
 fn the_command_says_what_is_to_do_and_takes_flags() {
     let file = data().join("mimir-demo.yaml");
     let made = text(&annulus(&["config", "convert", "--from", "mimir"]).arg(&file).output().unwrap());
-    // A long comment goes on in the next line.
+    // Join wrapped comment lines.
     let made = made.replace("\n#   ", " ");
     for part in [
         "replication_factor: 1",

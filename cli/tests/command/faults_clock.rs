@@ -1,7 +1,7 @@
-//! The promise: a clock that is wrong, or was, costs no write, keeps no dead instance alive, and is told.
+//! A clock that is or was wrong loses no write, keeps no dead instance alive, and is reported.
 //!
-//! Real agents, whose clocks libfaketime sets, and a real Consul. About half a minute: an instance has to be silent for
-//! a heartbeat timeout before it is dead, and clocks are read again once a second.
+//! The tests use real agents under libfaketime, and a real Consul. They take about 30 seconds, because an instance is
+//! dead only after the heartbeat timeout and clocks are reread once per second.
 
 #![cfg(unix)]
 
@@ -121,10 +121,10 @@ impl Agent {
     }
 }
 
-/// Where an agent says that it listens; what it said instead when it does not.
+/// Returns the address that an agent logs at startup, or its log if there is none.
 fn listening(stderr: BufReader<ChildStderr>) -> Result<String, String> {
     let (lines, log) = mpsc::channel();
-    // Read to the end: an agent whose log nobody reads would wait.
+    // Keep draining the log so that the agent does not block on it.
     std::thread::spawn(move || {
         for line in stderr.lines().map_while(Result::ok) {
             let _ = lines.send(line);
@@ -215,7 +215,7 @@ fn a_clock_two_hours_ahead_is_told_and_what_its_node_deletes_and_its_goodbye_hol
     let mut fast = fleet.pop().unwrap();
     fast.eventually("the write", |agent| agent.ask("GET", KEY, "").0 == 200);
     fast.set_clock("+7200");
-    // Of one other alone it would not know whose clock it is.
+    // With only one peer, a node could not tell which clock is wrong.
     fast.eventually("its clock is off", |agent| {
         agent.has_problem("clock_off")
             && agent.ask("GET", "/api/v1/problems", "").1.contains("ahead of the clocks of most of")
@@ -237,7 +237,7 @@ fn a_clock_two_hours_ahead_is_told_and_what_its_node_deletes_and_its_goodbye_hol
     assert!(fast.child.wait().unwrap().success());
 }
 
-/// Three agents whose clocks are ahead by so many seconds, and are then set right.
+/// Starts three agents whose clocks are ahead by `offset` seconds, then corrects the clocks.
 fn fleet_that_was_ahead(library: &std::path::Path, offset: &str, ring: &str) -> Vec<Agent> {
     let mut fleet: Vec<Agent> = Vec::new();
     for id in ["n0", "n1", "n2"] {
@@ -260,7 +260,7 @@ fn fleet_that_was_ahead(library: &std::path::Path, offset: &str, ring: &str) -> 
 #[test]
 fn after_clocks_were_set_right_whoever_dies_is_dead_though_its_heartbeat_is_dated_ahead() {
     let Some(library) = libfaketime() else { return };
-    // Once within what clocks may differ by, once beyond it.
+    // One offset is within the allowed clock skew, and one is beyond it.
     for offset in ["+1200", "+3600"] {
         let ring = ", heartbeat_timeout: 5s, auto_forget_unhealthy_periods: 2";
         let mut fleet = fleet_that_was_ahead(&library, offset, ring);
@@ -376,7 +376,7 @@ mod through_consul {
         for agent in &fleet {
             agent.eventually("it reads gossip", |agent| agent.get("/api/v1/migration")["primary"] == "memberlist");
         }
-        // One that never saw what Consul had.
+        // A node that never saw Consul's earlier contents.
         fleet.push(start("late", fleet.first()));
         for agent in &fleet {
             agent.eventually("the same ring", |agent| {
@@ -413,7 +413,7 @@ mod through_consul {
             agent.eventually("three instances", |agent| agent.healthy() == 3);
         }
         fleet[2].child.pause();
-        // Longer than the timeout: so long that what it knows of the others has run out.
+        // Wait longer than the timeout, so that its view of the others expires.
         std::thread::sleep(Duration::from_secs(5));
         fleet[2].child.resume();
         let end = Instant::now() + Duration::from_millis(1500);

@@ -1,5 +1,5 @@
-//! The promise: what an operator can get wrong in a configuration is refused or warned of before it looks healthy, with
-//! the key, the reason and what to do.
+//! Configuration mistakes are rejected or warned about before the node looks healthy. Each message gives the key, the
+//! reason and the remedy.
 
 #![cfg(unix)]
 
@@ -13,7 +13,7 @@ use annulus_testkit::running::unconfigured;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// What `annulus config check` says of a file.
+/// The result of `annulus config check`.
 struct Said {
     ok: bool,
     answer: Value,
@@ -21,7 +21,7 @@ struct Said {
 }
 
 impl Said {
-    /// The reasons given for a key, among what is refused or warned of.
+    /// Returns the reasons for a key in the list of errors or warnings.
     fn reasons(&self, list: &str, key: &str) -> Vec<String> {
         let of_key = |found: &&Value| found["key"] == key;
         let reason = |found: &Value| found["reason"].as_str().unwrap().to_owned();
@@ -52,7 +52,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 const NODE: &str = "node: { id: n1, address: '10.0.0.5:9095' }\n";
 
-/// Refused, for a reason that has this in it.
+/// Asserts that `key` is rejected with a reason that contains `part`.
 #[track_caller]
 fn assert_refused(text: &str, key: &str, part: &str) {
     let said = check(text);
@@ -60,7 +60,7 @@ fn assert_refused(text: &str, key: &str, part: &str) {
     assert!(!said.ok && reasons.iter().any(|reason| reason.contains(part)), "{text}: {}", said.answer);
 }
 
-/// Accepted without a word.
+/// Asserts that the file is accepted without warnings.
 #[track_caller]
 fn assert_good(text: &str) {
     let said = check(text);
@@ -77,12 +77,12 @@ fn two_joined_rings_under_one_key_are_refused_with_both_names() {
     assert!(
         ["`ingester`", "`compactor`", "`collectors/ring`", "key: compactor"].iter().all(|p| reasons[0].contains(p))
     );
-    // Somebody who only reads shares nothing that is written, and may look at the ring in another way.
+    // A read-only ring writes nothing, so it may share a key and use different settings.
     assert_good(&two("", ", join: false, replication_factor: 1"));
     assert_good(&two(", join: false", ", join: false"));
     assert_good(&two("", ", key: compactor"));
     assert_refused(&two("", ", join: false, merge_strategy: dskit"), "rings[1].merge_strategy", "`ingester`");
-    // In code as well.
+    // The builder applies the same check.
     let built = Config::builder("n").address("10.0.0.5:1").ring("a").ring("b").build();
     assert!(matches!(built, Err(ConfigError::Invalid(problems)) if problems[0].key == "rings[1].key"));
     let ring = |name: &str| RingConfig::named(name).with(|ring| ring.key = name.to_owned());
@@ -192,18 +192,18 @@ fn text_that_another_program_would_have_expanded_is_refused_with_the_way_that_th
         let said = check(&format!("{node}{rest}\n"));
         assert!(!said.ok && !said.reasons("problems", key).is_empty(), "{rest}: {}", said.answer);
     }
-    // Wherever it comes from.
+    // The check applies to every source of settings.
     let environment = check_with("node: {id: n}\n", &[("ANNULUS__NODE__ID", "$(POD_NAME)")], &[]);
     assert!(!environment.reasons("problems", "node.id").is_empty(), "{}", environment.answer);
     let set = check_with("node: {id: n}\n", &[], &["--set", "node.zone=${ZONE}"]);
     assert!(!set.reasons("problems", "node.zone").is_empty(), "{}", set.answer);
-    // Where a number is wanted, the error says why it is none.
+    // For a numeric setting, the error explains why the value is not a number.
     assert_refused(
         "node: {id: n}\nmemberlist: {bind_port: '${PORT}'}\n",
         "memberlist.bind_port",
         "an unexpanded placeholder",
     );
-    // A password may be anything, so it is warned of, and not shown.
+    // A password may contain anything, so this is only a warning, and the value is hidden.
     let secret = check("node: {id: n}\nkv: {store: consul, consul: {acl_token: '${CONSUL_TOKEN}'}}\n");
     assert!(secret.ok && secret.reasons("warnings", "kv.consul.acl_token").len() == 1, "{}", secret.answer);
     assert!(secret.stderr.contains("warning: kv.consul.acl_token") && !secret.stderr.contains("CONSUL_TOKEN}"));
@@ -238,7 +238,7 @@ fn addresses_that_nobody_can_dial_are_refused_wherever_others_would() {
         ("node: {id: n, address: '0:9095'}", "node.address", "neither a host name nor an IP address"),
         ("node: {id: n, address: '10.0.0.256:9095'}", "node.address", "neither a host name nor an IP address"),
         ("memberlist: {advertise_addr: '::ffff:10.0.0.1'}", "memberlist.advertise_addr", "10.0.0.1"),
-        // What failed at start with `Invalid argument (os error 22)`.
+        // Without this check, startup would fail with `Invalid argument (os error 22)`.
         ("memberlist: {bind_addr: 'fe80::1'}", "memberlist.bind_addr[0]", "link-local"),
         ("memberlist: {bind_addr: [10.0.0.1, 'ff02::1']}", "memberlist.bind_addr[1]", "multicast"),
         ("http: {listen: '[fe80::1]:8080'}", "http.listen", "link-local"),
@@ -252,7 +252,7 @@ fn addresses_that_nobody_can_dial_are_refused_wherever_others_would() {
 #[test]
 fn what_may_be_meant_but_probably_is_not_is_warned_of() {
     for (text, key) in [
-        // Others would dial themselves.
+        // Peers would connect to their own loopback interface.
         ("node: {id: n, address: '127.0.0.1:9095'}\nrings: [{name: a}]\n", "node.address"),
         ("node: {id: n, address: 'localhost:9095'}\nrings: [{name: a}]\n", "node.address"),
         ("node: {id: n, address: '[::1]:9095'}\nrings: [{name: a}]\nkv: {store: consul}\n", "node.address"),
@@ -269,7 +269,7 @@ fn what_may_be_meant_but_probably_is_not_is_warned_of() {
         assert!(said.ok && said.reasons("warnings", key).len() == 1, "{text}: {}", said.answer);
         assert!(said.stderr.contains(&format!("warning: {key}: ")), "{}", said.stderr);
     }
-    // A cluster on one machine is one.
+    // Loopback addresses are fine for a cluster on one machine.
     let loopback = "node: {id: n, address: '127.0.0.1:9095'}\nrings: [{name: a}]\n";
     assert_good(&format!(
         "{loopback}memberlist: {{bind_addr: 127.0.0.1, bind_port: 0, join_members: '127.0.0.1:7946'}}\n"
@@ -287,7 +287,7 @@ fn a_running_node_says_what_it_was_warned_of() {
         .bind([127, 0, 0, 1].into(), 0)
         .ring("a")
         .http_listen("")
-        // Nobody is there, which is none of this test's matter; the name is elsewhere.
+        // The seed need not respond. It only has to be a remote address.
         .join_members(["192.0.2.1"])
         .build()
         .unwrap();
@@ -311,7 +311,7 @@ fn durations_in_months_and_years_are_refused_with_what_to_write() {
             hint,
         );
     }
-    // What is printed can be read again.
+    // The printed configuration can be loaded again.
     let loaded = Config::loader().set("node.id=n").set("memberlist.obsolete_entries_timeout=90d").load().unwrap();
     let row = loaded.rows().into_iter().find(|row| row.key == "memberlist.obsolete_entries_timeout").unwrap();
     assert_eq!(row.value, "90days");
@@ -338,7 +338,7 @@ fn a_flip_beside_what_only_other_programs_understand_is_carried_out() {
         ("inmemory", "? [a, list]\n: a key\nmulti_kv_config: {mirror_enabled: true, primary: inmemory}\n"),
         ("memberlist", "multi_kv_config: {mirror_enabled: true, primary: memberlist}\n---\n- another\n- document\n"),
     ] {
-        // In one step, as what mounts such a file does.
+        // Replace the file atomically, as a secret mount does.
         fs::write(dir.path().join("new"), text).unwrap();
         fs::rename(dir.path().join("new"), &file).unwrap();
         let end = Instant::now() + DEADLINE;
@@ -369,7 +369,7 @@ async fn the_documented_policy_is_enough_and_a_token_file_is_read_again() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    // Word for word what the reference says.
+    // Use the exact policy from the documentation.
     let page = include_str!("../../../docs/operations.md");
     let rules = page.split("```hcl\n").nth(1).unwrap().split("```").next().unwrap();
     assert!(rules.contains("key_prefix"), "{rules}");
@@ -392,13 +392,13 @@ async fn the_documented_policy_is_enough_and_a_token_file_is_read_again() {
         .unwrap();
     let node = annulus::Node::builder(config).start().await.unwrap();
     tokio::time::timeout(DEADLINE, node.ring("a").unwrap().wait_for_instances(1)).await.unwrap().unwrap();
-    // Another token; the old one is revoked.
+    // Rotate the token and revoke the old one.
     let (_, secret) = token().await;
     fs::write(file.path(), secret).unwrap();
     let url = format!("{}/v1/acl/token/{old}", consul.url());
     assert!(client.delete(url).header("x-consul-token", management).send().await.unwrap().status().is_success());
     let end = Instant::now() + DEADLINE;
-    // A policy of its own for each prefix: both can be written, and nothing else.
+    // Each prefix has its own policy. Both are writable, and nothing else is.
     while node.store().list("annulus/kv/").await.is_err() || node.store().delete("annulus/kv/x").await.is_err() {
         assert!(Instant::now() < end, "{:?}", node.problems());
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -418,7 +418,7 @@ fn settings_that_work_and_can_hardly_be_meant_are_warned_of() {
     let seeds = "memberlist: {join_members: ['10.0.0.6:7946']}\n";
     warned(&format!("{NODE}{seeds}kv: {{store: inmemory}}\n"), "memberlist.join_members", "joins no cluster");
     assert_good(&format!("{NODE}{seeds}"));
-    // As Mimir and Loki have it.
+    // The setting as Mimir and Loki use it.
     let kept = |timeout: &str| format!("{NODE}memberlist: {{obsolete_entries_timeout: {timeout}}}\n");
     warned(&kept("30s"), "memberlist.obsolete_entries_timeout", "two push/pulls (1m)");
     assert_good(&kept("1m"));

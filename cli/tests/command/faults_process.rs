@@ -1,6 +1,5 @@
-//! The promise: nothing around the process ends a node without a word, or leaves one that looks healthy and is not. Its
-//! standard error may be a full disk or a pipe that nobody reads, what keeps its actors alive may end, and signals may
-//! come that mean something else to other programs.
+//! Faults in the process's environment never stop a node silently or leave a broken node looking healthy. The tests
+//! cover standard error on a full disk or an unread pipe, a failing supervisor, and unexpected signals.
 
 #![cfg(unix)]
 
@@ -26,10 +25,10 @@ use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// What a pipe holds, unless it was told otherwise.
+/// The default capacity of a pipe.
 const PIPE: usize = 65_536;
 
-/// An agent that runs. Killed if the test ends before it does.
+/// A running agent. Killed when dropped.
 struct Agent {
     child: Running,
     url: String,
@@ -38,7 +37,7 @@ struct Agent {
     _dir: TempDir,
 }
 
-/// What is said of the agent beyond what every test needs.
+/// Optional settings for an agent.
 #[derive(Default)]
 struct Setup<'a> {
     /// Gossip port of a member to join.
@@ -50,8 +49,8 @@ struct Setup<'a> {
 }
 
 impl Agent {
-    /// Starts an agent with this standard error. Its ports are chosen before, since its log may not be readable; where
-    /// another program takes one of them in between, it is tried again.
+    /// Starts an agent with this standard error. The ports are chosen in advance because the log may be unreadable.
+    /// Retries if another process takes one of them first.
     async fn start(name: &str, setup: Setup<'_>, stderr: impl Fn() -> Stdio) -> Self {
         for _ in 0..5 {
             let ports = PortLease::new(2);
@@ -117,8 +116,8 @@ impl Agent {
     }
 }
 
-/// An agent whose log goes where it cannot be written is a member like any other, says what is wrong, and leaves in
-/// good order. `break_log` is given its standard error when that is a pipe.
+/// Checks that an agent with an unwritable log remains a normal member, reports the problem and leaves gracefully.
+/// `break_log` receives its standard error if that is a pipe.
 async fn a_log_that_cannot_be_written(
     arguments: &[&str],
     stderr: impl Fn() -> Stdio,
@@ -131,7 +130,7 @@ async fn a_log_that_cannot_be_written(
     assert!(wait_until(DEADLINE, async || witness.sees("mute").await == "alive").await);
     assert!(wait_until(DEADLINE, async || mute.sees("witness").await == "alive").await);
 
-    // Members that come and go are lines in the log, and each of those lines used to end an actor.
+    // Joins and leaves write log lines. A failed write must not stop an actor.
     let guest = Agent::start("guest", Setup { join: Some(witness.gossip), ..Setup::default() }, Stdio::null).await;
     assert!(wait_until(DEADLINE, async || mute.sees("guest").await == "alive").await);
     drop(guest);
@@ -190,7 +189,7 @@ async fn a_log_that_nobody_reads_holds_nothing_up() {
     let full = || {
         let (reader, mut writer) = std::io::pipe().unwrap();
         writer.write_all(&[b'x'; PIPE]).unwrap();
-        // Open for as long as this test runs, so that it is no error to write, only without end.
+        // Keep the pipe open, so that writes block instead of failing.
         std::mem::forget(reader);
         writer.into()
     };
@@ -281,13 +280,13 @@ async fn signals_that_mean_something_else_elsewhere_end_nothing_and_files_are_re
     }
     let before = hash().await;
     fs::write(&runtime, "multi_kv_config: { mirror_enabled: false }\n").unwrap();
-    // As editors of other systems save it.
+    // A byte order mark and CRLF, as Windows editors write.
     fs::write(&token, "\u{feff}two\r\n").unwrap();
     agent.child.signal("HUP");
     assert!(wait_until(DEADLINE, async || hash().await != before).await);
     assert!(wait_until(DEADLINE, async || (write("one").await, write("two").await) == (401, 200)).await);
 
-    // By itself it is read again, too, and its mode is looked at.
+    // The agent also rereads the file periodically and checks its mode.
     assert_eq!(agent.problem("token_file_open_to_others").await, None);
     fs::write(&token, "three").unwrap();
     fs::set_permissions(&token, fs::Permissions::from_mode(0o666)).unwrap();
@@ -314,7 +313,7 @@ async fn a_crowd_that_asks_nothing_keeps_no_probe_waiting() {
         }
         crowd.push(stream);
     }
-    // Half of what a silent connection is borne.
+    // Half of the idle connection timeout.
     let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build().unwrap();
     for path in ["/ready", "/live", "/metrics", "/api/v1/members"] {
         let answer = client.get(format!("{}{path}", agent.url)).send().await;
@@ -336,7 +335,7 @@ async fn a_write_that_no_member_could_be_given_is_not_acknowledged() {
     let other = Node::builder(gossiping("other", &[]).build().unwrap());
     let other = other.transport(Arc::new(endpoint(1))).start().await.unwrap();
     let deaf = Arc::new(AtomicBool::new(false));
-    // A network that takes no packets, while `deaf` says so, although everybody is there.
+    // Sending packets fails while `deaf` is set, although all peers are up.
     let is_deaf = deaf.clone();
     let unsent = Lossy::new(endpoint(2)).sending(move |_| match is_deaf.load(Ordering::Relaxed) {
         true => Err(std::io::Error::other("the network is unreachable")),
@@ -361,12 +360,12 @@ async fn a_write_that_no_member_could_be_given_is_not_acknowledged() {
     assert!(error.to_string().contains("not sent to any peer"), "{error}");
     assert!(writer.problems().iter().any(|problem| problem.code == "gossip_not_sent"));
     deaf.store(false, Ordering::Relaxed);
-    // It is kept, and arrives.
+    // The write is kept and eventually arrives.
     let arrived = other.kv::<LwwMap<u32>>("test/");
     let all = async || arrived.get("k").await.ok().flatten().is_some_and(|map| map.get("unsent").is_some());
     assert!(wait_until(DEADLINE, all).await);
 
-    // Whoever is alone has nobody to tell.
+    // A node without peers has nothing to deliver.
     other.leave().await;
     assert!(wait_until(DEADLINE, async || writer.members().list.iter().filter(|m| m.is_live()).count() == 1).await);
     deaf.store(true, Ordering::Relaxed);
@@ -407,7 +406,7 @@ async fn a_goodbye_that_no_member_could_be_sent_is_reported() {
     let other = gossiping("other", &[]).with(with_ring).build().unwrap();
     let other = Node::builder(other).transport(Arc::new(endpoint(1))).start().await.unwrap();
     let deaf = Arc::new(AtomicBool::new(false));
-    // A network that takes no packets, while `deaf` says so, although everybody is there.
+    // Sending packets fails while `deaf` is set, although all peers are up.
     let is_deaf = deaf.clone();
     let unsent = Lossy::new(endpoint(2)).sending(move |_| match is_deaf.load(Ordering::Relaxed) {
         true => Err(std::io::Error::other("the network is unreachable")),
@@ -415,7 +414,7 @@ async fn a_goodbye_that_no_member_could_be_sent_is_reported() {
     });
     let config = gossiping("leaver", &["10.0.0.1:1"]).with(with_ring).build().unwrap();
     let leaver = Node::builder(config).transport(Arc::new(unsent)).start().await.unwrap();
-    // The other one as well: then a packet has left, which shows that this transport counts them.
+    // Wait for the other node too. Then a packet has been sent, which shows that this transport counts packets.
     let both =
         async || [&leaver, &other].iter().all(|node| node.ring("ingester").unwrap().snapshot().instances().len() == 2);
     assert!(wait_until(DEADLINE, both).await);

@@ -1,5 +1,5 @@
-//! The promise: one node is enough to see how all of them are, also where some speak TLS; and what they do not agree on
-//! is said with who is on which side.
+//! Querying one node shows the status of the whole fleet, even if some nodes use TLS. Disagreements are reported with
+//! the nodes on each side.
 
 use std::process::Output;
 
@@ -13,14 +13,14 @@ use annulus_testkit::page;
 use annulus_testkit::running::unconfigured;
 use serde_json::{Value, json};
 
-/// The command, as somebody uses it who knows one node.
+/// Runs the command.
 async fn annulus(arguments: &[&str]) -> Output {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     let run = move || unconfigured(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
     tokio::task::spawn_blocking(run).await.unwrap()
 }
 
-/// A node that answers, and joins those that are there.
+/// Starts a node that serves HTTP and joins the fleet.
 async fn serve(fleet: &mut Fleet, number: usize, more: impl Fn(&mut Config)) -> Node {
     let mut config = fleet.config(number);
     config.http.listen = "127.0.0.1:0".to_owned();
@@ -38,7 +38,7 @@ async fn seen(node: &Node) -> Seen {
     serde_json::from_str(&page(node, "/api/v1/fleet").await.1).unwrap()
 }
 
-/// Where others reach a node, once they have heard of it.
+/// Waits until `witness` knows a node's API address, and returns it.
 async fn api(witness: &Node, name: &str) -> String {
     let mut found = None;
     until(&format!("{name} says where its API is"), async || {
@@ -75,7 +75,7 @@ async fn the_dead_are_forgotten_all_at_once_after_a_look_at_them() {
     );
     until("it is gone", async || !ring_ids(&first).contains(&id(3))).await;
 
-    // Where most are, it may be that the node is cut off.
+    // If most nodes are affected, the queried node itself may be cut off.
     fleet.add(4).await;
     fleet.complete().await;
     for number in [2, 4] {
@@ -94,7 +94,7 @@ async fn the_dead_are_forgotten_all_at_once_after_a_look_at_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleet_whose_ring_is_in_another_store_is_not_taken_for_a_single_node() {
-    // Before a move: nobody gossips, and nodes meet in the store alone.
+    // Before a migration, nodes do not gossip and share only the store.
     let fleet = Fleet::start(3, |_, config| config.kv.store = StoreKind::InMemory).await;
     let first = &fleet.nodes[0];
     let said = seen(first).await;
@@ -108,7 +108,7 @@ async fn a_fleet_whose_ring_is_in_another_store_is_not_taken_for_a_single_node()
     assert_eq!(members(first).await.unseen, Some(why));
     fleet.stop().await;
 
-    // Wired: as soon as they gossip, they see each other.
+    // With both stores configured, nodes gossip and see each other.
     let fleet = Fleet::start(3, |_, config| two_stores(config, StoreKind::InMemory, StoreKind::Memberlist)).await;
     let said = seen(&fleet.nodes[0]).await;
     assert_eq!((said.nodes.len(), said.unseen), (3, None));
@@ -127,7 +127,7 @@ async fn one_node_tells_how_all_are() {
     })
     .await;
     first.set_meta("the application's own").await.unwrap();
-    // One that serves nobody, as a server that embeds a node without its pages.
+    // A node without an HTTP API, like one embedded without its pages.
     fleet.add(3).await;
     fleet.complete().await;
 
@@ -148,14 +148,14 @@ async fn one_node_tells_how_all_are() {
     let text = String::from_utf8_lossy(&status.stdout);
     assert!(text.contains(&id(2)) && text.contains("another program") && text.contains("3/3"), "{text}");
 
-    // The command itself asks by TLS as well, if it knows the authority.
+    // The command also connects over TLS if it is given the CA.
     let refused = annulus(&["status", "--node", &secure]).await;
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--ca-cert"), "{refused:?}");
     let ca = file("consul-agent-ca.pem");
     let asked = annulus(&["members", "--node", &secure, "--ca-cert", &ca]).await;
     assert!(asked.status.success(), "{asked:?}");
 
-    // One that fell silent is named as such, or is gone; it never looks well.
+    // A silent node is reported as such or omitted. It never looks healthy.
     fleet.take(&id(2)).stop().await;
     until("it is noticed", async || {
         let seen = seen(&first).await;

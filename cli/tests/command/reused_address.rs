@@ -1,10 +1,10 @@
-//! The incident that labels are for: a node dies, a node of another cluster gets its address, and whoever still gossips
-//! to the dead one talks to strangers. Both clusters have the same ring under the same key, as two installations of one
-//! program have.
+//! Tests the incident that cluster labels prevent. A node dies, a node of another cluster gets its address, and the
+//! survivors keep gossiping to that address. Both clusters store a ring under the same key, as two installations of one
+//! program do.
 //!
-//! Here two clusters each lose their first node, and each gets a new one at the address of the other's dead one, so
-//! that both keep on talking to the other. How far it goes depends on labels alone: merged without, apart with them,
-//! and at each step of a rollout of labels what the table in docs/labels.md says.
+//! Two clusters each lose their first node, and each starts a new node at the address of the other's dead one. Without
+//! labels the clusters merge, and with labels they stay apart. Each step of a label rollout must behave as the table in
+//! docs/labels.md describes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 /// All nodes gossip on one port, as pods do.
 const PORT: u16 = 7946;
 
-/// Packets and streams that must have been refused before "nothing came through" means something.
+/// The number of refused packets and streams needed to conclude that nothing gets through.
 const MANY: u64 = 20;
 
 /// A cluster of which node 1 dies; the last node is started later, at the address of the other cluster's node 1.
@@ -38,7 +38,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Two clusters without nodes. `customise` is asked for every node, with the name of its cluster and its number.
+    /// Creates two empty clusters. `customise` is called for each node with its cluster's name and its number.
     fn pair(size: usize, customise: impl Fn(&str, usize, &mut Config) + Clone + Send + Sync + 'static) -> (Self, Self) {
         let homes = Arc::new((0..2 * size).map(|_| Loopback::lease()).collect::<Vec<_>>());
         let ips: Vec<IpAddr> = homes.iter().map(Loopback::ip).collect();
@@ -51,7 +51,7 @@ impl Cluster {
                 let memberlist = &mut config.memberlist;
                 memberlist.bind_addr = vec![at[number - 1]];
                 memberlist.bind_port = PORT;
-                // Whom it once joined through it calls again and again.
+                // Keep reconnecting to the original seeds.
                 memberlist.rejoin_interval = Duration::from_secs(1);
                 memberlist.pull_push_interval = Some(Duration::from_secs(1));
                 customise(name, number, config);
@@ -90,14 +90,14 @@ impl Cluster {
         self.fleet.nodes.last().unwrap()
     }
 
-    /// Ends node 1 without a goodbye, and without its instance in the ring.
+    /// Stops node 1 without a leave message and without leaving its instance in the ring.
     async fn lose_the_first(&mut self) -> Node {
         let node = self.fleet.take(&self.id(1));
         node.stop().await;
         node
     }
 
-    /// What a node of this cluster has of another one: members, instances, keys.
+    /// Returns the members, instances and keys of `other` that `node` has.
     async fn has_of(&self, node: &Node, other: &Self) -> Vec<String> {
         let mut has = foreign(node, other.name);
         if let Ok(Some(map)) = values(node).get(&other.key()).await {
@@ -125,7 +125,7 @@ impl Cluster {
         }
     }
 
-    /// Nothing of the other cluster is here, on any node.
+    /// Asserts that no node has data from the other cluster.
     async fn is_clean_of(&self, other: &Self) {
         for node in &self.fleet.nodes {
             let has = self.has_of(node, other).await;
@@ -133,7 +133,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the newcomer has refused much that came under this label.
+    /// Waits until the newcomer has refused many messages with this label.
     async fn refuses(&self, label: &str) {
         let node = self.newcomer();
         let refused = || node.labels().unwrap().refused.get(label).copied().unwrap_or_default();
@@ -173,7 +173,7 @@ fn foreign(node: &Node, cluster: &str) -> Vec<String> {
     all.filter(|what| what.rsplit(' ').next().is_some_and(|name| name.starts_with(&begin))).collect()
 }
 
-/// Looks at nodes all the time, and remembers what they had of another cluster.
+/// Polls nodes continuously and records any data from another cluster.
 struct Witness {
     tasks: Vec<tokio::task::JoinHandle<()>>,
     seen: Arc<Mutex<BTreeSet<String>>>,
@@ -225,7 +225,7 @@ async fn without_labels_two_clusters_become_one_and_the_flip_brings_it_into_the_
     b.start().await;
     swap_addresses(&mut a, &mut b).await;
 
-    // Members are one cluster, and who reads gossip has both rings.
+    // The memberships have merged, and nodes that read gossip see both rings.
     for cluster in [&a, &b] {
         for node in &cluster.fleet.nodes {
             let what = format!("{} has the members of both clusters", node.id());
@@ -235,7 +235,7 @@ async fn without_labels_two_clusters_become_one_and_the_flip_brings_it_into_the_
     }
     b.is_invaded_by(&a).await;
 
-    // Who still reads the old store notices nothing in the ring; the comparison of both stores tells.
+    // Nodes that still read the old store see an unchanged ring. Only the parity check shows the problem.
     for node in &a.fleet.nodes {
         assert!(
             node.ring(RING).unwrap().desc().instances.keys().all(|id| id.starts_with("a-")),
@@ -256,14 +256,15 @@ async fn without_labels_two_clusters_become_one_and_the_flip_brings_it_into_the_
             },
         )
         .await;
-        // A flip would make owners of them, so the gate is closed. These nodes flip all the same when they are told to.
+        // A flip would make the foreign instances owners, so the gate is closed. These nodes still flip when
+        // instructed.
         let closed = |gates: &[annulus::migration::Gate]| {
             gates.iter().any(|gate| gate.name == "parity" && !gate.open && gate.reason.contains("that inmemory lacks"))
         };
         until_seen("the gate is closed", || node.migration(), async || closed(&node.migration().unwrap().gates)).await;
         assert!(!node.ring(RING).unwrap().forget("nobody").await.unwrap());
     }
-    // Who is not in the ring that is read can be forgotten all the same: of the strangers, the one that is gone.
+    // An instance can be forgotten even if it is not in the primary's ring. Forget the dead foreign instance.
     let ring = a.fleet.nodes[0].ring(RING).unwrap();
     until("a stranger is forgotten", async || ring.forget("b-1").await.unwrap()).await;
     runtime.write(FLIPPED);
@@ -305,7 +306,7 @@ async fn with_labels_nothing_crosses_and_the_migration_goes_on_to_its_end_withou
     }
     work.add(a.newcomer());
 
-    // Both are called by the other one all the time, in packets and streams, and say what they refused.
+    // Each cluster keeps receiving the other's packets and streams, and reports that it refused them.
     a.refuses(b.name).await;
     b.refuses(a.name).await;
     for cluster in [&a, &b] {
@@ -315,7 +316,7 @@ async fn with_labels_nothing_crosses_and_the_migration_goes_on_to_its_end_withou
         assert!(status.members.values().flatten().all(|label| label == cluster.name), "{status:?}");
         says_what_it_refused(cluster.newcomer(), other).await;
     }
-    // A push/pull that is asked for, either way: neither says a word to the other.
+    // An explicit push/pull in either direction exchanges no data.
     for (caller, called) in [(&a, &b), (&b, &a)] {
         for (node, to) in caller.fleet.nodes.iter().zip(&called.fleet.nodes) {
             let before = to.labels().unwrap().refused.get(caller.name).copied().unwrap_or_default();
@@ -327,7 +328,7 @@ async fn with_labels_nothing_crosses_and_the_migration_goes_on_to_its_end_withou
     a.is_clean_of(&b).await;
     b.is_clean_of(&a).await;
 
-    // The migration goes on: both stores are equal, so nothing foreign is in either, and the flip changes no owner.
+    // The migration continues. The stores are equal, so neither has foreign data, and the flip changes no owner.
     a.fleet.mirrored().await;
     for node in &a.fleet.nodes {
         until("both stores have the same instances and keys", async || {
@@ -349,7 +350,7 @@ async fn with_labels_nothing_crosses_and_the_migration_goes_on_to_its_end_withou
     a.refuses(b.name).await;
     a.is_clean_of(&b).await;
 
-    // To its end: a restart of each node on gossip alone, and no Consul.
+    // Finish the migration: restart each node with gossip only, without Consul.
     runtime.write("# nothing\n");
     for number in [2, 3, 4] {
         let node = a.fleet.take(&a.id(number));
@@ -368,7 +369,7 @@ async fn with_labels_nothing_crosses_and_the_migration_goes_on_to_its_end_withou
     }
     consul.stop();
     work.goes_on().await;
-    // Who was restarted does not know the old address any more; the others call still.
+    // Restarted nodes have forgotten the old address, but the others still send to it.
     a.refuses(b.name).await;
     let report = work.stop().await;
     report.assert_flawless();
@@ -380,7 +381,7 @@ async fn with_labels_nothing_crosses_and_the_migration_goes_on_to_its_end_withou
     b.fleet.stop().await;
 }
 
-/// Asks a node by the command line.
+/// Checks that the command line shows the refused label.
 async fn says_what_it_refused(node: &Node, label: &str) {
     let server = annulus::http::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let url = format!("http://{}", server.local_addr());
@@ -404,7 +405,7 @@ fn configure(step: Step, label: &str, memberlist: &mut MemberlistConfig) {
     memberlist.accepted_labels = step.accepts_too(label).map(str::to_owned).into_iter().collect();
 }
 
-/// A case: our step, and who comes to whom.
+/// A test case: the local cluster's rollout step, and the direction of contact.
 struct Case {
     step: Step,
     into_us: bool,
@@ -415,8 +416,7 @@ const fn case(step: Step, into_us: bool, into_them: bool) -> Case {
     Case { step, into_us, into_them }
 }
 
-/// Goes through the cases with a cluster that is configured so, and sends this label, or (none given) goes the same
-/// way.
+/// Runs the cases against a cluster that sends the label `other`. With `None`, that cluster follows the same rollout.
 async fn at_each_step(cases: &[Case], other: Option<&'static str>) {
     for &Case { step, into_us, into_them } in cases {
         println!("{step:?} beside {other:?}");
@@ -486,7 +486,7 @@ async fn beside_a_cluster_at_the_same_step_named_labels_protect_both_from_the_se
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_that_accepts_anything_opens_the_whole_cluster() {
-    // Ours is at the last step, but for the node that gets the address.
+    // The local cluster is at the last step, except for the node that gets the reused address.
     let (mut a, mut b) = Cluster::pair(3, |name, number, config| {
         let step = if name == "a" && number == 4 { SendAll } else { Verify };
         configure(step, name, &mut config.memberlist);
@@ -495,7 +495,7 @@ async fn one_node_that_accepts_anything_opens_the_whole_cluster() {
     b.start().await;
     swap_addresses(&mut a, &mut b).await;
     b.refuses("a").await;
-    // The open node brings it to those that verify, under the label of all of them.
+    // The permissive node forwards the foreign data to the verifying nodes under their own label.
     a.is_invaded_by(&b).await;
     b.is_clean_of(&a).await;
     a.fleet.stop().await;

@@ -1,5 +1,5 @@
-//! Pods of the kit as processes: `annulus agent` with the command line, the environment and the files that a kubelet
-//! would give it, on ports of the loopback interface.
+//! Runs the manifests' pods as `annulus agent` processes on loopback ports, with the command line, environment and
+//! files that a kubelet would provide.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::manifests::{SECRETS, restarts};
 /// How long anything may take that the nodes do by themselves.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What differs on one machine: times, for a test that is short. Addresses come with each start.
+/// Overrides with short timings for the test. Addresses are set at each start.
 const HERE: [&str; 6] = [
     "memberlist.profile=local",
     "memberlist.bind_addr=127.0.0.1",
@@ -41,7 +41,7 @@ impl Agent {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Where it listens for this, as it says in its log.
+    /// Returns the address in the log line with this message.
     fn listens(&self, message: &str) -> Option<String> {
         let log = self.log();
         let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -50,14 +50,14 @@ impl Agent {
     }
 }
 
-/// The pods of the kit, as they were applied last.
+/// The pods of the most recently applied manifests.
 pub(crate) struct Cluster<'a> {
     applied: Option<&'a Rendered>,
     agents: Vec<Agent>,
     client: reqwest::Client,
-    /// Below it each pod has its folders, which outlive its processes.
+    /// The parent of each pod's directories, which survive restarts.
     root: TempDir,
-    /// Settings for all: where the old store is.
+    /// Settings for all pods, with the old store's address.
     settings: Vec<String>,
 }
 
@@ -68,8 +68,8 @@ impl<'a> Cluster<'a> {
         Self { applied: None, agents: Vec::new(), client, root: tempfile::tempdir().unwrap(), settings }
     }
 
-    /// Does what `kubectl apply -k` and `deploy/kubernetes/roll` do: files change under running pods, and pods whose
-    /// template has changed start again, one after the other, each when all serve again.
+    /// Simulates `kubectl apply -k` and `deploy/kubernetes/roll`. Files change under running pods. Pods whose template
+    /// changed restart one at a time, each after all pods are ready again.
     pub(crate) async fn apply(&mut self, wanted: &'a Rendered) {
         let restart = self.applied.is_none_or(|applied| restarts(applied, wanted));
         for pod in wanted.pods("127.0.0.1", &BTreeMap::from(SECRETS)) {
@@ -88,13 +88,13 @@ impl<'a> Cluster<'a> {
         self.complete(&wanted.folder).await;
     }
 
-    /// The pod with its folders where they are here.
+    /// Returns the pod with its paths moved to its local directory.
     pub(crate) fn placed(&self, pod: Pod) -> Pod {
         let folder = self.root.path().join(&pod.name);
         pod.below(&folder)
     }
 
-    /// Lets a pod's process leave and end; whether there was one.
+    /// Stops a pod's process gracefully. Returns whether it had one.
     pub(crate) fn stop(&mut self, pod: &str) -> bool {
         let Some(at) = self.agents.iter().position(|agent| agent.pod == pod) else { return false };
         let mut agent = self.agents.remove(at);
@@ -104,7 +104,7 @@ impl<'a> Cluster<'a> {
         true
     }
 
-    /// Whether a pod has its process, and that is ready.
+    /// Returns whether a pod is ready, or `None` if it has no process.
     pub(crate) async fn is_ready(&self, pod: &str) -> Option<bool> {
         let agent = self.agents.iter().find(|agent| agent.pod == pod)?;
         let answer = self.client.get(format!("http://{}/ready", agent.http)).send().await;
@@ -119,7 +119,7 @@ impl<'a> Cluster<'a> {
         let log = folder.join("log");
         let file = std::fs::File::create(&log).unwrap();
         let seeds: Vec<_> = self.agents.iter().filter_map(|agent| agent.gossip.clone()).collect();
-        // Where the settings name seeds, these are theirs: there is no DNS of the cluster here.
+        // Override any configured seeds, because there is no cluster DNS here.
         let seeds = (pod.files.values().any(|text| text.contains("join_members:")))
             .then(|| format!("memberlist.join_members={}", seeds.join(",")));
         let settings = HERE.iter().map(|one| (*one).to_owned()).chain(self.settings.clone()).chain(seeds);
@@ -138,12 +138,12 @@ impl<'a> Cluster<'a> {
             wait_until(PATIENCE, async || !agent.child.runs() || agent.listens("HTTP is listening").is_some()).await;
         assert!(up && agent.child.runs(), "{} does not start: {}", pod.name, agent.log());
         agent.http = agent.listens("HTTP is listening").unwrap();
-        // It is said before.
+        // This line was logged earlier.
         agent.gossip = agent.listens("gossip is listening");
         self.agents.push(agent);
     }
 
-    /// What each node answers.
+    /// Returns each node's response for `path`.
     pub(crate) async fn ask(&self, path: &str) -> Vec<Value> {
         let mut answers = Vec::new();
         for agent in &self.agents {
@@ -157,7 +157,7 @@ impl<'a> Cluster<'a> {
         answers
     }
 
-    /// Waits until all nodes are as they should be.
+    /// Waits until every node's response satisfies `holds`.
     pub(crate) async fn until(&self, what: &str, path: &str, holds: impl Fn(&Value) -> bool) -> Vec<Value> {
         let mut seen = Vec::new();
         let done = wait_until(PATIENCE, async || {
@@ -203,7 +203,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// A request, for tests that are not asynchronous; the status of its answer.
+/// Sends a blocking request and returns the response status.
 pub(crate) fn request(method: reqwest::Method, url: &str) -> u16 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

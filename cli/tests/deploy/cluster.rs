@@ -1,6 +1,6 @@
-//! The kit in a real Kubernetes: its API server, its controllers and its scheduler. The kubelet of all machines is this
-//! test, which starts an agent for each pod. `scripts/soak cluster` runs it, where `ANNULUS_KUBERNETES` is a folder
-//! with Kubernetes' programs; there is no Debian package of them.
+//! Tests the manifests against a real Kubernetes API server, controller manager and scheduler. The test acts as every
+//! kubelet and starts an agent per pod. Run it with `scripts/soak cluster`. `ANNULUS_KUBERNETES` must name a directory
+//! with the Kubernetes binaries, which Debian does not package.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use crate::agents::{Cluster, PATIENCE};
 use crate::manifests::{SECRETS, kit, kustomization};
 
-/// What `kubectl` and the programs of the control plane are told about the API server.
+/// The kubeconfig for `kubectl` and the control plane.
 const CONFIG: &str = "apiVersion: v1
 kind: Config
 current-context: here
@@ -55,7 +55,7 @@ impl Kubernetes {
             "--service-cluster-ip-range=10.96.0.0/24".to_owned(),
             "--endpoint-reconciler-type=none".to_owned(),
             "--authorization-mode=AlwaysAllow".to_owned(),
-            // Machines are ready because this test says so, and nobody here has a service account.
+            // The test marks machines as ready itself, and there are no service accounts.
             "--disable-admission-plugins=ServiceAccount,TaintNodesByCondition".to_owned(),
         ];
         let client = [format!("--kubeconfig={}", file("config")), "--leader-elect=false".to_owned()];
@@ -98,7 +98,7 @@ impl Kubernetes {
         self.command(&self.programs.join("kubectl")).args(arguments).output().unwrap()
     }
 
-    /// What it prints; it must succeed.
+    /// Runs `kubectl`, asserts success and returns its output.
     #[track_caller]
     fn done(&self, arguments: &[&str]) -> String {
         let output = self.kubectl(arguments);
@@ -136,8 +136,8 @@ impl Kubernetes {
         list["items"].as_array().unwrap().clone()
     }
 
-    /// One round of the kubelets: starts what was scheduled, ends what was deleted, tells how the others are. Returns
-    /// how many pods are ready.
+    /// Runs one kubelet round: starts scheduled pods, stops deleted ones and reports the status of the rest. Returns
+    /// the number of ready pods.
     async fn kubelets(&mut self) -> usize {
         let objects = self.objects("pods,configmaps");
         let mut ready = 0;
@@ -203,7 +203,7 @@ async fn the_kit_runs_in_kubernetes_and_is_rolled_pod_by_pod() {
     let secrets: Vec<_> = secrets.iter().map(String::as_str).collect();
     kubernetes.done(&[&["create", "secret", "generic", "annulus-keys"], &secrets[..]].concat());
 
-    // The API server judges more than the types do.
+    // The API server validates more than the types do.
     for folder in kit.keys() {
         let folder = format!("deploy/kubernetes/{folder}");
         kubernetes.done(&["apply", "--server-side", "--dry-run=server", "-k", &folder]);
@@ -221,7 +221,7 @@ async fn the_kit_runs_in_kubernetes_and_is_rolled_pod_by_pod() {
     let clouds: BTreeSet<_> = places.values().flatten().collect();
     assert!(places.len() == 3 && clouds.len() == 3 && places.values().all(|zone| zone.len() == 1), "{places:?}");
 
-    // A change restarts nothing by itself, and then one pod after the other.
+    // Applying a change restarts nothing. The roll then restarts one pod at a time.
     let pods = |kubernetes: &Kubernetes| -> BTreeSet<String> {
         kubernetes.objects("pods").iter().map(|pod| pod["metadata"]["uid"].as_str().unwrap().to_owned()).collect()
     };

@@ -1,5 +1,5 @@
-//! The Dockerfile, as far as it can be judged without a build. `scripts/soak image` makes the file system that it
-//! describes, and runs the program in there.
+//! Static checks of the Dockerfile. `scripts/soak image` builds the file system that it describes and runs the program
+//! in it.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use annulus_testkit::running::unconfigured;
 
 use crate::manifests::kit;
 
-/// The instructions, with lines that go on put together.
+/// Returns the instructions, with continuation lines joined.
 fn instructions() -> Vec<(String, String)> {
     let text = fs::read_to_string(root().join("deploy/Dockerfile")).unwrap().replace("\\\n", " ");
     let lines = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '));
@@ -27,7 +27,7 @@ fn the_image_is_what_the_manifests_start() {
     };
     let list = |text: &str| serde_json::from_str::<Vec<String>>(text).unwrap();
 
-    // The user is a number that the file system knows, and none is root.
+    // The user is numeric, exists in the image and is not root.
     let user = of("USER");
     let script = fs::read_to_string(root().join("deploy/rootfs")).unwrap();
     assert!(user != "0:0" && script.contains(&format!("annulus:x:{user}:")), "{user}");
@@ -35,7 +35,7 @@ fn the_image_is_what_the_manifests_start() {
     assert_eq!(list(&of("CMD")), ["agent", "--config", "/etc/annulus/annulus.yaml"]);
     let health = list(of("HEALTHCHECK").split_once("CMD ").unwrap().1);
     assert_eq!(health[0], "annulus");
-    // Code 2 would be a wrong usage.
+    // Exit code 2 would mean a usage error.
     for arguments in [&list(&of("CMD"))[..], &health[1..]] {
         let arguments = arguments.iter().map(|one| one.replace("5s", "10ms"));
         let output = unconfigured(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
@@ -43,7 +43,7 @@ fn the_image_is_what_the_manifests_start() {
     }
     let port = Config::default().memberlist.bind_port;
     assert_eq!(of("EXPOSE"), format!("{port}/tcp {port}/udp 8080/tcp"));
-    // One argument names the commit to the label and to the program; each stage has to ask for it.
+    // One build argument passes the commit to both the label and the program. Each stage must declare it.
     let asked =
         |stage: &[(String, String)]| stage.iter().any(|(name, rest)| name == "ARG" && rest.starts_with("REVISION="));
     assert!(asked(&all[..last]) && asked(&all[last..]), "a stage does not know its REVISION");

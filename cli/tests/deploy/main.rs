@@ -1,10 +1,11 @@
-//! The promise: the kit in `deploy/` is as good as the code. Every manifest renders into objects that Kubernetes takes,
-//! and says what is true of the agent; each step of a move differs from the one before by what the guide says, and
-//! nodes with the settings out of the manifests walk the whole way; the image and the unit for systemd do what they
-//! say.
+//! Tests of the files in `deploy/`. Every manifest renders to valid Kubernetes objects that match the agent's
+//! behaviour. Consecutive migration steps differ exactly as the guide describes, and nodes configured from the
+//! manifests complete the migration. The container image and the systemd unit are also checked.
 //!
-//! It takes fifteen seconds, nearly all of it waiting: some fifty agents start and leave, a few at a time, as in a
-//! rollout. The first time Go compiles Kubernetes' types, for a minute more.
+//! Run them with `cargo test --test deploy`.
+//!
+//! They take 15 seconds, mostly spent waiting for about 50 agents to start and leave as in a rollout. The first run
+//! needs another minute to compile the Kubernetes types with Go.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used)]

@@ -11,7 +11,7 @@ use annulus_testkit::root;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// What the secret `annulus-keys` has. The gossip key is one of the right length.
+/// The contents of the secret `annulus-keys`. The gossip key has a valid length.
 pub(crate) const SECRETS: [(&str, &str); 3] = [
     ("gossip", "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="),
     ("admin-token", "an admin token"),
@@ -20,7 +20,7 @@ pub(crate) const SECRETS: [(&str, &str); 3] = [
 
 const KIT: &str = "deploy/kubernetes";
 
-/// The kit, by the folders below `deploy/kubernetes`; `None` without Go.
+/// Returns the rendered manifests by folder under `deploy/kubernetes`, or `None` if Go is not installed.
 pub(crate) fn kit() -> Option<&'static BTreeMap<String, Rendered>> {
     static KIT_RENDERED: OnceLock<Option<BTreeMap<String, Rendered>>> = OnceLock::new();
     let rendered = KIT_RENDERED.get_or_init(|| {
@@ -31,7 +31,7 @@ pub(crate) fn kit() -> Option<&'static BTreeMap<String, Rendered>> {
     rendered.as_ref()
 }
 
-/// All folders with a kustomization of this kind, but for the parts of `base`.
+/// Returns all folders with a kustomization of this kind, except the parts of `base`.
 fn kustomizations(kind: &str) -> Vec<String> {
     fn look(folder: &Path, found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(folder).unwrap() {
@@ -55,11 +55,11 @@ fn kustomizations(kind: &str) -> Vec<String> {
     folders
 }
 
-/// A kustomization that somebody would write beside the kit.
+/// Writes a user's own kustomization to a temporary directory.
 pub(crate) fn kustomization(text: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let place = folder.path().canonicalize().unwrap();
-    // It names others by their way from it.
+    // A kustomization refers to others by relative path.
     let up = "../".repeat(place.components().count() - 1);
     let kit = format!("{up}{}/", root().join(KIT).canonicalize().unwrap().strip_prefix("/").unwrap().display());
     let text = text.replace("deploy/kubernetes/", "../").replace("../", &kit);
@@ -71,7 +71,7 @@ fn render_text(text: &str) -> Option<Rendered> {
     render(&[kustomization(text).path().to_str().unwrap().to_owned()])?.pop()
 }
 
-/// The kustomization that the head of a component shows.
+/// Returns the example kustomization in a component's header comment.
 fn shown_in_head(component: &str) -> String {
     let text = fs::read_to_string(root().join(KIT).join(component).join("kustomization.yaml")).unwrap();
     text.lines().filter_map(|line| line.strip_prefix("#   ")).filter(|line| !line.starts_with("let ")).fold(
@@ -93,9 +93,9 @@ fn load(pod: Pod) -> Config {
     loader.environment_from(pod.environment).load().unwrap_or_else(|error| panic!("{}: {error}", pod.name)).config
 }
 
-/// Whether a selector of labels takes a pod.
+/// Returns whether a label selector matches these labels.
 fn takes(selector: &Value, labels: &Value) -> bool {
-    // A service has the labels without a name above them.
+    // A Service's selector has no `matchLabels` level.
     let wanted = selector.get("matchLabels").unwrap_or(selector).as_object().unwrap();
     !wanted.is_empty() && wanted.iter().all(|(name, value)| labels[name] == *value)
 }
@@ -120,7 +120,7 @@ fn every_part_of_every_folder_fits_to_the_others() {
     let with_server: Vec<_> = components.iter().map(|one| render_text(&shown_in_head(one)).unwrap()).collect();
     assert_eq!(components, ["embedded", "sidecar"]);
     for pod in with_server.iter().flat_map(|rendered| rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS))) {
-        // What the head of `embedded` has a server read.
+        // The files that the header comment of `embedded` tells a server to read.
         let files = ["/etc/annulus/annulus.yaml", "/etc/annulus/store.yaml"];
         assert!(files.iter().all(|file| pod.files.contains_key(*file)), "{}: {:?}", pod.name, pod.files.keys());
     }
@@ -129,7 +129,7 @@ fn every_part_of_every_folder_fits_to_the_others() {
         let zones: BTreeSet<_> =
             templates.iter().map(|pod| pod["metadata"]["labels"]["annulus/zone"].as_str().unwrap()).collect();
         assert_eq!(zones.len(), 3, "{folder}");
-        // Two sets that take each other's pods fight over them for ever.
+        // StatefulSets with overlapping selectors would compete for pods forever.
         for set in rendered.of_kind("StatefulSet") {
             let own = |pod: &&&Value| takes(&set["spec"]["selector"], &pod["metadata"]["labels"]);
             assert_eq!(templates.iter().filter(own).count(), 1, "{folder}: {}", set["metadata"]["name"]);
@@ -191,7 +191,7 @@ fn what_the_manifests_say_is_true_of_the_agent() {
             let gossip = u64::from(config.memberlist.bind_port);
             assert_eq!([port("tcp-gossip", "TCP"), port("udp-gossip", "UDP")], [gossip; 2], "{folder}");
             assert!(config.http.listen.ends_with(&format!(":{}", port("http", "TCP"))), "{folder}");
-            // Four steps, and answers over HTTP until the end.
+            // The grace period covers four shutdown steps, with HTTP served until the end.
             let longest = config.rings.iter().map(|ring| ring.final_sleep).max().unwrap_or_default();
             let leaving = config.memberlist.leave_timeout.as_secs() * 4 + longest.as_secs() + 5;
             let grace = spec["terminationGracePeriodSeconds"].as_u64().unwrap();
@@ -213,7 +213,7 @@ fn what_the_manifests_say_is_true_of_the_agent() {
     }
 }
 
-/// What two renderings do not have in common: the objects, and for settings the files.
+/// Returns the objects and configuration files that differ between two renderings.
 pub(crate) fn differences(before: &Rendered, after: &Rendered) -> BTreeSet<String> {
     let parts = |rendered: &Rendered| {
         let mut parts = BTreeMap::new();
@@ -225,7 +225,7 @@ pub(crate) fn differences(before: &Rendered, after: &Rendered) -> BTreeSet<Strin
                 }
                 None => {
                     let kind = object["kind"].as_str().unwrap();
-                    // Of which content a map is stands in its name.
+                    // A ConfigMap's name contains a hash of its content.
                     let text = object.to_string().replace(&map_name(rendered), "annulus");
                     parts.insert(format!("{kind} {name}"), Value::String(text));
                 }
@@ -238,13 +238,13 @@ pub(crate) fn differences(before: &Rendered, after: &Rendered) -> BTreeSet<Strin
     all.into_iter().filter(|part| before.get(part) != after.get(part)).collect()
 }
 
-/// The ConfigMap whose name tells its content.
+/// Returns the name of the ConfigMap that has a content hash.
 fn map_name(rendered: &Rendered) -> String {
     let mut names = rendered.of_kind("ConfigMap").map(|map| map["metadata"]["name"].as_str().unwrap());
     names.find(|name| plain_name(name) == "annulus").unwrap().to_owned()
 }
 
-/// Whether pods have to be started again for what was applied.
+/// Returns whether the change requires pods to restart.
 pub(crate) fn restarts(before: &Rendered, after: &Rendered) -> bool {
     templates(before) != templates(after)
 }

@@ -1,4 +1,4 @@
-//! What the agent tells its service manager, read by a socket of the test.
+//! Tests the agent's notifications to its service manager, using a socket that the test owns.
 
 use std::io::ErrorKind;
 use std::os::linux::net::SocketAddrExt as _;
@@ -12,12 +12,12 @@ use tempfile::TempDir;
 
 use crate::agents::{PATIENCE, request};
 
-/// The service manager's end of the socket, and an agent that has its name.
+/// The service manager's socket, and an agent configured to notify it.
 struct Unit {
     socket: UnixDatagram,
     child: Running,
     http: String,
-    /// Everything that was said so far, a line each.
+    /// All lines received so far.
     said: Vec<String>,
     _folder: TempDir,
 }
@@ -47,7 +47,7 @@ impl Unit {
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
         let (said, http) = (Vec::new(), String::new());
         let mut unit = Self { socket, child: child.into(), http, said, _folder: folder };
-        // The server listens before the node starts, and the node before anything is told.
+        // The HTTP server listens before the node starts, and the node listens before the first notification.
         unit.until("STATUS=");
         unit.http = listens(&log);
         unit
@@ -61,7 +61,7 @@ impl Unit {
         Ok(())
     }
 
-    /// Reads until a line begins like this, and returns what was said since the last such call, this line included.
+    /// Reads until a line starts with `line`. Returns all lines since the last call, including that one.
     #[track_caller]
     fn until(&mut self, line: &str) -> Vec<String> {
         loop {
@@ -80,7 +80,7 @@ impl Unit {
     }
 }
 
-/// Where the agent with this log answers.
+/// Returns the HTTP address in an agent's log.
 fn listens(log: &Path) -> String {
     let end = std::time::Instant::now() + PATIENCE;
     while std::time::Instant::now() < end {
@@ -103,7 +103,7 @@ fn the_service_manager_hears_when_the_node_is_ready_reads_its_settings_again_and
     let name = format!("annulus-test-{}", std::process::id());
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     let mut unit = Unit::start(socket, &format!("@{name}"), RING, "");
-    // It is told why the start takes so long, and given more time.
+    // The agent reports why startup is slow, and requests more time.
     let before = unit.until("READY=1");
     assert!(before.iter().any(|line| line.starts_with("EXTEND_TIMEOUT_USEC=")) || !unit.said.is_empty(), "{before:?}");
     assert!(!before.iter().any(|line| line.starts_with("WATCHDOG")), "nobody asked for that: {before:?}");
@@ -134,7 +134,7 @@ fn the_watchdog_hears_from_a_node_that_lives_and_not_from_one_that_hangs() {
 
     assert_eq!(unit.ask(reqwest::Method::POST, "/api/v1/drills/heartbeat/ingester?fault=hang"), 200);
     unit.until("STATUS=the node's thread is held up");
-    // Three seconds later Kubernetes hears the same. Everything that the agent said until then is there to be read.
+    // Three seconds later the liveness probe fails too. All earlier notifications are then ready to read.
     assert_eq!(unit.ask(reqwest::Method::GET, "/live"), 503);
     unit.socket.set_nonblocking(true).unwrap();
     let nothing_more = loop {

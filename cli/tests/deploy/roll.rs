@@ -1,5 +1,4 @@
-//! `deploy/kubernetes/roll`, with a `kubectl` of the test's own that knows three pods. `cluster.rs` runs it in a real
-//! Kubernetes.
+//! Tests `deploy/kubernetes/roll` with a fake `kubectl` and three pods. `cluster.rs` runs it against real Kubernetes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,8 +6,8 @@ use std::process::Command;
 
 use annulus_testkit::root;
 
-/// Each pod is a file: its revision, and whether it is ready. One of the new revision becomes ready when somebody waits
-/// for it; one of the old never does.
+/// Each pod is a file with its revision and readiness. A pod of the new revision becomes ready when it is waited for. A
+/// pod of the old revision never does.
 const KUBECTL: &str = r#"#!/bin/sh
 cd "$PODS" || exit 9
 [ -z "$NAMESPACE" ] || { [ "$1 $2" = "-n $NAMESPACE" ] && shift 2; } || exit 9
@@ -30,7 +29,7 @@ case "$*" in
 esac
 "#;
 
-/// Rolls pods that are like this in zones a, b and c. Returns whether it succeeded, and who was deleted when.
+/// Rolls pods with these states in zones a, b and c. Returns whether it succeeded, and the log of deletions.
 fn roll(pods: [&str; 3], namespace: &str) -> (bool, String) {
     let folder = tempfile::tempdir().unwrap();
     let (program, all, log) = (folder.path().join("kubectl"), folder.path().join("pods"), folder.path().join("log"));
@@ -56,12 +55,12 @@ fn a_pod_that_serves_is_restarted_only_while_all_others_serve() {
     let all = "annulus-zone-a-0 of 3 that serve\nannulus-zone-b-0 of 3 that serve\nannulus-zone-c-0 of 3 that serve\n";
     assert_eq!(roll(["old True"; 3], ""), (true, all.to_owned()));
     assert_eq!(roll(["new True"; 3], "ring"), (true, String::new()), "nothing is to be done");
-    // What was applied mends c: the healthy ones wait for it.
+    // The new revision fixes c, so c restarts before the healthy pods.
     let first = "annulus-zone-c-0 of 2 that serve\nannulus-zone-a-0 of 3 that serve\n";
     assert_eq!(roll(["old True", "new True", "old False"], "ring"), (true, first.to_owned()));
-    // One of the new ones is still on its way, from a run that was stopped.
+    // A new pod from an interrupted run is still starting.
     let rest = "annulus-zone-a-0 of 3 that serve\n";
     assert_eq!(roll(["old True", "new False", "new True"], ""), (true, rest.to_owned()));
-    // One does not get ready at all: nobody else is taken away.
+    // If a pod never becomes ready, no other pod is deleted.
     assert_eq!(roll(["old True", "new Unknown", "new True"], ""), (false, String::new()));
 }

@@ -1,4 +1,4 @@
-//! The steps of the kit, one after the other, with agents that get their settings from the manifests.
+//! Applies the manifests' steps in order, with agents that get their settings from the manifests.
 
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::Etcd;
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::agents::Cluster;
 use crate::manifests::kit;
 
-/// Moves a ring to gossip by the folders of a store, and once back in between.
+/// Migrates a ring from `store` to gossip using that store's folders, with one rollback on the way.
 async fn moves(store: &str, settings: &[String]) {
     let kit = kit().unwrap();
     let mut cluster = Cluster::new(&[settings, &["runtime_config.period=100ms".to_owned()]].concat());
@@ -68,7 +68,7 @@ async fn the_manifests_move_a_ring_from_etcd_to_gossip() {
     moves("etcd", &[format!("kv.etcd.endpoints={}", etcd.host())]).await;
 }
 
-/// Applies these folders, and sees that no node loses another one over it.
+/// Applies these folders, and checks that no node loses a peer.
 async fn relabels(folders: &[&str], labels: &[&str]) {
     let Some(kit) = kit() else { return };
     let mut cluster = Cluster::new(&[]);

@@ -1,4 +1,4 @@
-//! The unit for systemd: judged by systemd, and started by it.
+//! Analyses and starts the systemd unit with a real systemd.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::agents::{PATIENCE, request};
 
-/// How exposed the unit may be at most, of 100. `systemd-analyze` calls what is below 20 OK.
+/// The maximum exposure score, out of 100. `systemd-analyze` rates scores below 20 as OK.
 const EXPOSURE: u32 = 15;
 
 fn unit() -> PathBuf {
@@ -41,13 +41,12 @@ fn systemd_knows_every_line_of_the_unit_and_finds_it_little_exposed() {
     assert!(judged.status.success() && text.contains("Overall exposure level"), "{text}");
     let verified = analyze(&["verify", "--man=no"]).unwrap();
     let text = String::from_utf8_lossy(&verified.stderr);
-    // The program is where a package would put it, and not here. What this machine lacks besides is not the unit's
-    // matter.
+    // Ignore the missing executable, which is not installed here, and warnings about other units.
     let ours = text.lines().filter(|line| line.contains("annulus.service") && !line.contains("is not executable"));
     assert_eq!(ours.collect::<Vec<_>>(), Vec::<&str>::new());
 }
 
-/// A systemd of the test's own: the first process in namespaces of its own, as in a container. Ends with the test.
+/// A private systemd, running as PID 1 in its own namespaces as in a container. It stops with the test.
 struct Systemd {
     /// The process that made the namespaces.
     outside: Running,
@@ -57,8 +56,8 @@ struct Systemd {
     folder: TempDir,
 }
 
-/// Makes a machine of the namespaces: the system's programs and settings, of which nothing is changed for good, and
-/// this unit installed as its head says.
+/// Sets up the namespaces with the host's programs and settings, without changing them permanently, and installs the
+/// unit as its header comment describes.
 const BOOT: &str = r#"
 set -e
 mount --make-rprivate /
@@ -95,7 +94,7 @@ exec env -i container=annulus-test PATH=/usr/bin:/usr/sbin:/bin:/sbin SYSTEMD_UN
 "#;
 
 impl Systemd {
-    /// `None`, with the reason, where there is none or it may not be started.
+    /// Boots systemd. Returns the reason if it is missing or may not be started.
     fn boot(config: &str, drop_in: &str) -> Result<Self, String> {
         if !["/usr/lib/systemd/systemd", "/lib/systemd/systemd"].iter().any(|path| Path::new(path).exists()) {
             return Err("systemd is not installed here".to_owned());
@@ -107,7 +106,7 @@ impl Systemd {
         fs::write(units.join("annulus.yaml"), config).unwrap();
         fs::create_dir(units.join("annulus.service.d")).unwrap();
         fs::write(units.join("annulus.service.d/test.conf"), drop_in).unwrap();
-        // systemd takes over all processes of the group that it finds itself in.
+        // systemd takes over every process in its cgroup.
         let group = own_group().ok_or("there are no cgroups of version 2 here")?;
         let group = group.join(format!("annulus-test-{}", std::process::id()));
         fs::create_dir(&group).map_err(|error| format!("no cgroup can be made here: {error}"))?;
@@ -139,7 +138,7 @@ impl Systemd {
         ))
     }
 
-    /// A command in there.
+    /// Runs a command inside the namespaces.
     fn run(&self, arguments: &[&str]) -> Output {
         let namespaces = ["--mount", "--pid", "--cgroup", "--uts", "--ipc", "--"];
         let inside = self.inside.to_string();
@@ -150,7 +149,7 @@ impl Systemd {
         self.run(&[&["systemctl", "--no-pager"], arguments].concat())
     }
 
-    /// What systemd knows of the unit.
+    /// Returns the unit's properties.
     fn show(&self) -> BTreeMap<String, String> {
         let text = String::from_utf8(self.ctl(&["show", "annulus.service"]).stdout).unwrap();
         text.lines().filter_map(|line| line.split_once('=')).map(|(name, value)| (name.into(), value.into())).collect()
@@ -174,7 +173,7 @@ impl Systemd {
 impl Drop for Systemd {
     fn drop(&mut self) {
         self.outside.stop();
-        // A group goes when nobody is in it, and the last one may just be going.
+        // A cgroup can be removed only when it is empty, and the last process may still be exiting.
         let end = Instant::now() + Duration::from_secs(10);
         let remove = ["-depth", "-type", "d", "-delete"];
         while self.group.exists() && Instant::now() < end {
@@ -184,7 +183,7 @@ impl Drop for Systemd {
     }
 }
 
-/// The folder of this process's group.
+/// Returns the directory of this process's cgroup.
 fn own_group() -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
     let mut mounts = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
@@ -196,14 +195,14 @@ fn own_group() -> Option<PathBuf> {
 
 #[test]
 fn systemd_starts_reloads_watches_and_stops_the_unit() {
-    // Its address is that of an interface, which the system has to tell.
+    // Take the address from an interface, so that the agent must query the OS for it.
     let config = "node: { id: file, address: ':9095', instance_interface_names: [lo], data_dir: /var/lib/annulus }\n\
                   kv: { store: inmemory }\nhttp: { listen: '127.0.0.1:0', drills_enabled: true }\n\
                   rings: [{ name: ingester, replication_factor: 1, min_ready_duration: 0s, tokens_file_path: /var/lib/annulus/tokens }]\n";
     let drop_in = "[Service]\nWatchdogSec=2\nStandardError=append:/run/annulus.log\n";
     let systemd = match Systemd::boot(config, drop_in) {
         Ok(systemd) => systemd,
-        // What the agent says is tested with a socket in any case.
+        // `notify.rs` still tests the agent's notifications.
         Err(reason) => return println!("SKIPPED: {reason}"),
     };
     let started = systemd.until("it is started", |unit| unit["ActiveState"] == "active");
@@ -218,7 +217,7 @@ fn systemd_starts_reloads_watches_and_stops_the_unit() {
     };
     let (ready, text) = annulus(&["wait", "--for", "ready", "--timeout", "10s"]);
     assert!(ready, "{text}");
-    // The hardening lets it do all that it does: nothing is wrong, and its state is written.
+    // The hardening does not hinder the agent: it has no problems and writes its state.
     assert_eq!(annulus(&["problems"]), (true, "no known problems\n".to_owned()));
     assert!(systemd.run(&["test", "-s", "/var/lib/annulus/tokens"]).status.success());
     let (_, ring) = annulus(&["ring", "ingester"]);

@@ -68,11 +68,11 @@ pub(crate) struct Agents {
     directory: TempDir,
     pub(crate) client: reqwest::Client,
     pub(crate) list: Vec<Agent>,
-    /// What new agents run.
+    /// The executable for new agents.
     pub(crate) program: PathBuf,
-    /// What stands before it when an agent is started again, as in [`Agents::spawn`].
+    /// The shell prefix for restarted agents, as in [`Agents::spawn`].
     pub(crate) shell: &'static str,
-    /// More of their configuration.
+    /// Additional configuration.
     pub(crate) more: String,
     /// Whether they have a directory for their tokens and their state, which outlives them.
     pub(crate) have_disks: bool,
@@ -95,7 +95,7 @@ impl Agents {
         }
     }
 
-    /// Starts an agent; it joins through the first three. `shell` stands before the program, as `ulimit -n 64;`.
+    /// Starts an agent that joins through the first three. `shell` is a command prefix such as `ulimit -n 64;`.
     pub(crate) fn spawn(&mut self, id: &str, shell: &str) {
         let seeds: Vec<_> = self.list.iter().take(3).map(|agent| format!("'{}'", agent.gossip)).collect();
         let seconds = self.heartbeat.as_secs();
@@ -135,7 +135,7 @@ impl Agents {
         });
     }
 
-    /// Waits until the agent that was started last says where it listens.
+    /// Waits until the newest agent logs its address.
     pub(crate) async fn listening(&mut self) {
         let agent = self.list.last_mut().expect("an agent");
         let listens = wait_until(PATIENCE, async || {
@@ -148,14 +148,14 @@ impl Agents {
         assert!(listens, "{} does not listen: {}", agent.id, agent.log());
     }
 
-    /// Starts so many, and waits until each sees all of them.
+    /// Creates a fleet of `count` agents, and waits until each sees all of them.
     pub(crate) async fn start(heartbeat: Duration, count: usize) -> Self {
         let mut agents = Self::new(heartbeat);
         agents.fill(count).await;
         agents
     }
 
-    /// Starts so many, and waits until each sees all of them.
+    /// Starts `count` agents, and waits until each sees all of them.
     pub(crate) async fn fill(&mut self, count: usize) {
         for number in 1..=count {
             self.spawn(&format!("n{number:03}"), "");
@@ -164,7 +164,7 @@ impl Agents {
         self.see(&self.ids()).await;
     }
 
-    /// Lets the first one leave, and starts it again under its name.
+    /// Stops the first agent gracefully and restarts it with the same name.
     pub(crate) async fn restart_first(&mut self) {
         let mut first = self.list.remove(0);
         first.child.signal("TERM");
@@ -192,7 +192,7 @@ impl Agents {
         }
     }
 
-    /// Kills some as `kill -9` does.
+    /// Kills these agents with SIGKILL.
     pub(crate) fn kill(&mut self, ids: &[String]) {
         let (dead, alive): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.list).into_iter().partition(|agent| ids.contains(&agent.id));

@@ -1,4 +1,4 @@
-//! Everything that may die dies, in an order that a seed decides, for as long as is asked for.
+//! Injects random failures, in an order set by a seed, for a configurable time.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! etcd compacts its history again and again while a ring lives in it.
+//! Runs a ring on etcd while etcd repeatedly compacts its history.
 
 use annulus::clock::Now;
 use annulus::config::StoreKind;

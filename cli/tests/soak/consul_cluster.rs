@@ -16,7 +16,7 @@ struct Server {
     child: Option<Child>,
 }
 
-/// The servers. They end with it.
+/// The servers. Killed when dropped.
 pub(crate) struct ConsulCluster {
     program: PathBuf,
     servers: Vec<Server>,
@@ -24,7 +24,7 @@ pub(crate) struct ConsulCluster {
 }
 
 impl ConsulCluster {
-    /// `None`, with a message, where there is no Consul.
+    /// Starts the cluster. Reports a skip and returns `None` if Consul is not installed.
     pub(crate) async fn start() -> Option<Self> {
         let Some(program) = consul::program() else {
             skip_or_fail("consul is missing; run scripts/fetch-peers");
@@ -79,7 +79,7 @@ impl ConsulCluster {
         }
     }
 
-    /// Waits for a leader that takes writes, and says which server it is.
+    /// Waits for a leader that accepts writes, and returns its number.
     pub(crate) async fn leader(&self) -> usize {
         let mut leader = None;
         let found = wait_until(PATIENCE, async || {
@@ -97,7 +97,7 @@ impl ConsulCluster {
             let Ok(answer) = self.client.get(url).send().await else { continue };
             let text = answer.text().await.ok()?;
             let leader = self.servers.iter().position(|server| text == format!("\"127.0.0.1:{}\"", server.ports[1]));
-            // What a server says of one that was killed is out of date.
+            // A server may still name a killed leader.
             if let Some(leader) = leader.filter(|leader| self.servers[*leader].child.is_some()) {
                 let url = format!("http://127.0.0.1:{}/v1/kv/leader-check", self.servers[number].ports[0]);
                 let written = self.client.put(url).body("x").send().await;

@@ -1,5 +1,5 @@
-//! An update spreads no slower than the models of memberlist's and Serf's gossip say, and reaches everybody. In virtual
-//! time; a test run stops at 128 nodes.
+//! Updates reach every node, at least as fast as models of memberlist's and Serf's gossip predict. Runs in virtual
+//! time. The short version stops at 128 nodes.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use crate::sized;
 
 const LOSSES: [f64; 3] = [0.0, 0.1, 0.3];
 
-/// What a model says of updates at one size and loss. Of those that reach all nodes, the milliseconds that it takes:
-/// the median and the 99th percentile; and the percentage that never does.
+/// A model's prediction for one size and loss rate: the median and 99th percentile of the milliseconds to reach all
+/// nodes, and the percentage of updates that never do.
 type Expected = (u64, u64, f64);
 
 /// An event simulation of memberlist's queue of broadcasts, 200 ms and three nodes a round: by size, for each loss.
@@ -49,7 +49,7 @@ fn updates_spread_as_fast_as_the_models_say_and_miss_nobody() {
                 "SOAK convergence: {nodes} nodes, loss {loss}: to all in {p50} ms (model {median}); {late} of {updates} \
                  later than {slow} ms, the slowest {last}"
             );
-            // What never arrives in the model is repaired here, and late. Three standard deviations are for chance.
+            // Updates that the model loses are repaired here, but arrive late. Allow three standard deviations.
             let late_there = updates as f64 * (1.0 + never) / 100.0;
             assert!(p50 <= median && late as f64 <= late_there + 3.0 * late_there.sqrt());
             // A percentile needs some samples beyond it.

@@ -1,4 +1,4 @@
-//! A process that has hardly any file descriptors, and strangers who take them.
+//! Unknown clients exhaust the file descriptors of a process with a low limit.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ async fn descriptors_run_out_and_the_node_goes_on_when_they_are_back() {
         let mut taken = Vec::new();
         for _ in 0..100 {
             for address in [agents.list[0].gossip(), agents.list[0].http()] {
-                // The backlog of the system takes them even when the process cannot.
+                // The kernel's backlog accepts connections even when the process cannot.
                 let connected = tokio::time::timeout(Duration::from_secs(2), TcpStream::connect(address)).await;
                 taken.extend(connected.ok().and_then(Result::ok));
             }
         }
-        // Packets need no descriptor: it stays alive to the other one.
+        // Packets need no new descriptor, so the peer still sees the node as alive.
         assert_eq!(agents.list[1].active(&agents.client).await, all);
         drop(taken);
         agents.see(&all).await;

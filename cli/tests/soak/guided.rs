@@ -1,5 +1,5 @@
-//! Fleets are led from store to store while nodes die, links break, clocks jump, actors fail and others lead, too. In
-//! virtual time; a seed decides everything, so a run that goes wrong can be had again (`ANNULUS_SEED`).
+//! Runs guided migrations while nodes die, links break, clocks jump, actors fail and competing orders arrive. Runs in
+//! virtual time, and a failure can be reproduced from its seed (`ANNULUS_SEED`).
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,22 +22,22 @@ use crate::sized;
 const NODES: usize = 4;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether all is as it must be.
+/// The interval between invariant checks.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// How long a fleet that is left in peace may take to get where it is to be.
+/// How long a fleet without faults may take to reach its goal.
 const PATIENCE: Duration = Duration::from_secs(1800);
 
 struct Story {
     seed: u64,
     rng: SmallRng,
     cluster: Cluster,
-    /// What happened, for whoever looks into it.
+    /// The events so far, for debugging a failure.
     log: Vec<String>,
 }
 
-/// How far a node is: 0 reads the old store alone, 1 writes both, 2 reads the new one, 3 has given the old one up.
-/// `None` while it does not know yet.
+/// Returns a node's phase: 0 uses only the old store, 1 writes both, 2 reads the new store, 3 has dropped the old one.
+/// Returns `None` if the node does not know yet.
 fn phase(node: &Node) -> Option<usize> {
     let status = node.migration().expect("it has two stores");
     (!status.waiting_for_runtime).then_some(match (status.primary, status.mirror_enabled) {
@@ -60,7 +60,7 @@ impl Story {
         panic!("seed {}: {what}\n{}\n{status:#?}", self.seed, self.log.join("\n"));
     }
 
-    /// Lets time pass, and looks all the while.
+    /// Advances time while checking the invariants.
     fn pass(&mut self, time: Duration) {
         let end = self.cluster.elapsed() + time;
         while self.cluster.elapsed() < end {
@@ -72,7 +72,7 @@ impl Story {
             for node in self.cluster.nodes().filter(|node| phase(node).is_some()) {
                 let ring = node.ring(RING).expect("it has the ring").snapshot();
                 let seen = ring.instances().len();
-                // Who has just started has not read the ring yet. It must know that, and be given no work.
+                // A node that has just started has not read the ring yet, and must not report ready.
                 if seen == 0 && node.ready().is_ok() {
                     self.fail(&format!("{} is ready, and sees an empty ring", node.id()));
                 }
@@ -87,7 +87,7 @@ impl Story {
         self.rng.random_range(0..NODES)
     }
 
-    /// Gives the fleet a goal through a node, whichever way that is.
+    /// Orders a migration or rollback to `goal` through a node.
     fn order(&mut self, node: usize, goal: Stage, canary: BTreeSet<String>) -> Result<(), String> {
         let status = self.cluster.run(self.cluster.node(node).guide_status()).expect("it is on");
         let stage = status.epoch.map_or(Stage::Wired, |epoch| epoch.stage);
@@ -97,12 +97,12 @@ impl Story {
         answer
     }
 
-    /// One thing goes wrong, and is set right.
+    /// Injects one fault and then repairs it.
     fn trouble(&mut self, next: &Rc<std::cell::RefCell<usize>>, written: &Written) {
         let (node, for_a_while) = (self.anybody(), SECOND * self.rng.random_range(0..40));
         match self.rng.random_range(0..7) {
             0 | 1 => {
-                // The one who leads is the one to hit.
+                // Target the leader.
                 let leads = (0..NODES).find(|node| {
                     self.cluster.run(self.cluster.node(*node).guide_status()).is_some_and(|status| status.leads)
                 });
@@ -140,7 +140,7 @@ impl Story {
                 let what = format!("{actor} of node-{node} panics");
                 self.tell(what);
             }
-            // Somebody else leads, too, and wants something else.
+            // A competing order with a different goal.
             _ => {
                 let goal = *[Stage::Wired, Stage::Dual, Stage::Shadow, Stage::Flipped].choose(&mut self.rng).unwrap();
                 let _ = self.order(node, goal, BTreeSet::new());
@@ -160,14 +160,14 @@ impl Story {
             && nodes.values().all(|ack| ack.as_ref().is_some_and(|ack| ack.stage == stage))
     }
 
-    /// What an operator does who is told that only the old store has something.
+    /// Applies the operator's remedy for data that only the old store has.
     fn restore(&mut self, node: usize) {
         println!("seed {}: restored", self.seed);
         self.tell(format!("node-{node} restores"));
         assert!(self.cluster.run(self.cluster.node(node).restore()));
     }
 
-    /// Leads the fleet to a stage in peace. Where it was given up on the way, somebody gives the order again.
+    /// Migrates to a stage without faults, and repeats the order if the migration was abandoned.
     fn end_at(&mut self, goal: Stage) {
         let end = self.cluster.elapsed() + PATIENCE;
         let node = self.anybody();
@@ -188,7 +188,7 @@ impl Story {
     }
 }
 
-/// One fleet, and how many writes it has acknowledged.
+/// Runs one fleet, and returns the number of acknowledged writes.
 fn story(seed: u64) -> usize {
     let (rng, cluster) = (SmallRng::seed_from_u64(seed), guided::fleet(NODES, seed));
     let mut story = Story { seed, rng, cluster, log: Vec::new() };
@@ -231,7 +231,7 @@ fn a_fleet_is_led_from_store_to_store_whatever_happens_on_the_way() {
     );
 }
 
-/// A fleet is led while its runtime file is empty, half-written, wrong and contrary.
+/// Runs a guided migration while the runtime file is empty, truncated, invalid or contradictory.
 fn beside_a_runtime_file(seed: u64) {
     let plain = "multi_kv_config: { mirror_enabled: true, primary: inmemory }\n";
     let file = RuntimeFile::new(plain);

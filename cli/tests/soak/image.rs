@@ -1,6 +1,6 @@
-//! The file system of the container image is built, and its program runs in there as a container would have it: as the
-//! user of the image, with nothing else around it and nothing that can be written but its volume. No container engine
-//! is needed. The release build takes minutes, so a short share builds nothing and tests nothing.
+//! Builds the container image's file system and runs the program in it as a container would: as the image's user,
+//! isolated, and with only its volume writable. No container engine is needed. The release build takes minutes, so the
+//! short version does nothing.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use annulus_testkit::{root, wait_until};
 
 use crate::is_whole;
 
-/// What a container engine does with the image, a volume and the files that Kubernetes puts in.
+/// Simulates a container engine with the image, a volume and the files that Kubernetes mounts.
 const RUN: &str = r#"
 set -e
 mount --make-rprivate /
@@ -41,13 +41,13 @@ async fn the_program_of_the_image_runs_with_nothing_around_it() {
     }
     let folder = tempfile::tempdir().unwrap();
     let image = folder.path().join("image");
-    // As the Dockerfile has it, where there is no repository.
+    // Pass the commit as the Dockerfile does, because its build has no git repository.
     let commit = "0123456789abcdef0123456789abcdef01234567";
     let built = Command::new(root().join("deploy/rootfs")).arg(&image).env("ANNULUS_COMMIT", commit).status().unwrap();
     assert!(built.success(), "deploy/rootfs: {built}");
 
     let settings = folder.path().join("annulus.yaml");
-    // A seed by its name asks the resolver of the static C library.
+    // A seed given by name exercises the static C library's resolver.
     let text = "node: { id: one, address: '10.0.0.5:9095', data_dir: /var/lib/annulus }\n\
                 memberlist: { bind_addr: [127.0.0.1], bind_port: 0, join_members: ['dns+localhost:1'], ready_without_seeds: always }\n\
                 rings: [{ name: ingester, replication_factor: 1, min_ready_duration: 0s, tokens_file_path: /var/lib/annulus/tokens }]\n\
@@ -71,7 +71,7 @@ async fn the_program_of_the_image_runs_with_nothing_around_it() {
     let ask = |arguments: &[&str]| run(&image, &settings, &[&["--node", &node], arguments].concat()).output().unwrap();
     let ready = ask(&["wait", "--for", "ready", "--timeout", "30s"]);
     assert!(ready.status.success(), "{}{}", String::from_utf8_lossy(&ready.stderr), said());
-    // Resolved, and nobody is there; were it not, the problem would be `seed_unresolved`.
+    // The name resolves but nothing listens there. A resolver failure would be `seed_unresolved`.
     let problems = String::from_utf8(ask(&["problems"]).stdout).unwrap();
     assert!(problems.contains("refused") && !problems.contains("seed_unresolved"), "{problems}");
     agent.signal("TERM");

@@ -1,5 +1,4 @@
-//! Actors and nodes are killed by the thousand, in virtual time and under load. A seed decides who and when, so a run
-//! that goes wrong can be had again.
+//! Kills thousands of actors and nodes under load, in virtual time. A failure can be reproduced from its seed.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -18,10 +17,10 @@ use crate::sized;
 
 const NODES: usize = 5;
 
-/// Entries of one key, so that no value grows without end.
+/// Entries per key, which bounds the size of a value.
 const OF_KEY: usize = 200;
 
-/// What was acknowledged: numbers of writes.
+/// The numbers of the acknowledged writes.
 pub(crate) type Written = Rc<RefCell<BTreeSet<usize>>>;
 
 fn place(write: usize) -> (String, String) {

@@ -41,7 +41,7 @@ async fn leader_of_consul_is_killed_during_flips_and_quorum_is_lost() {
         fleet.primary(StoreKind::Consul).await;
         workload.lookups_go_on().await;
     }
-    // Two of three: what is left cannot write, and the fleet still goes over to gossip.
+    // With two of three servers down, Consul cannot write. The fleet must still flip to gossip.
     consul.leader().await;
     consul.kill(1);
     consul.kill(2);

@@ -1,6 +1,6 @@
-//! A fleet of processes on a real Consul, and one on a real etcd, is led to gossip and back by `annulus migrate`. Each
-//! time whoever leads is killed on the way, with a quarter of the others, and somebody gives the order again, to
-//! another node. The last move goes on to the end.
+//! `annulus migrate` moves a fleet of processes to gossip and back, on a real Consul and a real etcd. Each time, the
+//! leader and a quarter of the other nodes are killed midway, and the order is repeated to another node. The last
+//! migration runs to completion.
 
 use std::collections::BTreeSet;
 use std::process::Output;
@@ -16,7 +16,7 @@ use crate::agents::{Agent, Agents};
 use crate::sized;
 use crate::writer::Writer;
 
-/// A step may wait for ten seconds in which both stores were equal, and more where nodes die.
+/// A step may wait for ten seconds of parity, and longer when nodes die.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 async fn migrate(agent: &Agent, arguments: &[&str]) -> Output {
@@ -35,10 +35,10 @@ async fn stands(agents: &Agents, agent: &Agent) -> Option<(u64, String)> {
     Some((number, read("/api/v1/migration").await?["primary"].as_str()?.to_owned()))
 }
 
-/// Leads the fleet once. Its leader dies over one of the next decisions, another one each time.
+/// Runs one migration. The leader is killed at a different decision each time.
 async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str, store: &str) {
     let (all, last) = (agents.ids().into_iter().collect::<BTreeSet<_>>(), agents.list.len() - 1);
-    // What a killed process has just acknowledged may go with it, so nothing is written through this one.
+    // A killed process may lose a write that it just acknowledged, so do not write through this one.
     writer.write_to(&agents.list[last]);
     let begun = migrate(&agents.list[0], &[order, "--no-wait"]).await;
     assert!(begun.status.success(), "{order}: {begun:?}");
@@ -53,7 +53,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
     agents.kill(&dead);
     let mut said = None;
     let arrives = wait_until(PATIENCE, async || {
-        // It may be refused while the dead one still counts.
+        // The order may be refused while the dead node still counts as a participant.
         let output = migrate(&agents.list[0], &[order]).await;
         let is_there = output.status.success();
         said = Some(output);
@@ -75,7 +75,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
     agents.see(&all.into_iter().collect::<Vec<_>>()).await;
 }
 
-/// There and back, over and over.
+/// Migrates and rolls back repeatedly.
 async fn led(name: &str, settings: String, after_a_move: impl Fn()) {
     let (count, turns) = sized((5, 1), (12, 11));
     let mut agents = Agents::new(Duration::from_secs(2));
@@ -110,6 +110,6 @@ async fn a_fleet_on_consul_is_led_to_gossip_and_back_whoever_leads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleet_on_etcd_is_led_to_gossip_and_back_whoever_leads() {
     let Some(etcd) = Etcd::start() else { return };
-    // It keeps every version of the value that is written, which would fill its 2 GiB.
+    // Without compaction, etcd keeps every version of the value and would fill its 2 GiB quota.
     led("etcd", format!("etcd: {{ endpoints: ['{}'] }}", etcd.host()), || etcd.compact()).await;
 }

@@ -1,9 +1,8 @@
-//! What runs long: thousands of faults, fleets of processes, minutes of suspension. Each soak is one test. In a test
-//! run it does a short share of its work; `scripts/soak NAME` does all of it, and its last line, which begins with
-//! `SOAK`, has the figures for `docs/testing.md`.
+//! Long-running tests: thousands of faults, fleets of processes and minutes of suspension. Each soak is one test.
+//! `cargo test --test soak` runs a short version of each, and `scripts/soak NAME` runs one in full. Its last line
+//! starts with `SOAK` and has the figures for `docs/testing.md`.
 //!
-//! The short shares take about a minute and a half together, most of it waiting for processes and for heartbeats to
-//! grow old.
+//! The short versions take about 90 seconds in total, mostly spent waiting for processes and heartbeat timeouts.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used)]
@@ -28,12 +27,12 @@ mod suspended;
 mod upgrade;
 mod writer;
 
-/// Whether all of a soak is wanted, and not a short share.
+/// Returns whether to run the full soak instead of the short version.
 fn is_whole() -> bool {
     std::env::var_os("ANNULUS_SOAK").is_some_and(|value| value == "whole")
 }
 
-/// One of two sizes.
+/// Selects the value for the short or the full version.
 fn sized<T>(short: T, whole: T) -> T {
     if is_whole() { whole } else { short }
 }

@@ -1,5 +1,5 @@
-//! Fleets of ours and of Grafana's dskit, of three to ten nodes, of which one after the other starts again: all name
-//! the same owners and partitions, of the whole ring and of tenants.
+//! Restarts the nodes of mixed Annulus and dskit fleets (three to ten nodes) one at a time. All must agree on owners
+//! and partitions, for the whole ring and for tenants' shards.
 
 use annulus::Node;
 use annulus_testkit::dskit_peer::DskitPeer;
@@ -13,7 +13,7 @@ enum Member {
 }
 
 impl Member {
-    /// Every other one is ours.
+    /// Starts a node, alternating between Annulus and dskit.
     async fn start(number: usize, through: Option<&Node>) -> Option<Self> {
         let seeds: Vec<_> = through.and_then(Node::gossip_addr).into_iter().collect();
         if number % 2 == 1 {

@@ -1,4 +1,4 @@
-//! Two fleets are led to different stages at the same time, and one has the addresses of the other one's dead. In
+//! Two fleets migrate to different stages at once, while one reuses the addresses of the other's dead nodes. Runs in
 //! virtual time.
 
 use std::cell::Cell;
@@ -22,7 +22,7 @@ fn fleet(seed: u64, reused: &Rc<Cell<bool>>) -> Cluster {
         config.rings[0].auto_forget_unhealthy_periods = 1;
         config.memberlist.cluster_label = if is_other.get() { "other" } else { "node" }.to_owned();
         config.node.id = format!("{}-{number}", config.memberlist.cluster_label);
-        // Each fleet keeps knocking at the other one.
+        // Each fleet keeps trying to join the other.
         config.memberlist.join_members = (1..=5).map(|host| format!("10.0.0.{host}:7946")).collect();
     });
     builder.build_with(move |_, node| node.memory_store(stores[usize::from(has_other_store.get())].clone())).start()
@@ -33,7 +33,7 @@ fn story(seed: u64) {
     let mut cluster = fleet(seed, &reused);
     let order = |cluster: &Cluster, node, goal| cluster.run(cluster.node(node).guide(GuideOrder::to(goal))).unwrap();
     order(&cluster, 0, Stage::Flipped);
-    // Anywhere on the way.
+    // Advance to an arbitrary point in the migration.
     cluster.advance(Duration::from_millis(seed * 7919 % 30_000));
     reused.set(true);
     for number in [3, 4] {

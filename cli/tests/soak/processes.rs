@@ -10,7 +10,7 @@ async fn processes_of_which_three_in_ten_are_killed_at_once() {
     let count = sized(7, 100);
     let mut agents = Agents::start(Duration::from_secs(sized(1, 5)), count).await;
     let all = agents.ids();
-    // Every third from behind, so that the seeds stay.
+    // Pick from the end of the list, so that the seeds survive.
     let doomed: Vec<_> = all.iter().rev().step_by(2).take(count * 3 / 10).cloned().collect();
     let killed = Instant::now();
     agents.kill(&doomed);

@@ -1,5 +1,4 @@
-//! Packets of a cluster without keys, recorded and sent again in floods, and goodbyes that somebody forges for its
-//! members.
+//! Floods an unencrypted cluster with replayed packets and forged leave messages.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -19,10 +18,10 @@ use annulus_testkit::fleet::{
     Fleet, all_identities, assert_same_identities, id, live_members, member_state, until, until_seen,
 };
 
-/// Packets that are kept at most.
+/// The maximum number of recorded packets.
 const KEPT: usize = 20_000;
 
-/// Stands in front of a member: relays packets and streams, and keeps the packets.
+/// A relay in front of a member that forwards packets and streams, and records the packets.
 struct Recorder {
     packets: Arc<Mutex<Vec<Bytes>>>,
     tasks: Vec<JoinHandle<()>>,
@@ -61,8 +60,7 @@ impl Drop for Recorder {
     }
 }
 
-/// Sends packets as fast as the receiver's socket takes them, with a pause now and then: the aim is the protocol, not
-/// the system's buffer.
+/// Sends packets quickly, with occasional pauses so that the test stresses the protocol and not the socket buffer.
 async fn flood(socket: &UdpSocket, packets: &[Bytes], to: &[Node]) {
     for (number, packet) in packets.iter().enumerate() {
         for node in to {
@@ -74,7 +72,7 @@ async fn flood(socket: &UdpSocket, packets: &[Bytes], to: &[Node]) {
     }
 }
 
-/// What somebody would send who wants the others to believe that members leave or died.
+/// Returns forged messages that claim that members left or died.
 fn forged(fleet: &Fleet, round: u32) -> Vec<Bytes> {
     let mut nonces = StdRng::seed_from_u64(round.into());
     let names: Vec<_> = fleet.nodes.iter().map(Node::id).collect();
@@ -106,7 +104,7 @@ async fn replay_of_old_packets_and_forged_goodbyes_remove_nobody_for_good() {
     let recorded = fleet.add(3).await;
     let recorder = Recorder::start(udp, tcp, recorded.gossip_addr().unwrap());
     fleet.complete().await;
-    // A member that dies and comes back: old packets say that it is dead.
+    // A member dies and returns, so replayed packets claim that it is dead.
     let doomed = fleet.add(4).await;
     fleet.complete().await;
     fleet.take(&id(4));

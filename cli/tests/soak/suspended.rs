@@ -1,4 +1,4 @@
-//! A process that is suspended for long, as a virtual machine is that moves to another host.
+//! Suspends a process for a long time, as when a virtual machine moves to another host.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ async fn suspended_processes_remove_nobody_when_they_wake_up() {
     let all = agents.ids();
     let frozen = agents.list.pop().unwrap();
     frozen.child.pause();
-    // Longer than it takes the others to forget it; and then as long as is asked for.
+    // Wait until the others have forgotten it, and then for the configured time.
     let others = agents.ids();
     agents.see(&others).await;
     let end = Instant::now() + Duration::from_secs(sized(1, 120));

@@ -1,6 +1,6 @@
-//! A fleet is upgraded from the version before, one process after the other, and set back to it, while something is
-//! written all the time. `scripts/soak upgrade` builds that version and names it in `ANNULUS_VERSION_BEFORE`; a short
-//! share restarts into the same one.
+//! Upgrades a fleet from the previous version one process at a time and rolls it back, under continuous writes.
+//! `scripts/soak upgrade` builds that version and passes it in `ANNULUS_VERSION_BEFORE`. The short version restarts
+//! into the same build.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,7 +26,7 @@ async fn tokens(agents: &Agents) -> Vec<Value> {
     tokens
 }
 
-/// Starts the version before, with disks.
+/// Starts a fleet on the previous version, with data directories.
 async fn start(more: String) -> Agents {
     let mut agents = Agents::new(Duration::from_secs(1));
     if let Some(before) = std::env::var_os("ANNULUS_VERSION_BEFORE") {
@@ -37,18 +37,18 @@ async fn start(more: String) -> Agents {
     agents
 }
 
-/// `is_well` is asked when all run the one version, and the other one.
+/// Upgrades and rolls back. Calls `is_well` whenever all agents run the same version.
 async fn there_and_back(mut agents: Agents, store: &str, is_well: impl AsyncFn(&Agents)) {
     let (ours, before) = (PathBuf::from(env!("CARGO_BIN_EXE_annulus")), agents.program.clone());
     let (all, count, first) = (agents.ids(), agents.list.len(), tokens(&agents).await);
     let writer = Writer::start(&agents, count - 1);
     for version in [&ours, &before] {
         agents.program.clone_from(version);
-        // 0.1.0-alpha.1 does not say that it understands what only Annulus has, and knows no such setting.
+        // 0.1.0-alpha.1 does not advertise support for Annulus-only value types, and lacks the setting for them.
         let is_beside_alpha = *version != before && std::env::var_os("ANNULUS_BEFORE_IS_ALPHA").is_some();
         agents.shell = if is_beside_alpha { "export ANNULUS__MEMBERLIST__OWN_TYPES_TO_ALL=true;" } else { "" };
         for _ in 0..count {
-            // The first one goes, and comes back as the last. Writes go to the one that is the last to go.
+            // The first agent restarts and moves to the end of the list. Write through the agent that restarts last.
             writer.write_to(&agents.list[count - 1]);
             agents.restart_first().await;
             agents.see(&all).await;
@@ -70,7 +70,7 @@ async fn a_fleet_is_upgraded_and_set_back_under_load_and_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_version_reads_what_the_other_one_left_in_consul_and_of_the_runtime_file() {
-    // With one version there is nothing in this that other tests do not show.
+    // With a single version, other tests already cover this.
     let Some(consul) = is_whole().then(Consul::start).flatten() else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let stores = format!("kv: {{ store: multi, consul: {{ host: '{}' }} }}", consul.host());

@@ -1,4 +1,4 @@
-//! Somebody who writes through one process after the other, and knows what was acknowledged.
+//! A client that writes through one agent at a time and tracks acknowledged writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,8 +12,7 @@ use crate::agents::{Agent, Agents};
 /// Keys below this are maps of JSON values.
 const KEY: &str = "/api/v1/kv/annulus/kv/soak";
 
-/// Writes one entry after the other to whoever listens, and counts those that were acknowledged: each has the next
-/// number.
+/// Writes consecutively numbered entries to the current agent, and counts the acknowledged ones.
 pub(crate) struct Writer {
     target: Arc<parking_lot::Mutex<String>>,
     written: Arc<AtomicUsize>,
@@ -37,10 +36,10 @@ impl Writer {
                 let answer = client.put(url).body(json!({ format!("n{next:06}"): next }).to_string()).send().await;
                 match answer {
                     Ok(answer) if answer.status().is_success() => written.fetch_add(1, Ordering::Relaxed),
-                    // It is written again, to the same entry.
+                    // The same entry is retried.
                     _ => refused.fetch_add(1, Ordering::Relaxed),
                 };
-                // Slower in a long run, so that the value stays one that Consul takes.
+                // Slow down in a long run, to stay within Consul's value size limit.
                 tokio::time::sleep(Duration::from_millis(if next < 1000 { 10 } else { 100 })).await;
             }
         });
@@ -51,8 +50,8 @@ impl Writer {
         agent.http().clone_into(&mut self.target.lock());
     }
 
-    /// Ends, and waits until everybody has all that was acknowledged. Returns how much that was, and how often a write
-    /// was refused.
+    /// Stops writing and waits until every agent has all acknowledged writes. Returns the numbers of acknowledged and
+    /// refused writes.
     pub(crate) async fn all_arrived(self, agents: &Agents) -> (usize, usize) {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap();
