@@ -59,12 +59,12 @@ impl Process {
         self.child.resume();
     }
 
-    /// Asks it to end.
+    /// Requests a graceful exit.
     pub fn terminate(&self) {
         self.child.signal("TERM");
     }
 
-    /// Ends it without a goodbye.
+    /// Kills the process.
     pub fn kill(&mut self) {
         self.child.stop();
     }

@@ -1,4 +1,4 @@
-//! Members that are suspected although they live, and say so.
+//! Scenarios in which a live member refutes a suspicion.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,11 +8,11 @@ use annulus::swim::MemberState;
 use super::core_node::CoreNode;
 use super::until;
 
-/// Stops a peer until the first of our nodes suspects it, and lets it go on. Returns how long it then took until all of
-/// ours saw everyone alive again.
+/// Suspends a peer until the first Annulus node suspects it, then resumes it. Returns the time until all Annulus nodes
+/// saw every member alive again.
 ///
 /// # Panics
-/// When the peer was given up, or did not contradict.
+/// If the peer was declared dead or did not refute the suspicion.
 pub async fn peer_refutes(ours: &[&CoreNode], name: &str, pause: impl FnOnce(), resume: impl FnOnce()) -> Duration {
     let everyone = ours[0].alive();
     let everyone: Vec<&str> = everyone.iter().map(String::as_str).collect();
@@ -31,8 +31,8 @@ pub async fn peer_refutes(ours: &[&CoreNode], name: &str, pause: impl FnOnce(), 
     took
 }
 
-/// Cuts a node of ours off until a peer suspects it, as the peer's log says, and lets it back. Returns how long it then
-/// took until a newcomer, which joins through the peer, knew the refutation.
+/// Cuts off an Annulus node until the peer logs a suspicion, then reconnects it. Returns the time until a newcomer that
+/// joins through the peer knew of the refutation.
 pub async fn we_refute(ours: &CoreNode, peer: SocketAddr, log: impl Fn() -> String, newcomer: &CoreNode) -> Duration {
     let as_seen_by = |node: &CoreNode| node.member(ours.name()).map(|member| (member.state, member.incarnation));
     let before = ours.member(ours.name()).unwrap().incarnation;

@@ -1,4 +1,4 @@
-//! Which version of a program takes part.
+//! The versions of the peer programs.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::{fetched, package_version};
 pub struct Release {
     /// Its column in the table.
     pub peer: Peer,
-    /// What `scripts/fetch-peers` calls it.
+    /// Its name in `scripts/fetch-peers`.
     name: &'static str,
     program: &'static str,
 }
@@ -21,7 +21,7 @@ impl Release {
         Self { peer, name, program }
     }
 
-    /// Where the program is. `None`, with a message, where it was not fetched.
+    /// Returns the program's path. Reports a skip and returns `None` if it was not fetched.
     pub fn program(self) -> Option<PathBuf> {
         fetched(self.name, self.program)
     }
@@ -31,7 +31,7 @@ impl Release {
         package_version(self.name)
     }
 
-    /// Notes that a scenario was gone through with it: see [`matrix::passed`].
+    /// Records that a scenario passed with this version. See [`matrix::passed`].
     pub fn passed(self, scenario: Scenario, took: Duration) {
         matrix::passed(self.peer, &self.number(), scenario, took);
     }

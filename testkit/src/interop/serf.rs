@@ -1,4 +1,4 @@
-//! Agents of Serf, and what a node needs to say to live among them.
+//! Runs Serf agents, and encodes the Serf messages that a node needs in their cluster.
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ pub const V09: Release = Release::new(Peer::Serf09, "serf-0.9", "serf");
 /// Serf 0.10: memberlist 0.5.0.
 pub const V010: Release = Release::new(Peer::Serf010, "serf-0.10", "serf");
 
-/// What an agent's gossip is set to: memberlist's preset for one machine, and Serf's version of its own messages.
+/// Returns an agent's gossip settings: memberlist's local preset and Serf's delegate protocol version.
 pub fn swim_config() -> SwimConfig {
     SwimConfig { delegate_versions: [2, 5, 5], stream_timeout: Duration::from_secs(10), ..SwimConfig::local() }
 }
@@ -36,7 +36,7 @@ pub struct Serf {
 }
 
 impl Serf {
-    /// Starts an agent on this address, and waits until it answers. `None`, with a message, where there is none.
+    /// Starts an agent and waits until it responds. Reports a skip and returns `None` if Serf is missing.
     pub async fn start(version: Release, name: &str, at: &Loopback, port: u16, options: &[&str]) -> Option<Self> {
         let program = version.program()?;
         let events = tempfile::NamedTempFile::new().unwrap();
@@ -59,7 +59,7 @@ impl Serf {
         &self.name
     }
 
-    /// Where its gossip listens.
+    /// Returns its gossip address.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
@@ -78,22 +78,22 @@ impl Serf {
     /// As [`Serf::run`].
     ///
     /// # Errors
-    /// What it printed.
+    /// The command's output, if it failed.
     pub fn try_run(&self, words: &[&str]) -> Result<String, String> {
         let output = self.run(words);
         let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         if output.status.success() { Ok(text) } else { Err(text) }
     }
 
-    /// Tells it to join through a member.
+    /// Makes the agent join through a member.
     ///
     /// # Errors
-    /// Why that did not work.
+    /// The command's output, if the join failed.
     pub fn join(&self, seed: SocketAddr) -> Result<String, String> {
         self.try_run(&["join", &seed.to_string()])
     }
 
-    /// What `serf members` knows: name, status, address, tags.
+    /// Returns each member's name, status, address and tags, from `serf members`.
     pub fn members(&self) -> Vec<(String, String, String, Value)> {
         let output = self.run(&["members", "-format=json"]);
         let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
@@ -111,29 +111,29 @@ impl Serf {
         until(&what, async || self.members(), |all| all.iter().any(|m| m.0 == name && m.1 == status)).await
     }
 
-    /// Whether it ever logged that it takes a member for failed.
+    /// Returns whether it ever logged this member as failed.
     pub fn saw_failure_of(&self, name: &str) -> bool {
         self.log().contains(&format!("EventMemberFailed: {name} "))
     }
 
-    /// Waits until its handler was told of a user event.
+    /// Waits until its handler receives a user event.
     pub async fn hears(&self, event: &str, payload: &str) -> Duration {
         let wanted = format!("{event} {payload}");
         let what = format!("{} hears {event}", self.name);
         until(&what, async || self.events(), |text| text.lines().any(|line| line == wanted)).await
     }
 
-    /// The user events that its handler was told of: `name payload` a line.
+    /// Returns the user events that its handler received, as `name payload` lines.
     pub fn events(&self) -> String {
         std::fs::read_to_string(self.events.path()).unwrap_or_default()
     }
 
-    /// Stops it where it stands.
+    /// Suspends the process.
     pub fn pause(&self) {
         self.process.pause();
     }
 
-    /// Lets it go on.
+    /// Resumes the process.
     pub fn resume(&self) {
         self.process.resume();
     }
@@ -144,7 +144,7 @@ impl Serf {
     }
 }
 
-/// Tags, as the meta of a member carries them.
+/// Encodes tags as member metadata.
 pub fn tags(tags: &[(&str, &str)]) -> Bytes {
     let mut out = vec![0xff];
     rmp::encode::write_map_len(&mut out, tags.len().try_into().unwrap()).unwrap();
@@ -155,8 +155,8 @@ pub fn tags(tags: &[(&str, &str)]) -> Bytes {
     out.into()
 }
 
-/// What a node says to every agent before its goodbye, so that they show it as left and not as failed. `clock` must be
-/// above what they know of the member: see [`highest_clock`].
+/// Encodes the leave intent that a node sends to every agent before leaving, so that they show it as left instead of
+/// failed. `clock` must exceed their Lamport time for the member. See [`highest_clock`].
 pub fn leave_intent(node: &str, clock: u32) -> Bytes {
     let mut out = message(0, 3);
     field_uint(&mut out, "LTime", clock);
@@ -177,7 +177,7 @@ pub fn user_event(name: &str, payload: &str, clock: u32) -> Bytes {
     out.into()
 }
 
-/// The state of a node that knows nothing but one user event.
+/// Encodes a push/pull state that contains only one user event.
 pub fn state_with_event(name: &str, payload: &str, clock: u32) -> Bytes {
     let mut out = message(2, 6);
     field_uint(&mut out, "EventLTime", clock + 1);
@@ -199,8 +199,8 @@ pub fn state_with_event(name: &str, payload: &str, clock: u32) -> Bytes {
     out.into()
 }
 
-/// The highest Lamport time in what agents said: in `LTime` of their messages and states. It may be that of another of
-/// Serf's three clocks, which does no harm: a time that is too high is only a time that is passed sooner.
+/// Returns the highest `LTime` in the agents' messages and states. It may come from any of Serf's three Lamport clocks,
+/// which is harmless because only a value that is too low is a problem.
 pub fn highest_clock(said: &[Bytes]) -> u32 {
     let mut highest = 0;
     for bytes in said {
@@ -234,7 +234,7 @@ fn field_text(out: &mut Vec<u8>, key: &str, value: &str) {
     text(out, value);
 }
 
-/// Strings as the older of its msgpack libraries reads them: there is no str8.
+/// Encodes a string without str8, which Serf's older msgpack library cannot read.
 fn text(out: &mut Vec<u8>, text: &str) {
     match u8::try_from(text.len()) {
         Ok(len @ 0..32) => out.push(0xa0 | len),
