@@ -21,7 +21,6 @@
 //! | `fleet` | the process with N Annulus nodes and the observers |
 //! | `process` | starts and controls one side's process |
 //! | `scenes` | the scenarios |
-//! | `consul` | reads the ring directly from Consul; also used by `tests/hazards.rs` |
 //! | `report` | the table |
 
 mod fleet;

@@ -25,7 +25,7 @@ pub fn builder(number: usize, seeds: &[SocketAddr], customise: impl Fn(&mut Conf
     let mut config = fleet::config(number);
     gossip_like_grafana(&mut config, LABEL);
     config.memberlist.join_members = seeds.iter().map(ToString::to_string).collect();
-    // A node without seeds should not wait for peers.
+    // Try the seeds only once, so that a node that cannot join does not wait.
     config.memberlist.max_join_retries = 1;
     customise(&mut config);
     // The node's own ring registers its codec. This one covers the other rings under the prefix.

@@ -19,7 +19,7 @@ impl Browser {
     /// is missing.
     ///
     /// # Panics
-    /// When it cannot be had and `ANNULUS_TEST_REQUIRE` wants everything.
+    /// If one is missing and `ANNULUS_TEST_REQUIRE` is `all`.
     pub fn find() -> Option<Self> {
         let found = Self::get();
         if let Err(reason) = &found {

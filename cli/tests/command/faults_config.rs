@@ -418,7 +418,7 @@ fn settings_that_work_and_can_hardly_be_meant_are_warned_of() {
     let seeds = "memberlist: {join_members: ['10.0.0.6:7946']}\n";
     warned(&format!("{NODE}{seeds}kv: {{store: inmemory}}\n"), "memberlist.join_members", "joins no cluster");
     assert_good(&format!("{NODE}{seeds}"));
-    // The setting as Mimir and Loki use it.
+    // 30s is the value that Mimir and Loki use.
     let kept = |timeout: &str| format!("{NODE}memberlist: {{obsolete_entries_timeout: {timeout}}}\n");
     warned(&kept("30s"), "memberlist.obsolete_entries_timeout", "two push/pulls (1m)");
     assert_good(&kept("1m"));

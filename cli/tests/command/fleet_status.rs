@@ -75,7 +75,7 @@ async fn the_dead_are_forgotten_all_at_once_after_a_look_at_them() {
     );
     until("it is gone", async || !ring_ids(&first).contains(&id(3))).await;
 
-    // If most nodes are affected, the queried node itself may be cut off.
+    // If most instances look dead, the queried node itself may be cut off.
     fleet.add(4).await;
     fleet.complete().await;
     for number in [2, 4] {

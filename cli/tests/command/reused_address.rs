@@ -90,7 +90,7 @@ impl Cluster {
         self.fleet.nodes.last().unwrap()
     }
 
-    /// Stops node 1 without a leave message and without leaving its instance in the ring.
+    /// Stops node 1 abruptly. It sends no leave message, and its instance stays in the ring.
     async fn lose_the_first(&mut self) -> Node {
         let node = self.fleet.take(&self.id(1));
         node.stop().await;
