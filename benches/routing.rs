@@ -55,7 +55,7 @@ where
     begun.elapsed().as_nanos() as f64 / f64::from(CALLS)
 }
 
-/// The median of so many requests, one after the other on one connection.
+/// Returns the median latency of sequential requests on one connection.
 async fn requests(client: &reqwest::Client, url: &str) -> Duration {
     let mut times = Vec::new();
     for _ in 0..REQUESTS {

@@ -26,7 +26,7 @@ const ROUNDS: u32 = 2000;
 /// A small packet of gossip.
 const PACKET: [u8; 300] = [7; 300];
 
-/// What one connection cost.
+/// The cost of one connection.
 #[derive(Default)]
 struct Cost {
     dialling: Duration,

@@ -76,7 +76,7 @@ struct FleetOptions {
     /// Time between the heartbeats of an instance.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     beat: Duration,
-    /// Every node keeps a ring for look-ups, instead of only watching the key.
+    /// Every node maintains a ring for lookups, instead of only watching the key.
     #[arg(long)]
     rings: bool,
     /// Send whole entries, as dskit does (`compact_gossip: false`).

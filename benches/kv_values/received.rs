@@ -21,7 +21,7 @@ const KEY: &str = "ring";
 /// How far the store's clock is ahead of the first heartbeats, so that later ones are not in the future.
 const ROOM: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Compact heartbeats in one message: what 300 instances write in two rounds of gossip.
+/// Compact heartbeats per message. 300 instances write this many in two gossip rounds.
 const TOGETHER: usize = 24;
 
 /// The wire format of heartbeats.

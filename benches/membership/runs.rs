@@ -64,7 +64,7 @@ impl Runner {
     }
 }
 
-/// A running cluster, and what it answered so far. Ends when dropped.
+/// A running cluster and its results so far. Stops when dropped.
 pub(crate) struct Cluster {
     process: Child,
     input: Option<ChildStdin>,
@@ -107,7 +107,7 @@ impl Drop for Cluster {
     }
 }
 
-/// memberlist's side: the given program, or one built with `go`, or nothing where there is no `go`.
+/// Returns the memberlist program: the given one, or one built with `go`. Returns `None` if Go is not installed.
 fn go_program(given: Option<&Path>) -> Result<Option<PathBuf>> {
     if let Some(given) = given {
         return Ok(Some(given.to_owned()));

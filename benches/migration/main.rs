@@ -43,7 +43,7 @@ use annulus_testkit::go;
 /// Reload interval of the runtime file. Both sides default to 10 s, which would only slow the benchmark.
 const RELOAD: Duration = Duration::from_secs(1);
 
-/// A flip under load, and what mirroring costs.
+/// Measures a flip under load and the cost of mirroring.
 #[derive(Debug, Parser)]
 struct Options {
     /// Sizes of the ring.

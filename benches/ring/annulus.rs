@@ -65,7 +65,7 @@ pub(crate) fn measure(size: Size) -> Result<Value> {
     Ok(figures)
 }
 
-/// Look-ups and nothing else.
+/// Runs `count` lookups without timing them.
 pub(crate) fn only_look_up(size: Size, count: u32) {
     look_up(&build(&large_ring::desc(size.instances, size.tokens), Now::read().unix), count);
 }
@@ -180,7 +180,7 @@ fn shard_known(ring: &Arc<Snapshot>) -> f64 {
     nanos(|| (), choose)
 }
 
-/// Look-ups in one shard.
+/// Times lookups in one shard.
 fn shard_get(ring: &Arc<Snapshot>) -> f64 {
     let shard = ring.shuffle_shard("tenant-0", SHARD);
     let look_up = |(): &mut ()| {

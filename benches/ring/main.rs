@@ -27,7 +27,7 @@ use anyhow::{Context, Error, Result, ensure};
 use clap::Parser;
 use serde_json::Value;
 
-/// Look-ups in a ring, and changes of it.
+/// Measures ring lookups and ring updates.
 #[derive(Debug, Parser)]
 struct Options {
     /// Rings, as instances x tokens of each.

@@ -1,9 +1,9 @@
 //! The workload for instance rings and partition rings.
 
-/// Look-ups that are timed together.
+/// Lookups per timed batch.
 pub(crate) const LOOKUPS: u32 = 20_000;
 
-/// How many instances a tenant gets, and how many tenants there are whose shards are asked for again and again.
+/// The instances per tenant, and the number of tenants whose shards are requested repeatedly.
 pub(crate) const SHARD: usize = 15;
 pub(crate) const TENANTS: u32 = 1000;
 
