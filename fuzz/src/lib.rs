@@ -140,7 +140,7 @@ pub fn compression(data: &[u8]) {
     assert_eq!(decode_packet(&sent, &PacketOptions::default()).expect("our own").messages, [user]);
 }
 
-/// A compound: the input is what follows its type byte, and a list of payloads by length.
+/// A compound message. The input is used both as the data after the type byte and as a list of payload lengths.
 pub fn compound(data: &[u8]) {
     let bytes = Bytes::from([&[7], data].concat());
     let decoded = check_packet(&bytes, &PacketOptions::default());
@@ -151,7 +151,7 @@ pub fn compound(data: &[u8]) {
         });
         assert_eq!(packet.messages.len() + lost.sum::<usize>(), usize::from(data[0]));
     }
-    // Payloads of many lengths, as the bytes say.
+    // Build payloads with lengths taken from the input.
     let mut payloads = Vec::new();
     let mut rest = &data[..data.len().min(PACKET_BYTES / 2)];
     while let [len, tail @ ..] = rest {
