@@ -1,5 +1,6 @@
 //! Faults in the process's environment never stop a node silently or leave a broken node looking healthy. The tests
-//! cover standard error on a full disk or an unread pipe, a failing supervisor, and unexpected signals.
+//! cover standard error on a full disk or an unread pipe, the loss of the thread that runs the actors, and unexpected
+//! signals.
 
 #![cfg(unix)]
 

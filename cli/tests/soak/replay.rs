@@ -28,7 +28,7 @@ struct Recorder {
 }
 
 impl Recorder {
-    /// Relays what comes to `outside` to `inside`, once that is known.
+    /// Relays traffic from these sockets to `inside`.
     fn start(udp: UdpSocket, tcp: TcpListener, inside: SocketAddr) -> Self {
         let packets = Arc::<Mutex<Vec<Bytes>>>::default();
         let kept = packets.clone();
