@@ -77,7 +77,7 @@ impl Workload {
         }
     }
 
-    /// Ends the load on one node and waits for what is in flight there.
+    /// Stops the load on one node and waits for its operations in flight.
     pub async fn retire(&mut self, node: &str) {
         self.shared.retired.lock().unwrap().insert(node.to_owned());
         let (over, rest) = std::mem::take(&mut self.tasks).into_iter().partition(|(id, _)| id == node);

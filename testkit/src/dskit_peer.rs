@@ -124,7 +124,7 @@ pub struct DskitPeer {
 }
 
 impl DskitPeer {
-    /// Starts a peer on ports of its own, with short timings, and waits until it is ready. `None` where there is no Go.
+    /// Starts a peer on free ports with short timings, and waits until it is ready. Returns `None` without Go.
     ///
     /// # Panics
     /// When it does not start.

@@ -53,7 +53,7 @@ pub async fn forget<S: Store + ?Sized>(store: &Arc<S>, key: &str, name: &'static
     assert!(matches!(store.cas(key, Box::new(write)).await, Ok(CasOutcome::Written { .. })));
 }
 
-/// The notes under a key; none where there is no such key.
+/// Returns the notes under a key, which are empty if the key does not exist.
 pub async fn read<S: Store + ?Sized>(store: &Arc<S>, key: &str) -> Notes {
     Notes::of(store.get(key).await.unwrap().map(|entry| entry.value).as_ref())
 }

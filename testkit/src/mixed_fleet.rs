@@ -33,7 +33,7 @@ pub async fn node(number: usize, seeds: &[SocketAddr], owns: bool) -> Node {
     Node::builder(config).start().await.unwrap()
 }
 
-/// A member of dskit's that owns this partition. `None` where there is no Go.
+/// Starts a dskit member that owns this partition. Returns `None` if Go is not installed.
 pub async fn dskit(partition: usize) -> Option<DskitPeer> {
     let id = format!("theirs-{partition}");
     let arguments = [

@@ -15,7 +15,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// Relays what comes to `outside` to `inside`, and the answers back.
+    /// Starts relaying between `outside` and `inside`.
     ///
     /// # Panics
     /// If the port is in use.

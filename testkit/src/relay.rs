@@ -123,7 +123,7 @@ impl Relay {
         self.addr.to_string()
     }
 
-    /// Sets what happens to connections from now on.
+    /// Sets how connections are treated.
     pub fn set(&self, line: Line) {
         self.state.send_modify(|state| {
             state.line = line;

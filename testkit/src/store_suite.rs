@@ -25,8 +25,8 @@ pub fn codecs() -> Arc<Codecs> {
     codecs
 }
 
-/// Runs [`run`] and the additional tests for centralised stores: compare-and-swap is atomic across clients (invariant
-/// 35), even if the key is deleted and recreated in between (invariant 39).
+/// Runs [`run`] and the additional tests for centralised stores: compare-and-swap is atomic across clients, even if the
+/// key is deleted and recreated in between.
 pub async fn run_linearizable(store_a: SharedStore, store_b: SharedStore) {
     run(store_a.clone(), store_b.clone()).await;
     concurrent_increments_are_one_history(&store_a, &store_b).await;
@@ -259,7 +259,7 @@ async fn a_watch_delivers_the_last_value_and_never_goes_back(a: &SharedStore, b:
     .await;
 }
 
-/// Invariants 36 and 38: no watch goes back, and all of them end with the last value.
+/// No watch goes backwards, and all watches end with the last value.
 async fn watches_of_two_writers_go_forward_to_the_same_end(a: &SharedStore, b: &SharedStore) {
     const WRITES: i64 = 20;
     let key = "suite/forward";
@@ -301,7 +301,7 @@ async fn watches_of_two_writers_go_forward_to_the_same_end(a: &SharedStore, b: &
     }
 }
 
-/// Invariant 37, with concurrent writes: a new watch starts immediately, and not with an outdated value.
+/// During concurrent writes, a new watch starts immediately, and not with an outdated value.
 async fn a_watch_begins_with_nothing_older_than_what_was_read(store: &SharedStore) {
     let key = "suite/begin";
     for number in 1..=10 {
@@ -314,7 +314,7 @@ async fn a_watch_begins_with_nothing_older_than_what_was_read(store: &SharedStor
     }
 }
 
-/// Invariant 35: each increment sees the previous one, from either client, and none is lost.
+/// Checks that each increment sees the previous one, from either client, and that none is lost.
 pub async fn concurrent_increments_are_one_history(a: &SharedStore, b: &SharedStore) {
     const EACH: usize = 25;
     let key = "suite/history";
@@ -351,7 +351,7 @@ pub async fn concurrent_increments_are_one_history(a: &SharedStore, b: &SharedSt
     assert_eq!(read(a, key).await, expected(&[("count", 3 * EACH as i64)]));
 }
 
-/// Invariant 39: a client that read a key before it was deleted and recreated does not overwrite the new value.
+/// A client that read a key before it was deleted and recreated does not overwrite the new value.
 async fn a_write_never_reaches_a_key_that_was_created_anew(a: &SharedStore, b: &SharedStore) {
     const LIVES: i64 = 25;
     let key = "suite/lives";

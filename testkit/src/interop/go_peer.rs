@@ -90,7 +90,7 @@ pub struct GoPeer {
 }
 
 impl GoPeer {
-    /// Starts a peer on this address and any port, and waits until it listens. `None` where there is no Go.
+    /// Starts a peer on this address and a free port, and waits until it listens. Returns `None` without Go.
     pub async fn start(library: Library, name: &str, at: &Loopback, settings: Settings) -> Option<Self> {
         let mut command = Command::new(library.program()?);
         command.args([format!("-name={name}"), format!("-bind={}", at.ip())]).args(settings.arguments);
