@@ -214,7 +214,7 @@ async fn what_keeps_a_node_from_starting_is_said_clearly() {
 async fn a_port_that_needs_permission_is_an_error_that_says_so() {
     // Root can bind a privileged port, and some systems let any user do so.
     if UdpSocket::bind("127.0.0.1:1").is_ok() {
-        println!("SKIPPED: this user may bind privileged ports");
+        annulus_testkit::skip("this user may bind privileged ports");
         return;
     }
     let mut config = config(1);

@@ -23,9 +23,7 @@ impl Browser {
     pub fn find() -> Option<Self> {
         let found = Self::get();
         if let Err(reason) = &found {
-            let required = std::env::var("ANNULUS_TEST_REQUIRE").is_ok_and(|required| required == "all");
-            assert!(!required, "no browser: {reason}");
-            println!("SKIPPED: no browser: {reason}");
+            crate::skip_or_fail(&format!("no browser: {reason}"));
         }
         found.ok()
     }

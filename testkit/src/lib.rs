@@ -121,15 +121,20 @@ pub fn figure(metrics: &str, name: &str) -> f64 {
     line.map_or(0.0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
 }
 
-/// Reports that the current test is skipped, and why. The caller then returns.
-///
-/// The test harness counts such a test as passed and hides its output, so the report bypasses the harness's capture. It
-/// is also appended to the file `ANNULUS_TEST_SKIPS`, from which `scripts/test` makes its summary.
+/// Skips the current test because an external program is missing. The caller then returns.
 ///
 /// # Panics
 /// When `ANNULUS_TEST_REQUIRE` is `all`.
 pub fn skip_or_fail(reason: &str) {
     assert!(std::env::var("ANNULUS_TEST_REQUIRE").as_deref() != Ok("all"), "required, but missing: {reason}");
+    skip(reason);
+}
+
+/// Reports that the current test cannot run on this machine. The caller then returns.
+///
+/// The test harness counts such a test as passed and hides its output, so the report bypasses the harness's capture. It
+/// is also appended to the file `ANNULUS_TEST_SKIPS`, from which `scripts/test` makes its summary.
+pub fn skip(reason: &str) {
     let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
     std::io::stderr().write_all(line.as_bytes()).unwrap();
     if let Some(path) = std::env::var_os("ANNULUS_TEST_SKIPS") {

@@ -203,7 +203,7 @@ fn systemd_starts_reloads_watches_and_stops_the_unit() {
     let systemd = match Systemd::boot(config, drop_in) {
         Ok(systemd) => systemd,
         // `notify.rs` still tests the agent's notifications.
-        Err(reason) => return println!("SKIPPED: {reason}"),
+        Err(reason) => return annulus_testkit::skip(&reason),
     };
     let started = systemd.until("it is started", |unit| unit["ActiveState"] == "active");
     assert_eq!([&started["Type"], &started["SubState"], &started["NRestarts"]], ["notify", "running", "0"]);
