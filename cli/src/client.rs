@@ -177,8 +177,9 @@ impl Client {
         let json: Value = serde_json::from_slice(&text)
             .with_context(|| format!("{} did not answer with JSON; is it an annulus node?", self.url))?;
         let read = T::deserialize(&json);
-        let read =
-            read.with_context(|| format!("unexpected response from {}; does it run another version?", self.url))?;
+        let read = read.with_context(|| {
+            format!("unexpected response from {}; does the node run another version of annulus?", self.url)
+        })?;
         Ok(Answer { json, read })
     }
 
@@ -233,7 +234,9 @@ impl Client {
         let url = escape(&self.url);
         match failed {
             Failed::Connect(cause) => {
-                anyhow::anyhow!("cannot reach the node at {url}: {cause}; is it running? Name another with --node URL")
+                anyhow::anyhow!(
+                    "cannot reach the node at {url}: {cause}; is it running? To use a different node, pass --node URL"
+                )
             }
             Failed::Broken(cause) => anyhow::anyhow!("the request to the node at {url} failed: {cause}"),
         }

@@ -176,8 +176,8 @@ async fn first(client: &Client, picks: &[Pick]) -> anyhow::Result<BTreeSet<Strin
     let picked = pick(picks, &nodes, &status.node, &zones).map_err(anyhow::Error::msg)?;
     if picked.contains(&status.node) && picked.len() < nodes.len() {
         complain(&format!(
-            "annulus: {} is both the leader and a canary. If the flip crashes it, no node will roll the fleet back. \
-             Choose another leader with --node",
+            "annulus: {} is both the leader and a canary. If the flip crashes that node, no node will roll the \
+             fleet back. Choose another leader with --node",
             escape(&status.node)
         ));
     }
@@ -308,7 +308,7 @@ fn show_progress(bar: &ProgressBar, status: &GuideStatus) {
     let there = status.fleet.nodes.values().flatten().filter(|ack| ack.stage == next).count();
     bar.set_length(status.fleet.nodes.len() as u64);
     bar.set_position(there as u64);
-    bar.set_message(format!("{there} of {} at {next}, target {}", status.fleet.nodes.len(), epoch.goal));
+    bar.set_message(format!("{there} of {} nodes at stage {next}, target {}", status.fleet.nodes.len(), epoch.goal));
 }
 
 /// Describes the fleet's current step in one line.

@@ -196,7 +196,10 @@ async fn change(nodes: &mut [Node], method: Method, path: &str, body: Option<&st
     for (done, node) in nodes.iter_mut().enumerate() {
         let said = node.client.ask(method.clone(), path, body.map(str::to_owned)).await;
         node.said = said.with_context(|| {
-            format!("{} was not changed ({done} of {all} were); run the command again", escape(&node.said.node))
+            format!(
+                "{} was not changed ({done} of {all} nodes were changed); run the command again",
+                escape(&node.said.node)
+            )
         })?;
     }
     Ok(())

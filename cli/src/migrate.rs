@@ -196,7 +196,7 @@ fn two_stores(rows: &mut Rows, status: &MigrationStatus, answer: &Migration) {
     }
     if let Some(restore) = &status.restore {
         let progress = format!("{} of {} keys of {}", restore.joined, restore.keys, status.secondary);
-        let holds = if restore.holds { "; reads and writes wait for it" } else { "" };
+        let holds = if restore.holds { "; reads and writes wait for the restore" } else { "" };
         rows.add("restore", format!("{progress}, for {}{holds}", millis(restore.since_ms)));
         if let Some(error) = &restore.last_error {
             rows.add("restore error", error);
@@ -244,7 +244,11 @@ fn parity_in_short(status: &MigrationStatus) -> String {
                 (false, true) => "the secondary has extra data",
                 (false, false) => "THE SECONDARY IS MISSING DATA",
             };
-            format!("{state}, {} would move, {} ago", percent(parity.ownership_delta), millis(parity.age_ms))
+            format!(
+                "{state}, {} would move in a flip, compared {} ago",
+                percent(parity.ownership_delta),
+                millis(parity.age_ms)
+            )
         }
     };
     state + &error.unwrap_or_default()

@@ -87,7 +87,7 @@ pub(crate) fn by_hand(status: &GuideStatus, (from, to): (StoreKind, StoreKind), 
     let runtime = stage.runtime(from, to);
     let others = status.fleet.others.iter().cloned().collect::<Vec<_>>().join(", ");
     format!(
-        "set this by hand in the runtime file of {}: multi_kv_config: {{ mirror_enabled: {}, primary: {} }}\n",
+        "edit the runtime file of {} by hand to contain multi_kv_config: {{ mirror_enabled: {}, primary: {} }}\n",
         escape(&others),
         runtime.mirror_enabled.unwrap_or_default(),
         runtime.primary.unwrap_or(from),
@@ -273,7 +273,7 @@ impl Outlook {
             Stage::Wired => stage.about().to_owned(),
             Stage::Dual if comes_from_ahead => stage.about().to_owned(),
             Stage::Dual => format!(
-                "both stores are written: rings of about {} KB are copied, and heartbeats add about {} KB/s in all",
+                "both stores are written: rings of about {} KB are copied, and heartbeats add about {} KB/s in total",
                 self.bytes.div_ceil(1000),
                 self.bytes_per_s.div_ceil(1000)
             ),

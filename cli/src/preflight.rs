@@ -76,7 +76,7 @@ fn in_the_way(nodes: &[&Preflight], silent: Vec<String>) -> Vec<String> {
         let closed = node.gates.iter().filter(|gate| !gate.open);
         found.extend(closed.map(|gate| format!("{}: {}", node.node, gate.reason)));
         if !node.runtime_config_healthy {
-            let what = "its runtime configuration cannot be read, so it would miss the flip";
+            let what = "its runtime configuration cannot be read, so the node would miss the flip";
             found.push(format!("{}: {what}", node.node));
         }
     }

@@ -204,7 +204,7 @@ async fn lookup(client: &Client, output: Format, name: &str, key: &str, op: Oper
     output.print(&answer, || {
         let (hash, errors) = (answer.hash, answer.max_errors);
         format!(
-            "{}\nkey {} hashes to {hash}; {errors} of its owners may fail\n",
+            "{}\nkey {} hashes to {hash}; a request still succeeds if {errors} of its owners fail\n",
             owners("OWNER", &answer.instances),
             escape(key)
         )
@@ -250,8 +250,8 @@ async fn forget_unhealthy(client: &Client, output: Format, name: &str, dry_run: 
     }
     anyhow::ensure!(
         dead * 2 <= all,
-        "this node sees {dead} of {all} instances of ring {} as unhealthy, so it may be cut off itself. Use another \
-         node, or forget the instances one by one",
+        "this node sees {dead} of {all} instances of ring {} as unhealthy, so the node itself may be cut off. Use \
+         another node, or forget the instances one by one",
         escape(name)
     );
     let text = plan();

@@ -74,11 +74,11 @@ impl Condition {
                 count(live.count(), *wanted, "members")
             }
             Self::Instances(ring, wanted) => match node.rings.iter().find(|one| one.name == *ring) {
-                None => Some(format!("it has no ring {ring}")),
+                None => Some(format!("the node has no ring {ring}")),
                 Some(one) => count(one.healthy, *wanted, &format!("instances in ring {ring}")),
             },
             Self::FlipSafe => match &node.preflight {
-                None => Some("it has no second store to flip to".to_owned()),
+                None => Some("the node has no second store to flip to".to_owned()),
                 Some(preflight) => preflight.gates.iter().find(|gate| !gate.open).map(|gate| gate.reason.clone()),
             },
             Self::Primary(wanted) => {

@@ -87,12 +87,17 @@ impl Certificates {
     fn report_ends(&self, now: Duration) {
         let validity = self.tls.validity();
         let certificates = [
-            ("own", &self.config.tls_cert_path, validity.own, "other members reject this node once it has expired"),
+            (
+                "own",
+                &self.config.tls_cert_path,
+                validity.own,
+                "other members reject this node once the certificate has expired",
+            ),
             (
                 "authority",
                 &self.config.tls_ca_path,
                 validity.authority,
-                "Go members reject all peers once it has expired",
+                "members that run Go's memberlist reject all peers once the certificate has expired",
             ),
         ];
         let ends = certificates.iter().filter_map(|(what, _, span, _)| Some((*what, (*span)?.until)));

@@ -157,9 +157,9 @@ impl ConfigWatcher {
             return None;
         }
         let warning = format!(
-            "the runtime config names no primary, but it named {last} before this node restarted. This node uses \
-             {primary} from its static configuration, while other nodes may still use {last}. Restore multi_kv_config \
-             until every node has its new static configuration"
+            "the runtime config names no primary store, but it named {last} before this node restarted. This node \
+             uses {primary} from its static configuration, while other nodes may still use {last}. Restore \
+             multi_kv_config until every node has its new static configuration"
         );
         self.shared.events.raise("runtime_primary_gone", "", Severity::Warning, warning.clone());
         self.shared

@@ -241,7 +241,9 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
             unharmed(|| match &death {
                 Death::Panic(message) => tracing::error!(actor = %self.status.name, %message, "actor panicked"),
                 Death::Stop => tracing::warn!(actor = %self.status.name, "actor stopped"),
-                Death::Sibling => tracing::warn!(actor = %self.status.name, "actor is restarted with its siblings"),
+                Death::Sibling => {
+                    tracing::warn!(actor = %self.status.name, "restarting actor: a sibling actor failed too often")
+                }
             });
             if !self.allowed_to_restart(&death).await {
                 return self.finish(ActorState::Failed);

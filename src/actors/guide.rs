@@ -117,7 +117,8 @@ impl Guide {
             return self.shared.events.clear("runtime_file_overruled", "");
         }
         let text = "multi_kv_config in the runtime file conflicts with the guided migration and is ignored until the \
-                    migration ends. Leave the file unchanged, or cancel the migration with `annulus migrate abort`";
+             migration ends. Do not edit the file during the migration. To make the file apply again, cancel the \
+             migration with `annulus migrate abort`";
         self.shared.events.raise("runtime_file_overruled", "", Severity::Warning, text);
     }
 

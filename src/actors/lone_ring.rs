@@ -84,9 +84,9 @@ fn apart(key: &str, company: bool, others: usize, foreign: &[Arc<str>]) -> Optio
         more => format!(" and {more} more"),
     };
     Some(format!(
-        "this node is the only instance in the ring with key {key:?}, although {others} other members are live. They \
-         gossip rings under keys that this node does not use: {}{more}. Compare kv.prefix and rings[].key with the \
-         other nodes. Ignore this if the ring is meant to have only this instance",
+        "this node is the only instance in the ring with key {key:?}, although {others} other members are live. \
+         Those members gossip rings under keys that this node does not use: {}{more}. Compare kv.prefix and \
+         rings[].key with the other nodes. Ignore this if the ring is meant to have only this instance",
         named.join(", ")
     ))
 }

@@ -51,10 +51,10 @@ impl News {
         if join || self.in_a_row.fetch_add(1, Ordering::Relaxed).saturating_add(1) < ENOUGH {
             return;
         }
-        let text = "this node gets updates only by push/pull; no broadcasts arrive. It sees all changes late, and \
-                    heartbeats may look stale. Either all packets to it are lost, or only the large ones. Open its \
-                    gossip port for UDP and check the path MTU (to make packets smaller, lower \
-                    memberlist.udp_buffer_size on the other nodes)";
+        let text = "this node gets updates only by push/pull; no broadcasts arrive. The node sees all changes late, \
+             and heartbeats may look stale. Either all packets to it are lost, or only the large ones. Open its gossip \
+             port for UDP and check the path MTU (to make packets smaller, lower memberlist.udp_buffer_size on the \
+             other nodes)";
         events.raise_for(LASTS, CODE, &self.own, Severity::Warning, text);
     }
 

@@ -348,8 +348,8 @@ fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {
         format!("{} of {addresses} addresses of this seed do not answer: {reasons}", failed.len())
     };
     format!(
-        "{what}. Nodes cannot join through it, and a network partition cannot heal if it is the only seed on the \
-         other side"
+        "{what}. Nodes cannot join through this seed, and a network partition cannot heal if this is the only seed \
+         on the other side"
     )
 }
 
@@ -364,9 +364,11 @@ fn alone(seeds: &[SeedStatus], had_company: bool, readiness: ReadyWithoutSeeds, 
     let until = match (severity, readiness) {
         (Severity::Warning, _) => "",
         (Severity::NotReady, ReadyWithoutSeeds::AfterRetries) => {
-            ". It is not ready until a seed answers or memberlist.max_join_retries attempts have been made"
+            ". The node is not ready until a seed answers or memberlist.max_join_retries attempts have been made"
         }
-        (Severity::NotReady, _) => ". It is not ready until a seed answers (memberlist.ready_without_seeds: never)",
+        (Severity::NotReady, _) => {
+            ". The node is not ready until a seed answers (memberlist.ready_without_seeds: never)"
+        }
     };
     format!(
         "no other member {since}: {why}. Check memberlist.join_members and the seeds. This node runs as a one-node \

@@ -44,8 +44,8 @@ fn report(reported: &mut BTreeSet<String>, failed: Vec<FailedServer>, events: &E
     }
     for FailedServer { address, reason } in failed {
         let text = format!(
-            "this server of the store is not responding: {reason}. Requests go to another server, so nothing is lost, \
-             but redundancy is reduced. Repair the server, or remove it from kv.etcd.endpoints"
+            "this etcd server is not responding: {reason}. Requests go to another server, so nothing is lost, but \
+             redundancy is reduced. Repair the server, or remove it from kv.etcd.endpoints"
         );
         events.raise(CODE, &address, Severity::Warning, text);
     }

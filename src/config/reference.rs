@@ -73,9 +73,9 @@ pub fn markdown() -> String {
             let title = first.trim_end_matches("[]");
             out.push_str(&format!("\n## {title}\n\n"));
             if first.ends_with("[]") {
-                out.push_str("A list; each item has these keys.\n\n");
+                out.push_str("This section is a list. Each item has these keys.\n\n");
             }
-            out.push_str("| key | type | default | dskit | description |\n|---|---|---|---|---|\n");
+            out.push_str("| key | type | default | dskit setting | description |\n|---|---|---|---|---|\n");
         }
         let (root, path) = items
             .iter()

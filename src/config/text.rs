@@ -120,7 +120,9 @@ fn check_indentation(text: &str) -> Result<(), String> {
 
 fn check_dots(text: &str) -> Result<(), String> {
     let deep = text.lines().position(|line| line.bytes().filter(|b| *b == b'.').count() > MAX_TOML_DOTS);
-    deep.map_or(Ok(()), |line| Err(format!("line {}: more than {MAX_TOML_DOTS} dots", line + 1)))
+    deep.map_or(Ok(()), |line| {
+        Err(format!("line {}: more than {MAX_TOML_DOTS} dots, so its keys may be nested too deeply", line + 1))
+    })
 }
 
 /// A possible YAML anchor (`&name`) or alias (`*name`), with its byte offset.

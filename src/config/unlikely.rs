@@ -28,8 +28,8 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         warn(
             "memberlist.obsolete_entries_timeout",
             format!(
-                "is shorter than two push/pulls ({}), so a node that missed a deletion can restore the key; increase \
-                 it, or decrease memberlist.pull_push_interval",
+                "is shorter than two push/pulls ({}), so a node that missed a deletion can restore the key; \
+                 increase this setting, or decrease memberlist.pull_push_interval",
                 super::format_duration(twice)
             ),
         );
@@ -87,8 +87,8 @@ fn tls(m: &MemberlistConfig, warn: &mut impl FnMut(&str, String)) {
         warn(
             "memberlist.tls_mode",
             format!(
-                "allows gossip without TLS {sent}, so anyone who can reach the port can join and change the ring. Use \
-                 it only during a rollout, and remove it once every node sends TLS"
+                "allows gossip without TLS {sent}, so anyone who can reach the port can join and change the ring. \
+                 Use this setting only during a rollout, and remove it once every node sends TLS"
             ),
         );
     }

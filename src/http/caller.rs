@@ -57,7 +57,7 @@ pub(super) fn why_not_local(head: &Parts) -> Option<&'static str> {
     if Host::parse(host(head)) != Some(Host::Local) {
         return Some("changes are accepted only if Host is localhost or a loopback address, because no token is set");
     }
-    (is_cross_site(head) || !origin_is_ours(head)).then_some("a page from another origin may not change state")
+    (is_cross_site(head) || !origin_is_ours(head)).then_some("a web page from another origin may not make changes")
 }
 
 /// Checks `Origin`, because a local browser also runs other sites' pages. If present, it must equal `Host` and be a

@@ -8,7 +8,8 @@ use super::response::{Response, json};
 
 pub(super) async fn status(call: Call) -> Result<Response, ApiError> {
     let status = call.node().labels();
-    let status = status.ok_or_else(|| ApiError::not_found("this node's store is not memberlist, so it has no label"));
+    let status =
+        status.ok_or_else(|| ApiError::not_found("this node's store is not memberlist, so the node has no label"));
     Ok(json(&status?))
 }
 

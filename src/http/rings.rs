@@ -86,7 +86,7 @@ async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError
     // The change goes through the store. If the store is unreachable, it is applied after this request has timed out.
     let done = tokio::time::timeout(PATIENCE, ring.set_read_only(read_only)).await;
     let done = done.map_err(|_| {
-        ApiError::unavailable("the change is not in the ring yet; it will be once the store accepts it")
+        ApiError::unavailable("the change is not in the ring yet; it takes effect once the store accepts the write")
     })?;
     done.map_err(|error| ApiError::conflict(error.to_string()))?;
     Ok(json(&ReadOnly { read_only }))

@@ -59,7 +59,7 @@ pub enum ReadOnlyError {
 #[non_exhaustive]
 pub enum JoinError {
     /// The node does not use gossip.
-    #[error("this node's store is not memberlist, so it has no members to join")]
+    #[error("this node's store is not memberlist, so the node has no members to join")]
     NoGossip,
     /// Every given address belongs to this node.
     #[error("only this node itself was contacted; give the address of another member")]
@@ -68,7 +68,7 @@ pub enum JoinError {
     #[error("{}", .0.join("; "))]
     NobodyAnswered(Vec<String>),
     /// The membership actor crashed during the join.
-    #[error("the membership actor crashed during the join; it will retry its seeds")]
+    #[error("the membership actor crashed during the join; the node will retry its seeds")]
     Interrupted,
 }
 
@@ -77,7 +77,7 @@ pub enum JoinError {
 #[non_exhaustive]
 pub enum LabelError {
     /// The node does not use gossip.
-    #[error("this node's store is not memberlist, so it has no label")]
+    #[error("this node's store is not memberlist, so the node has no label")]
     NoGossip,
     /// The members could not be checked: too many checks are running, or the membership actor crashed.
     #[error("{0}")]

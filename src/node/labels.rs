@@ -151,17 +151,21 @@ fn plan(own: &PacketOptions, to: &Label, check: &LabelCheck, heard: &BTreeMap<St
     };
     let change = match step {
         LabelStep::Accept => format!(
-            "accept it: on every node, add {} to memberlist.accepted_labels or set cluster_label_verification_disabled",
+            "accept the new label: on every node, add {} to memberlist.accepted_labels or set \
+             cluster_label_verification_disabled",
             named(to)
         ),
         LabelStep::Send => {
-            format!("send it: set memberlist.cluster_label to {}, and keep accepting {}", named(to), named(&own.label))
+            format!(
+                "send the new label: set memberlist.cluster_label to {}, and keep accepting {}",
+                named(to),
+                named(&own.label)
+            )
         }
-        LabelStep::Verify => {
-            "accept nothing else: clear memberlist.accepted_labels and unset cluster_label_verification_disabled"
-                .to_owned()
-        }
-        LabelStep::Done => format!("nothing: this node sends {} and accepts no other", named(to)),
+        LabelStep::Verify => "accept only the new label: clear memberlist.accepted_labels and unset \
+             cluster_label_verification_disabled"
+            .to_owned(),
+        LabelStep::Done => format!("nothing to do: this node sends {} and accepts no other", named(to)),
     };
     LabelPlan { to: text(to), step, safe: in_the_way.is_empty(), change, in_the_way }
 }

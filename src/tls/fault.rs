@@ -91,7 +91,10 @@ impl BadCertificate {
         match self {
             Self::Untrusted => format!("is not signed by {authorities}"),
             Self::AnotherOfThatName => {
-                format!("is not signed by {authorities}, but by a different CA with the same name")
+                format!(
+                    "is not signed by {authorities}: the CA that signed it has the same name as a trusted CA, but a \
+                     different key"
+                )
             }
             Self::Misnamed(names) if names.is_empty() => format!("is not valid for {name}"),
             Self::Misnamed(names) => format!("is not valid for {name}, only for {}", names.join(", ")),

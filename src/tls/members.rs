@@ -232,7 +232,7 @@ fn refused(options: &MemberTlsOptions, name: &ServerName<'_>, why: &BadCertifica
         _ => "",
     };
     let why = why.explain(&authorities, &name.to_str());
-    format!("{} {why}{advice}; the other nodes would refuse this one", options.own.cert.display())
+    format!("{} {why}{advice}; the other nodes would refuse this node", options.own.cert.display())
 }
 
 /// Returns a provider restricted to the `wanted` cipher suites, or with all of rustls's if the list is empty. As in Go,

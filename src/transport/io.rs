@@ -71,7 +71,7 @@ pub enum ReadError<E> {
         received: usize,
     },
     /// The deadline of the whole exchange passed.
-    #[error("the deadline passed after {received} bytes")]
+    #[error("the exchange timed out after {received} bytes were received")]
     Deadline {
         /// Bytes received before the error.
         received: usize,
@@ -83,7 +83,7 @@ pub enum ReadError<E> {
         max: usize,
     },
     /// The [`ByteBudget`] shared by all streams is exhausted. This stream is not necessarily the cause.
-    #[error("too many bytes are being received at the same time")]
+    #[error("too many bytes are being received at the same time; the memory budget for incoming streams is used up")]
     Overloaded,
     /// The peer closed the stream before the message was complete.
     #[error("the stream ended after {received} bytes")]

@@ -170,7 +170,9 @@ pub(super) async fn wait_until_ready(node: &Node, instances: usize) -> anyhow::R
             node.guide_status().await.map_or(instances, |status| status.fleet.nodes.values().flatten().count());
         let reason = match node.ready() {
             Ok(()) if healthy < instances => format!("it sees {healthy} of {instances} healthy instances"),
-            Ok(()) if reports < instances => format!("it has the migration status of {reports} of {instances} nodes"),
+            Ok(()) if reports < instances => {
+                format!("only {reports} of {instances} nodes have reported their migration status")
+            }
             Ok(()) => return Ok(()),
             Err(reasons) => reasons.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
         };

@@ -105,7 +105,7 @@ impl Server {
                 return Ok(());
             }
         }
-        bail!("{}: another program keeps writing them", failed())
+        bail!("{}: another program keeps writing keys under that prefix", failed())
     }
 
     /// Lists the prefix, deletes the keys, and returns how many there were.

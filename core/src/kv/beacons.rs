@@ -99,7 +99,8 @@ impl Codec for BeaconsCodec {
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
-        let beacons: &Beacons = value.downcast_ref().ok_or_else(|| bad("the value is not a set of beacons"))?;
+        let beacons: &Beacons =
+            value.downcast_ref().ok_or_else(|| bad("the value is not a set of propagation beacons"))?;
         let compressed = snap::raw::Encoder::new().compress_vec(&prost::Message::encode_to_vec(beacons));
         compressed.map_err(|error| bad(&error.to_string()))
     }
@@ -115,7 +116,8 @@ impl Codec for BeaconsCodec {
     }
 
     fn to_json(&self, value: &Value) -> Result<serde_json::Value, CodecError> {
-        let beacons: &Beacons = value.downcast_ref().ok_or_else(|| bad("the value is not a set of beacons"))?;
+        let beacons: &Beacons =
+            value.downcast_ref().ok_or_else(|| bad("the value is not a set of propagation beacons"))?;
         let shown = beacons.beacons.iter().map(|(id, beacon)| {
             let Beacon { published_at, deleted_at, published_by } = beacon;
             let beacon = json!({"published_at": published_at, "deleted_at": deleted_at, "published_by": published_by});

@@ -247,7 +247,10 @@ impl Backfill {
         if sent && !seen.is_empty() {
             if self.read_later(shared, now, key) > 1 {
                 let entries = seen.into_iter().take(NAMED).collect::<Vec<_>>();
-                let reason = format!("{} accepts writes but does not keep {entries:?}", shared.other_kind());
+                let reason = format!(
+                    "{} accepts writes but does not keep {entries:?}: these entries are missing when read back",
+                    shared.other_kind()
+                );
                 self.note_trouble(shared, key, reason);
             }
             return;

@@ -106,9 +106,14 @@ impl Elsewhere {
             let ids = sighting.ids.iter().map(|id| &**id).collect::<Vec<_>>().join(", ");
             let (seconds, count) = (now.mono.saturating_duration_since(sighting.since).as_secs(), sighting.count);
             let harm = if mirror {
-                format!("but they are stale in the primary store {primary}, so this node treats live instances as dead")
+                format!(
+                    "but those heartbeats are stale in the primary store {primary}, so this node treats live \
+                     instances as dead"
+                )
             } else {
-                format!("but this node writes only to {primary}, so nodes that read {other} cannot see it")
+                format!(
+                    "but this node writes its heartbeat only to {primary}, so nodes that read {other} cannot see it"
+                )
             };
             let text = format!(
                 "for {seconds} s {other} has had fresh heartbeats from {count} instances ({ids}), {harm}. This node's \

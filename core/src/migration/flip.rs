@@ -175,7 +175,10 @@ impl Flip {
         Some(PendingFlip {
             to: shared.config.kind(pending.to),
             since_ms: millis(now.mono.saturating_duration_since(pending.since)),
-            reason: pending.reason.clone().unwrap_or_else(|| "carrying over the last known values".to_owned()),
+            reason: pending
+                .reason
+                .clone()
+                .unwrap_or_else(|| "copying the last known values to the new primary store".to_owned()),
         })
     }
 }

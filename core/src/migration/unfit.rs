@@ -35,7 +35,7 @@ impl Shared {
             let reason = self.config.keys.refusal(side, key)?;
             let (store, operation) = (self.config.kind(side), "write");
             let reason =
-                format!("the key is not valid there ({reason}); during a migration both stores must accept it");
+                format!("the key is not valid in that store ({reason}); during a migration both stores must accept it");
             Some(StoreError::Refused { store, operation, key: key.to_owned(), reason })
         })
     }

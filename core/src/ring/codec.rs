@@ -195,7 +195,9 @@ impl Decoding<'_> {
     fn take(&mut self, field: &Field<'_>) -> Result<(), CodecError> {
         let entry = match field {
             Field { tag: INGESTERS, payload: Payload::Bytes(entry) } => *entry,
-            Field { tag: INGESTERS, .. } => return Err(bad("the instance map has the wrong wire type")),
+            Field { tag: INGESTERS, .. } => {
+                return Err(bad("the ring's instance map has the wrong wire type (protobuf)"));
+            }
             field => return self.unknown.keep(field, MAX_UNKNOWN).map_err(bad),
         };
         if entry.len() > MAX_INSTANCE {
@@ -219,7 +221,9 @@ fn entry_of(mut entry: &[u8]) -> Result<(&str, &[u8]), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Bytes(bytes) } => id = bytes,
             Field { tag: 2, payload: Payload::Bytes(bytes) } => value = bytes,
-            Field { tag: 1 | 2, .. } => return Err(bad("an instance map entry has the wrong wire type")),
+            Field { tag: 1 | 2, .. } => {
+                return Err(bad("an entry in the ring's instance map has the wrong wire type (protobuf)"));
+            }
             _ => {}
         }
     }

@@ -43,7 +43,7 @@ pub(super) fn check_versions(peer: Option<&PushNode>, shared: &mut Shared) -> Re
         return Ok(());
     }
     shared.effects.stats.merges_refused += 1;
-    let text = format!("{name} has incompatible versions {vsn:?}; this node has {ours:?}");
+    let text = format!("{name} has incompatible versions {vsn:?} of the gossip protocol; this node has {ours:?}");
     Err(ContactError::new(ContactErrorKind::Versions, text))
 }
 

@@ -19,8 +19,8 @@ pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
     let (key, id) = (key.escape_debug(), id.escape_debug());
     let text = format!(
         "entry {id} of {key}, received by gossip, is rejected because its timestamp is more than half an hour ahead \
-         of this node's clock. Grafana nodes accept it and count it as healthy. Correct the clock of the node that \
-         wrote it"
+         of this node's clock. Mimir, Loki and Tempo nodes accept the entry and count it as healthy. Correct the \
+         clock of the node that wrote it"
     );
     events.raise_for(REFUSED_LASTS, "future_heartbeat", &format!("{key}/{id}"), Severity::Warning, text);
 }

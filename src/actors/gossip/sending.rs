@@ -39,7 +39,7 @@ pub(super) async fn send(shared: &GossipShared, broadcasts: Vec<UserBroadcast>) 
             }
             Err(unanswered) => {
                 reason = match unanswered {
-                    Unanswered::Died => "the membership actor restarted while sending it".to_owned(),
+                    Unanswered::Died => "the membership actor restarted while sending the write".to_owned(),
                     Unanswered::Closed => "the membership actor has stopped".to_owned(),
                 };
                 break;

@@ -32,8 +32,8 @@ pub(in crate::actors) fn loaded(
         Ok(tokens) => tokens,
         Err(error) => {
             let text = format!(
-                "the tokens file was not used: {error}. Unless the ring still lists this instance, it generates new \
-                 tokens and its keys move to other instances. Check the file"
+                "the tokens file was not used: {error}. Unless the ring still lists this instance, the instance \
+                 generates new tokens and its keys move to other instances. Check the file"
             );
             events.raise_for(ONCE, "tokens_file_not_used", &subject, Severity::Warning, text);
             Vec::new()
@@ -67,9 +67,9 @@ pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
 pub(super) fn hand_over_late(shared: &HeartbeatShared) {
     let limit = humantime::format_duration(shared.config.hand_over.unwrap_or_default());
     let text = format!(
-        "the application did not finish its data hand-over within hand_over_timeout ({limit}), and the instance \
-         continued without it. Data written earlier may be missing on its new owners. Speed up the hand-over, or \
-         raise hand_over_timeout"
+        "the application did not finish transferring data between the old and new owners within hand_over_timeout \
+         ({limit}), and the instance stopped waiting. Data written earlier may be missing on the new owners. Speed \
+         up the application's hand-over callback, or raise hand_over_timeout"
     );
     shared.events.raise_for(ONCE, "hand_over_late", &shared.ring, Severity::Warning, text);
 }
@@ -78,8 +78,8 @@ pub(super) fn hand_over_late(shared: &HeartbeatShared) {
 pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error: &dyn std::error::Error) {
     let what = if leaving { "sending the data of a leaving instance" } else { "fetching or sending data" };
     let text = format!(
-        "the application's hand-over callback panicked while {what}: {error}. The instance continued without it, so \
-         data written earlier may be missing on its new owners. Fix the callback"
+        "the application's hand-over callback panicked while {what}: {error}. The instance continued without the \
+         transfer, so data written earlier may be missing on the new owners. Fix the callback"
     );
     shared.events.raise_for(ONCE, "hand_over_panicked", &shared.ring, Severity::Warning, text);
 }
@@ -124,8 +124,9 @@ pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Fin
             "this node's own heartbeats failed recently, so those of other instances may have failed too".to_owned()
         }
         false => format!(
-            "only {} of {} instances, including this one, have a recent heartbeat, so this node's view may be wrong. \
-             It waits until gossip confirms that they are gone or it has watched them for {}",
+            "only {} of {} instances, including this one, have a recent heartbeat, so this node's view may be \
+             wrong. The node waits until gossip confirms that the other instances are gone, or until it has watched \
+             them for {}",
             held.fresh,
             held.all,
             humantime::format_duration(
@@ -176,9 +177,9 @@ pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
         return shared.events.clear(FILE_AWAITED, &shared.ring);
     }
     let text = format!(
-        "this node is waiting for its runtime file, which selects {} or {} as the primary store. Until then it writes \
-         nothing and its instance is not in the ring. The stores are not at fault. Copy the other nodes' runtime file \
-         to the path in runtime_config.file; the node then continues automatically",
+        "this node is waiting for its runtime file, which selects {} or {} as the primary store. Until the file \
+         loads, the node writes nothing and its instance is not in the ring. The stores are not at fault. Copy the \
+         other nodes' runtime file to the path in runtime_config.file; the node then continues automatically",
         status.primary, status.secondary
     );
     shared.events.raise(FILE_AWAITED, &shared.ring, Severity::NotReady, text);
@@ -191,9 +192,9 @@ pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for
     let (severity, text) = if let Some(stopped_for) = stopped_for {
         let text = format!(
             "the store serves reads but does not accept this node's heartbeat: {answer}. No other heartbeat has \
-             arrived for {} s either, so instance health is frozen at that time. Lookups continue, but failures go \
-             undetected and new instances cannot join. Restore write access (check the store's ACL policy or account, \
-             free space and quorum) or, if mirroring is on, flip to the other store",
+             arrived for {} s either, so each instance keeps the health status that it had then. Lookups continue, \
+             but failures go undetected and new instances cannot join. Restore write access (check the store's ACL \
+             policy or account, free space and quorum) or, if mirroring is on, flip to the other store",
             stopped_for.as_secs()
         );
         (Severity::Warning, text)

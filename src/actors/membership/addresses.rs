@@ -38,9 +38,9 @@ impl AddressReports {
             None => format!("no address, port {}", alive.port),
         };
         let text = format!(
-            "this member advertises {address}, which cannot be dialed, so it is rejected ({reason}). It sees the \
-             other members, but they do not see it. Set memberlist.advertise_addr on that member to an address that \
-             the others can reach"
+            "this member advertises {address}, which cannot be dialed, so it is rejected ({reason}). That member \
+             sees the others, but they do not see it. Set memberlist.advertise_addr on that member to an address \
+             that the others can reach"
         );
         events.raise_for(LASTS, "undialable_member", &name, Severity::Warning, text);
         self.undialable.insert(name, now);
@@ -75,8 +75,8 @@ impl AddressReports {
         } else {
             for (name, address) in others().filter(|(_, address)| is_loopback(address)).take(MOST) {
                 let text = format!(
-                    "this member advertises the loopback address {address}. Other hosts cannot reach that address and \
-                     will consider it dead. Set memberlist.advertise_addr on that member"
+                    "this member advertises the loopback address {address}. Other hosts cannot reach that address \
+                     and will consider the member dead. Set memberlist.advertise_addr on that member"
                 );
                 events.raise(LOOPBACK, name, Severity::Warning, text);
                 found.insert(name.to_owned());

@@ -90,9 +90,10 @@ fn own_fault(way: ProbeWay, many: usize, others: usize) -> String {
              this node are lost. Check this node's network"
         ),
         ProbeWay::Stream | ProbeWay::Packets => format!(
-            "{many} of {others} members answer probes over TCP only, so UDP packets probably do not reach this node. \
-             It counts as alive but gets updates only by push/pull, so its ring lags. Open this node's gossip port \
-             for UDP (firewall, network policy, container port protocol), or set memberlist.transport to tcp"
+            "{many} of {others} members answer probes over TCP only, so UDP packets probably do not reach this \
+             node. This node counts as alive but gets updates only by push/pull, so its ring lags. Open this node's \
+             gossip port for UDP (firewall, network policy, container port protocol), or set memberlist.transport to \
+             tcp"
         ),
     }
 }

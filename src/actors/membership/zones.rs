@@ -41,8 +41,8 @@ impl ZoneReports {
         if role == NodeRole::Bridge && announced.is_some_and(|now| now.role == NodeRole::Member) {
             let text = format!(
                 "this node is a bridge of zone {zone}, but its packets reach no member of another zone. Until they \
-                 do, it advertises itself as a plain member so that other nodes carry the zone's traffic. Check the \
-                 routes, firewalls and network policies between this host and the other zones"
+                 do, the node advertises itself as a plain member so that other nodes carry the zone's traffic. \
+                 Check the routes, firewalls and network policies between this host and the other zones"
             );
             events.raise(CUT_OFF, name, Severity::Warning, text);
         } else {
@@ -61,9 +61,10 @@ impl ZoneReports {
                 self.told.insert(zone.clone(), now);
                 let text = format!(
                     "zone {zone} has no live bridge, so each of its {members} live members gossips directly with \
-                     other zones. Updates still spread, but cross-zone traffic grows, and Grafana members gossip with \
-                     all zones. Start a node (preferably two) in that zone with memberlist.zone_aware_routing.role: \
-                     bridge. If only one node is in the zone, check the zone name for a typo"
+                     other zones. Updates still spread, but cross-zone traffic grows, and Mimir, Loki and Tempo \
+                     members gossip with all zones. Start a node (preferably two) in that zone with \
+                     memberlist.zone_aware_routing.role: bridge. If only one node is in the zone, check the zone \
+                     name for a typo"
                 );
                 // Let the problem expire, in case the actor crashes before it can clear it.
                 events.raise_for(AGAIN * 3, NO_BRIDGE, zone, Severity::Warning, text);

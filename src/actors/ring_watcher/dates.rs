@@ -60,9 +60,9 @@ impl Dates {
                 if all > NAMED { format!(" The same applies to {} other instances.", all - 1) } else { String::new() };
             let text = format!(
                 "the heartbeat of instance {} in ring {} is {ahead} ahead of this node's clock, so the instance's \
-                 clock is or was wrong. It counts as unhealthy here; Grafana nodes count it as healthy until it is \
-                 forgotten. If the instance is running, correct its clock and it resets the timestamp itself. \
-                 Otherwise run `annulus ring forget {} {}`.{more}",
+                 clock is or was wrong. This node counts the instance as unhealthy; Mimir, Loki and Tempo nodes \
+                 count it as healthy until it is forgotten. If the instance is running, correct its clock; the \
+                 timestamp is then reset automatically. Otherwise run `annulus ring forget {} {}`.{more}",
                 one.id.escape_debug(),
                 self.ring,
                 self.ring,
@@ -92,7 +92,7 @@ impl Dates {
                 let (apart, is) = (apart(*offset_secs), if *offset_secs < 0 { "ahead of" } else { "behind" });
                 let whom = match others {
                     1 => format!(
-                        "the clock of instance {}, the only one available for comparison",
+                        "the clock of instance {} (no other instance is available for comparison)",
                         example.escape_debug()
                     ),
                     others => {
@@ -107,9 +107,9 @@ impl Dates {
                 )
             }
             None if snapshot.own_clock_behind() => format!(
-                "most heartbeats in ring {} are more than half an hour ahead of this node's clock. Either this clock \
-                 is behind, or the writers' clocks were wrong. These instances are not marked unhealthy because of \
-                 it. Compare the nodes' clocks",
+                "most heartbeats in ring {} are more than half an hour ahead of this node's clock. Either this \
+                 clock is behind, or the writers' clocks were wrong. These instances are not marked unhealthy \
+                 because of their timestamps. Compare the nodes' clocks",
                 self.ring
             ),
             None => return self.events.clear("clock_off", &self.ring),

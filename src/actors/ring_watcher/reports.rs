@@ -47,7 +47,7 @@ impl RingReports {
         };
         let text = format!(
             "these live instances own no keys: {}{more}. They have no tokens, or other instances hold all of their \
-             tokens. If they were started from copies of one tokens file, give each its own file and restart it",
+             tokens. If they were started from copies of one tokens file, give each its own file and restart them",
             names.join(", ")
         );
         events.raise("owns_nothing", ring, Severity::Warning, text);

@@ -135,7 +135,8 @@ impl System {
         (others > 0 && counts && counters.packets_out == sent).then(|| {
             format!(
                 "gossip: the leave message could not be sent to any of the {others} other live members. They will \
-                 list this node until they detect it as failed. Check whether this host blocks outgoing packets"
+                 list this node as alive until they detect that it is gone. Check whether this host blocks outgoing \
+                 packets"
             )
         })
     }

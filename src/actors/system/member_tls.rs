@@ -42,7 +42,7 @@ impl MembersOverTls {
             Some(path) => (Authorities::File(path.clone().into()), format!("the authorities in {path}")),
             None => (
                 Authorities::System { setting: "memberlist.tls_ca_path" },
-                "the system's authorities (set memberlist.tls_ca_path to use another CA)".to_owned(),
+                "the system's certificate authorities (set memberlist.tls_ca_path to use another CA)".to_owned(),
             ),
         };
         // Only the IP address is needed, so any port will do.

@@ -114,13 +114,13 @@ fn only_address(all: &BTreeSet<IpAddr>) -> Result<IpAddr, String> {
     let candidates: Vec<IpAddr> = if private.is_empty() { public() } else { private };
     let why = match candidates.as_slice() {
         [only] => return Ok(*only),
-        [] => "it has no address that other hosts could reach".to_owned(),
+        [] => "its interfaces have no address that other hosts could reach".to_owned(),
         several => {
             let several: Vec<String> = several.iter().map(IpAddr::to_string).collect();
-            format!("it has several candidates ({})", several.join(", "))
+            format!("its interfaces have several candidates ({})", several.join(", "))
         }
     };
-    Err(format!("this machine's address cannot be detected: it has no default route, and {why}"))
+    Err(format!("this machine's address cannot be detected: the machine has no default route, and {why}"))
 }
 
 /// Returns whether the address is of a kind that other hosts could reach.

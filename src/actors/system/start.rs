@@ -215,8 +215,8 @@ fn still_guided(config: &Config, events: &EventHub) -> Result<(), StartError> {
         Some(memory) => Err(StartError::config(
             "migration.enabled",
             format!(
-                "is off, but this node is part of a guided migration that is at {}. It would read {} while other \
-                 nodes may read the other store. Keep migration.enabled on until the migration is aborted or \
+                "is off, but this node is part of a guided migration that is at {}. The node would read {} while \
+                 other nodes may read the other store. Keep migration.enabled on until the migration is aborted or \
                  complete; after completion, configure {} as the primary or the only store",
                 memory.epoch.stage, config.kv.multi.primary, memory.epoch.to
             ),

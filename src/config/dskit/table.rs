@@ -50,7 +50,7 @@ pub(in crate::config) const MEMBERLIST: &[Theirs] = &[
     row(
         "received_messages_queue_size",
         "received-messages-queue-size",
-        Nothing("the receive queue is limited by bytes, and the next push/pull recovers dropped messages"),
+        Nothing("the receive queue has a size limit in bytes, and the next push/pull recovers dropped messages"),
     ),
     row(
         "processed_messages_queue_size",
@@ -182,7 +182,7 @@ pub(in crate::config) const STORE: &[Theirs] = &[
 
 const ADDRESS: &str = "write node.address: host:port, or :port alone";
 const OWN_ALONE: &str = "readiness checks only this node's instance, never the rest of the ring";
-const STABLE: &str = "the application does the waiting, with RingHandle::wait_for_instances or annulus wait";
+const STABLE: &str = "wait for a stable ring in the application, with RingHandle::wait_for_instances or annulus wait";
 
 /// A `ring` or `sharding_ring` block. Each ring has its own flag prefix.
 pub(in crate::config) const RING: &[Theirs] = &[
@@ -233,7 +233,10 @@ pub(in crate::config) const LIFECYCLER: &[Theirs] = &[
     row(
         "heartbeat_timeout",
         "ingester.heartbeat-timeout",
-        Nothing("dskit uses it only for a status page; the effective timeout is the nested ring.heartbeat_timeout"),
+        Nothing(
+            "dskit uses this setting only for a status page; the effective timeout is the nested \
+             ring.heartbeat_timeout",
+        ),
     ),
     row("observe_period", "ingester.observe-period", Key("rings[].observe_period")),
     row("join_after", "ingester.join-after", Key("rings[].join_after")),

@@ -57,8 +57,9 @@ pub enum CacheError {
     },
     /// Only a stale copy exists, because a newer configuration took effect but could not be saved. The copy is ignored.
     #[error(
-        "{}: not used, because a newer runtime config took effect but could not be saved. Fix the runtime file or, if \
-         you know that this copy is correct, remove `.outdated` from its name",
+        "{}: this cached copy is out of date and is not used, because a newer runtime config took effect but could \
+         not be saved. The node therefore needs a readable runtime file: fix that file. To use this copy anyway, \
+         remove `.outdated` from its name",
         file.display()
     )]
     Outdated {

@@ -32,8 +32,12 @@ pub(super) fn name_and_key<'a>(
     if !names.insert(name) {
         found.add(at("name"), format!("there are two rings named `{name}`; give each its own name"));
     }
-    found.check(!name.is_empty(), &at("name"), "is not set; it names the ring in the library and on pages");
-    found.check(!key.is_empty(), &at("key"), "is empty; it names the ring in the store");
+    found.check(
+        !name.is_empty(),
+        &at("name"),
+        "is not set; give the ring a name, which identifies it in the library and on the web pages",
+    );
+    found.check(!key.is_empty(), &at("key"), "is empty; set the key under which the ring is stored");
     let full = config.kv.full_key(key);
     if config.kv.stores().contains(&StoreKind::Consul)
         && !key.is_empty()

@@ -54,7 +54,10 @@ pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
         "" | "VersionTLS12" | "VersionTLS13" => {}
         old @ ("VersionTLS10" | "VersionTLS11") => found.add(
             "memberlist.tls_min_version",
-            format!("`{old}` is insecure and not supported; use VersionTLS12, which Go members also support"),
+            format!(
+                "`{old}` is insecure and not supported; use VersionTLS12, which members that run Go's memberlist \
+                 also support"
+            ),
         ),
         other => found.add("memberlist.tls_min_version", format!("`{other}` is neither VersionTLS12 nor VersionTLS13")),
     }

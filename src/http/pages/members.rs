@@ -36,7 +36,10 @@ fn health(score: u32) -> &'static str {
     match score {
         0 => "0: this node is healthy",
         1..=3 => "this node has been slow recently, so it waits longer before declaring peers dead",
-        _ => "this node is slow (CPU or network); investigate it before the members that it suspects",
+        _ => {
+            "this node is slow (CPU or network); check this node first, because the members that it suspects may be \
+             healthy"
+        }
     }
 }
 

@@ -241,7 +241,7 @@ fn look_up(call: &Call, found: Option<&(Lookup, Option<String>)>) -> Markup {
                             ". "
                             @match lookup.max_errors {
                                 0 => "All of them must respond.",
-                                some => { (some) " of them may fail." }
+                                some => { (some) " of them may fail without failing the request." }
                             }
                         }
                     }

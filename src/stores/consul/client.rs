@@ -215,7 +215,7 @@ impl Client {
             None => {
                 let text = self.error_text(response).await;
                 Err(malformed(&format!(
-                    "404 without X-Consul-Index, so it is not from Consul: {text}; check the address"
+                    "404 without X-Consul-Index, so the server is not Consul: {text}; check the address"
                 )))
             }
         }
@@ -324,10 +324,10 @@ pub(super) fn parse_pairs(body: &[u8], target: &Target) -> Result<Vec<Pair>, Sto
     let raw: Vec<RawPair> = serde_json::from_slice(body).map_err(|error| malformed(&error.to_string()))?;
     match target {
         Target::Key(key) if raw.len() != 1 || raw.iter().any(|pair| pair.key != **key) => {
-            return Err(malformed("it does not match the requested key"));
+            return Err(malformed("Consul returned a result that does not match the requested key"));
         }
         Target::Prefix(prefix) if raw.iter().any(|pair| !pair.key.starts_with(&**prefix)) => {
-            return Err(malformed("it has keys outside of the prefix"));
+            return Err(malformed("Consul returned keys outside of the prefix that was requested"));
         }
         _ => {}
     }

@@ -127,7 +127,7 @@ mod with_rustls {
             let name = self.name.to_str();
             let authorities = match &self.config.ca_path {
                 Some(path) => format!("the authorities in {}", path.display()),
-                None => format!("the system's authorities; set {CA_PATH} to use another CA"),
+                None => format!("the system's certificate authorities; set {CA_PATH} to use another CA"),
             };
             let about_own = || match &self.config.cert_path {
                 None => "Consul requires a client certificate: set kv.consul.tls_cert_path and kv.consul.tls_key_path"

@@ -193,7 +193,7 @@ fn write_request(key: &str, value: Vec<u8>, revision: u64) -> Result<TxnRequest,
 pub(super) fn checked_range(answer: RangeResponse, target: &Target) -> Result<Reply, StoreError> {
     let position = position_of(answer.header)?;
     if matches!(target, Target::Key(_)) && answer.kvs.len() > 1 {
-        return Err(malformed("it contains more than one key"));
+        return Err(malformed("etcd returned more than one key for a single-key request"));
     }
     let mut pairs = Vec::with_capacity(answer.kvs.len());
     for kv in answer.kvs {
@@ -218,13 +218,13 @@ pub(super) fn checked_watch(answer: WatchResponse, target: &Target) -> Result<Re
     }
     let mut changes = Vec::with_capacity(answer.events.len());
     for Event { kind, kv } in answer.events {
-        let kv = kv.ok_or_else(|| malformed("an event has no key"))?;
+        let kv = kv.ok_or_else(|| malformed("a watch event has no key"))?;
         let revision = revision_of(&kv, target)?;
         let Ok(key) = String::from_utf8(kv.key) else { continue };
         let pair = match kind {
             0 => Some(Pair { key: key.clone(), value: kv.value, version: revision }),
             EVENT_DELETE => None,
-            _ => return Err(malformed("an event is neither a write nor a deletion")),
+            _ => return Err(malformed("a watch event is neither a write nor a deletion")),
         };
         changes.push(Change { key, pair, revision });
     }
@@ -233,9 +233,11 @@ pub(super) fn checked_watch(answer: WatchResponse, target: &Target) -> Result<Re
 
 fn revision_of(kv: &KeyValue, target: &Target) -> Result<u64, StoreError> {
     match target {
-        Target::Key(key) if kv.key != key.as_bytes() => Err(malformed("it does not match the requested key")),
+        Target::Key(key) if kv.key != key.as_bytes() => {
+            Err(malformed("etcd returned a result that does not match the requested key"))
+        }
         Target::Prefix(prefix) if !kv.key.starts_with(prefix.as_bytes()) => {
-            Err(malformed("it has keys outside of the prefix"))
+            Err(malformed("etcd returned keys outside of the prefix that was requested"))
         }
         _ => positive(kv.mod_revision),
     }

@@ -161,7 +161,7 @@ impl Follower {
         match &self.target {
             // The stream missed a write. The probe may have reached a different server.
             Target::Key(key) if self.view.index_of(key) != revision => {
-                Err(Lost::Stream("the stream missed a change".to_owned()))
+                Err(Lost::Stream("the watch stream missed a change".to_owned()))
             }
             _ => Ok(()),
         }

@@ -161,7 +161,7 @@ impl Shown {
             Some(pair) => {
                 self.index = pair.version;
                 let decoded = match (codecs.for_key(key), &self.entry) {
-                    (None, _) => Err("no codec is registered for it".to_owned()),
+                    (None, _) => Err("no codec is registered for this key".to_owned()),
                     // Share memory with the previous value, which is usually almost identical.
                     (Some(codec), Some(last)) => {
                         codec.decode_sharing(&pair.value, &last.value).map_err(|error| error.to_string())

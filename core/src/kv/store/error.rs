@@ -33,7 +33,7 @@ pub enum StoreError {
         reason: String,
     },
     /// The value exceeds the store's size limit.
-    #[error("the value of key {key:?} has {size} bytes, but {store} takes at most {limit}")]
+    #[error("the value of key {key:?} has {size} bytes, but {store} accepts at most {limit}")]
     TooLarge {
         /// The store.
         store: StoreKind,

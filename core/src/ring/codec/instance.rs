@@ -168,7 +168,7 @@ pub(super) fn read(
     // Old writers omit the inner id. A different inner id would make readers disagree about the ring.
     if !fields.id.is_empty() && fields.id != id {
         return Err(bad(format!(
-            "instance {} has a different id in its entry: {}",
+            "instance {} has a different id inside its ring entry: {}",
             id.escape_default(),
             fields.id.escape_default()
         )));
@@ -238,7 +238,7 @@ impl<'a> Fields<'a> {
                     fields.versions.insert(feature, version);
                 }
                 (tag::ADDR..=tag::STATE | tag::TOKENS..=tag::VERSIONS, _) => {
-                    return Err(bad(format!("field {} of an instance has the wrong wire type", field.tag)));
+                    return Err(bad(format!("field {} of an instance has the wrong wire type (protobuf)", field.tag)));
                 }
                 _ => fields.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
             }
@@ -258,7 +258,9 @@ fn version(mut entry: &[u8]) -> Result<(u64, u64), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Varint(number) } => feature = number,
             Field { tag: 2, payload: Payload::Varint(number) } => version = number,
-            Field { tag: 1 | 2, .. } => return Err(bad("a feature version has the wrong wire type")),
+            Field { tag: 1 | 2, .. } => {
+                return Err(bad("an entry in an instance's `versions` field has the wrong wire type (protobuf)"));
+            }
             _ => {}
         }
     }

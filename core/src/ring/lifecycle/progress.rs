@@ -70,8 +70,10 @@ impl Lifecycle {
     pub(super) fn advance(&mut self, now: Now) {
         match self.life.phase {
             Phase::Leaving { give_up } if now.mono >= give_up => {
-                self.life.unwritten =
-                    Some("LEAVING could not be written, so other nodes may still send requests to this instance");
+                self.life.unwritten = Some(
+                    "the LEAVING state could not be written to the ring, so other nodes may still send requests \
+                         to this instance",
+                );
                 self.sleep(now);
             }
             Phase::Unregistering { give_up } if now.mono >= give_up => {

@@ -31,7 +31,7 @@ impl Lifecycle {
             self.life.ready_since.map_or_else(Default::default, |since| now.mono.saturating_duration_since(since));
         (held < self.config.min_ready_duration).then(|| {
             let wait = humantime::format_duration(self.config.min_ready_duration);
-            format!("instance {} is ACTIVE, but not yet for {wait}", self.id)
+            format!("instance {} is ACTIVE, but not yet for {wait} (min_ready_duration)", self.id)
         })
     }
 

@@ -153,7 +153,9 @@ fn decode(mut bytes: &[u8]) -> Result<PartitionRingDesc, CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Bytes(entry) } => partitions.push(partition(entry)?),
             Field { tag: 2, payload: Payload::Bytes(entry) } => owners.push(owner(entry)?),
-            Field { tag: 1 | 2, .. } => return Err(bad("the partition or owner map has the wrong wire type")),
+            Field { tag: 1 | 2, .. } => {
+                return Err(bad("the partition or owner map has the wrong wire type (protobuf)"));
+            }
             field => unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
         if partitions.len().max(owners.len()) > MAX_ENTRIES {
@@ -173,7 +175,7 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Varint(key) } => number = key as i32,
             Field { tag: 2, payload: Payload::Bytes(value) } => message = value,
-            Field { tag: 1 | 2, .. } => return Err(bad("a partition map entry has the wrong wire type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("a partition map entry has the wrong wire type (protobuf)")),
             _ => {}
         }
     }
@@ -197,7 +199,9 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
             (4, Payload::Varint(copy)) => id = Some(*copy as i32),
             (5, Payload::Varint(locked)) => partition.state_change_locked = *locked != 0,
             (6, Payload::Varint(date)) => partition.state_change_locked_timestamp = *date as i64,
-            (1..=6, _) => return Err(bad(format!("field {} of a partition has the wrong wire type", field.tag))),
+            (1..=6, _) => {
+                return Err(bad(format!("field {} of a partition has the wrong wire type (protobuf)", field.tag)));
+            }
             _ => partition.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
         if tokens.len() > MAX_TOKENS {
@@ -205,7 +209,7 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
         }
     }
     if let Some(id) = id.filter(|id| *id != number) {
-        return Err(bad(format!("partition {number} has a different number in its entry: {id}")));
+        return Err(bad(format!("partition {number} has a different number inside its ring entry: {id}")));
     }
     // dskit also sorts the tokens when it reads a ring.
     tokens.sort_unstable();
@@ -220,7 +224,7 @@ fn owner(mut entry: &[u8]) -> Result<(Arc<str>, PartitionOwner), CodecError> {
         match field {
             Field { tag: 1, payload: Payload::Bytes(key) } => id = key,
             Field { tag: 2, payload: Payload::Bytes(value) } => message = value,
-            Field { tag: 1 | 2, .. } => return Err(bad("an owner map entry has the wrong wire type")),
+            Field { tag: 1 | 2, .. } => return Err(bad("an owner map entry has the wrong wire type (protobuf)")),
             _ => {}
         }
     }
@@ -234,7 +238,9 @@ fn owner(mut entry: &[u8]) -> Result<(Arc<str>, PartitionOwner), CodecError> {
             (1, Payload::Varint(partition)) => owner.partition = *partition as i32,
             (2, Payload::Varint(state)) => owner.state = OwnerState::from_number(*state as i32),
             (3, Payload::Varint(date)) => owner.updated_timestamp = *date as i64,
-            (1..=3, _) => return Err(bad(format!("field {} of an owner has the wrong wire type", field.tag))),
+            (1..=3, _) => {
+                return Err(bad(format!("field {} of an owner has the wrong wire type (protobuf)", field.tag)));
+            }
             _ => owner.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
         }
     }

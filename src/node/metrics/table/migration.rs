@@ -106,7 +106,7 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     counter(
         "annulus_shadow_mismatches",
-        "Shadow lookups for which the two stores gave different owners",
+        "Lookups evaluated against both stores that returned different owners",
         &["name"],
         |node| {
             node.migration()?;

@@ -44,7 +44,7 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     histogram(
         "shutdown_duration_seconds",
-        "Time that the application took to hand over its data before this node's instance left",
+        "Time that the application took to transfer its data to the new owners before this node's instance left",
         &["name", "op", "status"],
         |node| labelled(node.hand_overs()),
     ),
@@ -66,13 +66,13 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     counter(
         "partition_ring_lifecycler_reconciles",
-        "Reconciliations of the partition ring; each covers both owned and other partitions",
+        "Periodic checks for partition state changes that are due; each check covers both owned and other partitions",
         &["name", "type"],
         |node| labelled(node.reconciles(|ring| &ring.reconciles)),
     ),
     counter(
         "partition_ring_lifecycler_reconciles_failed",
-        "Reconciliations of the partition ring whose changes could not be written",
+        "Periodic checks of partition states whose changes could not be written",
         &["name", "type"],
         |node| labelled(node.reconciles(|ring| &ring.reconciles_failed)),
     ),

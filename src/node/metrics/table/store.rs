@@ -119,7 +119,7 @@ pub(super) static METRICS: &[Metric] = &[
     // Propagation beacons.
     histogram(
         "memberlist_propagation_tracker_delay_seconds",
-        "Propagation delay of beacons from other nodes",
+        "Time that beacons (timestamped test messages) from other nodes took to reach this node",
         &[],
         |node| one(node.system.propagation.as_ref()?.delays.spread()),
     ),
