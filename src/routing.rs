@@ -12,13 +12,14 @@
 //! use http::request::Parts;
 //!
 //! # fn example(ring: RingHandle) {
-//! The key of `/users/7/cart` is 7. Requests without a key are served locally.
+//! // The key of `/users/7/cart` is 7. Requests without a key are served locally.
 //! let key = |request: &Parts| request.uri.path().strip_prefix("/users/")?.split('/').next().map(key_hash);
 //! let layer = RouteLayer::new(ring, key);
 //! # }
 //! // axum: Router::new().route("/users/{id}/cart", get(cart)).layer(layer)
 //! // actix-web: App::new().service(cart).wrap(layer)
 //! ```
+//!
 //! # Guarantees and limits
 //!
 //! - Two nodes may briefly see different rings, and then two instances serve the same key. [Ownership is not a

@@ -280,8 +280,10 @@ impl Outlook {
             Stage::Shadow if comes_from_ahead => "the old store is read again".to_owned(),
             Stage::Shadow => "every node confirms that the new store has all data".to_owned(),
             Stage::Flipped => match self.owners_moved {
-                None => "the new store is read; run `annulus migrate mirror` to see how many keys would change owners"
-                    .to_owned(),
+                None => {
+                    "the new store is read; once mirroring is on, this plan shows how many keys would change owners"
+                        .to_owned()
+                }
                 Some(share) => format!("the new store is read: {:.2} % of the keys change owners", 100.0 * share),
             },
             Stage::Sealed => "the old store is no longer written; this cannot be undone".to_owned(),

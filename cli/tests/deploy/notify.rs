@@ -64,7 +64,9 @@ impl Unit {
     /// Reads until a line starts with `line`. Returns all lines since the last call, including that one.
     #[track_caller]
     fn until(&mut self, line: &str) -> Vec<String> {
+        let end = std::time::Instant::now() + PATIENCE;
         loop {
+            assert!(std::time::Instant::now() < end, "{line} was not sent, only {:?}", self.said);
             if let Some(at) = self.said.iter().position(|said| said.starts_with(line)) {
                 return self.said.drain(..=at).collect();
             }
@@ -133,7 +135,7 @@ fn the_watchdog_hears_from_a_node_that_lives_and_not_from_one_that_hangs() {
     assert_eq!(unit.ask(reqwest::Method::GET, "/live"), 200);
 
     assert_eq!(unit.ask(reqwest::Method::POST, "/api/v1/drills/heartbeat/ingester?fault=hang"), 200);
-    unit.until("STATUS=the node's thread is held up");
+    unit.until("STATUS=the node's thread is stalled");
     // Three seconds later the liveness probe fails too. All earlier notifications are then ready to read.
     assert_eq!(unit.ask(reqwest::Method::GET, "/live"), 503);
     unit.socket.set_nonblocking(true).unwrap();

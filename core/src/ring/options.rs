@@ -17,9 +17,6 @@ pub enum LookupStrategy {
     /// - Instances without tokens are ignored in whole-ring lookups, because they hold no data.
     /// - With a replication factor of 1, one instance is enough for a write even while the owner joins or leaves.
     /// - An instance that gossip reports as dead is unhealthy immediately.
-    ///
-    /// Where one copy is kept, one instance is enough for a write while the owner comes or goes, too; and who is dead
-    /// to gossip is unhealthy at once.
     #[default]
     Annulus,
     /// Exactly dskit's rules. A zone that is entirely LEAVING blocks all [`Operation::Write`](super::Operation::Write)

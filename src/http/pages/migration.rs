@@ -68,7 +68,7 @@ pub(super) fn in_short(node: &Node) -> Markup {
             None => { (node.store().kind()) },
             Some(status) => {
                 @let stage = node.stage().unwrap_or(Stage::Wired);
-                (status.primary) ", migrating between " (status.primary) " and " (status.secondary) ": " (stage) ", "
+                (status.primary) " (secondary: " (status.secondary) "); migration stage " (stage) ": "
                 (title(stage).to_lowercase())
                 @let closed = status.gates.iter().filter(|gate| !gate.open).count();
                 @if closed > 0 && status.phase == Phase::Dual { "; " (count(closed, "gate")) " closed" }

@@ -45,8 +45,8 @@ pub struct LifecycleConfig {
     /// Whether the instance removes its entry on shutdown. If not, the entry stays LEAVING and a restart reuses its
     /// tokens. Default `true`.
     pub unregister_on_shutdown: bool,
-    /// How long the node waits for the writes of a shutdown. Each is retried for half of this, and for at least a
-    /// heartbeat period. Default zero.
+    /// How long the node waits for the writes of a shutdown. Each is retried for nearly half of this, and for at
+    /// least a heartbeat period. Default zero.
     pub leave_timeout: Duration,
     /// Tokens from the tokens file. Used only if the ring has no entry for the instance.
     pub tokens: Vec<u32>,

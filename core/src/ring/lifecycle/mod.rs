@@ -378,9 +378,11 @@ impl Lifecycle {
         self.rng.random_range(MIN_BACKOFF..=bound)
     }
 
-    /// Returns how long a shutdown retries one write. There are two: LEAVING, and the removal.
+    /// Returns how long a shutdown retries one write. There are two, LEAVING and the removal. They share the leave
+    /// timeout, less a second in which the node can report the write that failed.
     fn patience(&self) -> Duration {
-        self.config.heartbeat_period.max(MIN_PATIENCE).max(self.config.leave_timeout / 2)
+        let share = self.config.leave_timeout.saturating_sub(Duration::from_secs(1)) / 2;
+        self.config.heartbeat_period.max(MIN_PATIENCE).max(share)
     }
 }
 
