@@ -249,7 +249,7 @@ impl EventHub {
         match line {
             Some(0) => tracing::info!(event = ?event),
             Some(unlogged) => {
-                tracing::info!(event = ?event, unlogged, "earlier member events were not logged (rate limit)")
+                tracing::info!(event = ?event, unlogged, "earlier member events were not logged (rate limit)");
             }
             None => {}
         }

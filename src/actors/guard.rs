@@ -242,7 +242,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
                 Death::Panic(message) => tracing::error!(actor = %self.status.name, %message, "actor panicked"),
                 Death::Stop => tracing::warn!(actor = %self.status.name, "actor stopped"),
                 Death::Sibling => {
-                    tracing::warn!(actor = %self.status.name, "restarting actor: a sibling actor failed too often")
+                    tracing::warn!(actor = %self.status.name, "restarting actor: a sibling actor failed too often");
                 }
             });
             if !self.allowed_to_restart(&death).await {

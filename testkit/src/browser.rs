@@ -15,8 +15,8 @@ pub struct Browser {
 const PACKAGES: [&str; 2] = ["playwright-core@1", "axe-core@4"];
 
 impl Browser {
-    /// Finds Chromium (`ANNULUS_CHROMIUM` or the path) and Node.js with npm. Reports a skip and returns `None` if one
-    /// is missing.
+    /// Finds Chromium (`ANNULUS_CHROMIUM`, fetched, or on the path) and Node.js with npm. Reports a skip and returns
+    /// `None` if one is missing.
     ///
     /// # Panics
     /// If one is missing and `ANNULUS_TEST_REQUIRE` is `all`.
@@ -32,7 +32,9 @@ impl Browser {
         let given = std::env::var_os("ANNULUS_CHROMIUM").map(PathBuf::from);
         let paths: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
         let on_path = |name: &str| paths.iter().map(|path| path.join(name)).find(|program| program.is_file());
-        let program = given.or_else(|| on_path("chromium")).ok_or("there is no chromium on the path")?;
+        let fetched = Some(crate::root().join("target/peers/chromium/run")).filter(|program| program.exists());
+        let program = given.or(fetched).or_else(|| on_path("chromium"));
+        let program = program.ok_or("chromium is missing; run scripts/fetch-peers")?;
         let packages = crate::root().join("target/peers/browser");
         fs::create_dir_all(&packages).unwrap();
         let lock = File::create(packages.join(".lock")).unwrap();

@@ -58,7 +58,7 @@ impl Server {
             let value = BASE64_STANDARD.decode(value).unwrap();
             match self {
                 Self::Consul(consul) => {
-                    assert!(consul.request("PUT", &format!("/v1/kv/{key}"), &value).contains("true"))
+                    assert!(consul.request("PUT", &format!("/v1/kv/{key}"), &value).contains("true"));
                 }
                 Self::Etcd(etcd) => etcd.put(key, &value),
             }
