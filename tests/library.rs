@@ -64,6 +64,7 @@ mod ring_vectors;
 mod routing;
 mod runtime_config;
 mod srv_seeds;
+mod store_quorum;
 mod tls_gossip;
 mod virtual_time;
 mod wire_inspect;

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::http::{Answer, Http, escape};
+use super::staleness::Staleness;
 use super::{ConsulOptions, VALUE_LIMIT};
 use crate::config::consul_key;
 use crate::stores::remote::Pair;
@@ -30,7 +31,7 @@ const ERROR_BODY_LIMIT: usize = 512;
 /// Selects which servers may serve a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Consistency {
-    /// Any server, however stale.
+    /// Any server that had a leader recently.
     Stale,
     /// The server that believes it is the leader.
     Leader,
@@ -60,6 +61,9 @@ const HIDDEN: &str = "x-consul-results-filtered-by-acls";
 /// Minimum interval between warnings about filtered listings.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
+/// Minimum time for which a server may be without a leader. Healthy followers lag by a fraction of this.
+const SHORTEST_MAX_STALE: Duration = Duration::from_secs(1);
+
 /// The path prefix of the key-value API.
 const BASE: &str = "/v1/kv/";
 
@@ -71,6 +75,9 @@ pub(super) struct Client {
     bad_keys: Mutex<BTreeSet<String>>,
     /// When the last warning about a filtered listing was logged.
     hidden_logged: Mutex<Option<Instant>>,
+    staleness: Mutex<Staleness>,
+    /// How long a server may be without a leader before its stale reads fail. Shorter elections go unnoticed.
+    max_stale: Duration,
 }
 
 /// One entry of Consul's JSON response. Unused fields are ignored.
@@ -85,7 +92,13 @@ struct RawPair {
 
 impl Client {
     pub(super) fn new(config: &ConsulOptions) -> Result<Self, StoreError> {
-        Ok(Self { http: Http::new(config)?, bad_keys: Mutex::default(), hidden_logged: Mutex::default() })
+        Ok(Self {
+            http: Http::new(config)?,
+            bad_keys: Mutex::default(),
+            hidden_logged: Mutex::default(),
+            staleness: Mutex::default(),
+            max_stale: config.watch_patience.max(SHORTEST_MAX_STALE),
+        })
     }
 
     /// Reads a key or all keys under a prefix. With `block`, waits for a change first.
@@ -109,7 +122,7 @@ impl Client {
             query.push(format!("index={index}&wait={}ms", wait.as_millis().max(1)));
         }
         append_query(&mut url, &query);
-        let response = self.send(Method::GET, &url).await?;
+        let response = self.get(&url, consistency).await?;
         let index = index_of(&response);
         if response.status() == StatusCode::NOT_FOUND {
             return self
@@ -132,7 +145,7 @@ impl Client {
         let mut query = vec!["keys".to_owned()];
         query.extend(consistency.parameter().map(str::to_owned));
         append_query(&mut url, &query);
-        let response = self.send(Method::GET, &url).await?;
+        let response = self.get(&url, consistency).await?;
         let index = index_of(&response);
         if response.status() == StatusCode::NOT_FOUND {
             self.report_hidden(prefix, &response);
@@ -201,6 +214,22 @@ impl Client {
             return Err(bad_key(operation, key));
         }
         Ok(format!("{BASE}{}", escape(key)))
+    }
+
+    /// Sends a read. A stale read fails if its server has been without a leader for too long.
+    async fn get(&self, url: &str, consistency: Consistency) -> Result<Answer, StoreError> {
+        let sent = Instant::now();
+        let response = self.send(Method::GET, url).await?;
+        let has_data = matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND);
+        let is_stale_read = consistency == Consistency::Stale && has_data;
+        if is_stale_read && self.staleness.lock().observe(sent, response.headers()) > self.max_stale {
+            return Err(unavailable(format!(
+                "the server has had no leader for more than {:.1} s, so its data is out of date; check that a majority \
+                 of Consul's servers are running and connected",
+                self.max_stale.as_secs_f64()
+            )));
+        }
+        Ok(response)
     }
 
     async fn send(&self, method: Method, url: &str) -> Result<Answer, StoreError> {

@@ -86,7 +86,8 @@ impl WatchPosition {
 async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
     let Shared { env, client, config, codecs, .. } = &*shared;
     let patience = config.watch_patience;
-    let wait = (config.http_client_timeout / 2).min(LONGEST_WAIT).min(patience);
+    // Consul sets the leader headers before it waits, so a lost leader can take two waits to show.
+    let wait = (config.http_client_timeout.min(patience) / 2).min(LONGEST_WAIT);
     let (rate, mut requests) = (config.watch_rate(), TokenBucket::default());
     let mut backoff = Backoff::new(FIRST_RETRY, LONGEST_RETRY);
     let mut view = WatchView::new(StoreKind::Consul, target.clone(), codecs.clone(), config.left_timeout);

@@ -146,8 +146,12 @@ impl Calls {
         A: Message + Default + Send + Sync + 'static,
     {
         let path = call.path;
-        self.attempts(call, move |mut grpc, token| {
-            let request = with_token(Request::new(request.clone()), token);
+        self.attempts(call, move |mut grpc, token, failed_before| {
+            let mut request = with_token(Request::new(request.clone()), token);
+            // A call normally waits for an election to end. After a failure, fail at once with the cause instead.
+            if failed_before {
+                require_leader(&mut request);
+            }
             async move {
                 let answer = grpc.unary(request, uri_path(path)?, ProstCodec::<Q, A>::default()).await?;
                 Ok(answer.into_inner())
@@ -166,10 +170,10 @@ impl Calls {
         S: Stream<Item = WatchRequest> + Send + 'static,
     {
         let path = call.path;
-        self.attempts(call, move |grpc, token| {
+        self.attempts(call, move |grpc, token, _| {
             let mut request = with_token(Request::new(requests()), token);
             // Without this header, a server that has lost its leader would stay silent forever.
-            request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+            require_leader(&mut request);
             let mut grpc = grpc.max_decoding_message_size(WATCH_ANSWER_LIMIT);
             async move { Ok(grpc.streaming(request, uri_path(path)?, ProstCodec::default()).await?.into_inner()) }
         })
@@ -183,10 +187,11 @@ impl Calls {
     }
 
     /// Tries a call on the current server. An idempotent call fails over to each other server until the timeout.
+    /// The last argument of `attempt` is whether the previous call to that server failed.
     async fn attempts<A, F>(
         &self,
         call: &Rpc<'_>,
-        attempt: impl Fn(Grpc<Channel>, Option<Token>) -> F + Send,
+        attempt: impl Fn(Grpc<Channel>, Option<Token>, bool) -> F + Send,
     ) -> Result<A, StoreError>
     where
         F: Future<Output = Result<A, Status>> + Send,
@@ -201,7 +206,8 @@ impl Calls {
             let answer = tokio::time::timeout(share, async {
                 let token = self.token(at).await?;
                 let grpc = self.grpc(at).await.map_err(Failure::Status)?;
-                attempt(grpc, token).await.map_err(Failure::Status)
+                let failed_before = self.server(at).failure.lock().is_some();
+                attempt(grpc, token, failed_before).await.map_err(Failure::Status)
             });
             let error = match answer.await {
                 Ok(Ok(answer)) => {
@@ -365,6 +371,11 @@ pub(super) fn meaning(status: &Status) -> Meaning {
 pub(super) fn is_about_token(status: &Status) -> bool {
     let about = ["invalid auth token", "revision of auth store is old", "user name is empty"];
     status.code() == Code::Unauthenticated || about.iter().any(|text| status.message().contains(text))
+}
+
+/// Makes a server without a leader reject the request with "no leader".
+fn require_leader<T>(request: &mut Request<T>) {
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
 }
 
 fn refused(call: &Rpc<'_>, status: &Status) -> StoreError {

@@ -124,7 +124,16 @@ impl Follower {
         loop {
             tokio::select! {
                 report = reports.next() => {
-                    match report.map_err(|error| Lost::Stream(error.to_string()))? {
+                    let report = match report {
+                        Ok(report) => report,
+                        Err(error) => {
+                            // A server without a leader ends the stream, and would then hold a full read for the whole
+                            // request timeout. The probe detects that outage sooner.
+                            self.look(patience).await?;
+                            return Err(Lost::Stream(error.to_string()));
+                        }
+                    };
+                    match report {
                         Report::Compacted => return Err(Lost::History),
                         Report::Cancelled(reason) => {
                             // Accounts or permissions may have changed.
