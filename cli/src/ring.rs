@@ -5,13 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use annulus::Operation;
 use annulus::config::{format_duration, parse_duration};
-use annulus::http::types::{
-    Forgotten, InstanceStatus, Lookup, Owner, ReadOnly, RingEvent, RingStatus, Rings, TenantShard,
-};
+use annulus::http::types::{InstanceStatus, Lookup, Owner, ReadOnly, RingEvent, RingStatus, Rings, TenantShard};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::client::{Answer, Client, NodeArgs, encode, segment};
 use crate::output::{Format, cell, escape};
@@ -219,6 +217,19 @@ fn owners(title: &str, instances: &[Owner]) -> String {
     table.into_text()
 }
 
+/// The response to a request to forget an instance.
+#[derive(Deserialize)]
+struct Forgotten {
+    forgotten: bool,
+    warning: Option<String>,
+}
+
+fn warn(warning: Option<&str>) {
+    if let Some(warning) = warning {
+        eprintln!("warning: {}", escape(warning));
+    }
+}
+
 /// Removes an instance from the ring. The response reports whether the instance existed.
 async fn remove(client: &Client, name: &str, id: &str) -> anyhow::Result<Answer<Forgotten>> {
     client.ask(Method::POST, &format!("{}/forget/{}", path(name)?, segment(id)?), None).await
@@ -227,6 +238,7 @@ async fn remove(client: &Client, name: &str, id: &str) -> anyhow::Result<Answer<
 async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow::Result<()> {
     let answer = remove(client, name, id).await?;
     anyhow::ensure!(answer.forgotten, "there is no instance {} in ring {}", escape(id), escape(name));
+    warn(answer.warning.as_deref());
     output.print(&answer, || format!("forgot {} in ring {}", escape(id), escape(name)))
 }
 
@@ -236,6 +248,8 @@ struct Cleared {
     /// Whether the instances were removed. False for a dry run.
     forgotten: bool,
     instances: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// Forgets all unhealthy instances. Fails if they are the majority, which suggests that the node itself is cut off.
@@ -246,7 +260,9 @@ async fn forget_unhealthy(client: &Client, output: Format, name: &str, dry_run: 
     let plan = || format!("{}\n{dead} of {all} instances of ring {}", table(unhealthy()).into_text(), escape(name));
     let instances: Vec<String> = unhealthy().map(|instance| instance.id.clone()).collect();
     if dry_run {
-        return output.print(&Cleared { forgotten: false, instances }, || format!("{} would be forgotten\n", plan()));
+        return output.print(&Cleared { forgotten: false, instances, warning: None }, || {
+            format!("{} would be forgotten\n", plan())
+        });
     }
     anyhow::ensure!(
         dead * 2 <= all,
@@ -254,12 +270,16 @@ async fn forget_unhealthy(client: &Client, output: Format, name: &str, dry_run: 
          another node, or forget the instances one by one",
         escape(name)
     );
-    let text = plan();
+    let (text, mut warning) = (plan(), None);
     for id in &instances {
         // It is not an error if another node has already removed the instance.
-        remove(client, name, id).await?;
+        let answer = remove(client, name, id).await?;
+        if warning.is_none() {
+            warning.clone_from(&answer.warning);
+            warn(warning.as_deref());
+        }
     }
-    output.print(&Cleared { forgotten: true, instances }, || format!("{text} were forgotten\n"))
+    output.print(&Cleared { forgotten: true, instances, warning }, || format!("{text} were forgotten\n"))
 }
 
 async fn watch(client: &Client, output: Format, name: &str) -> anyhow::Result<()> {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use annulus_core::kv::StoreKind;
 use annulus_core::ring::{Operation, UnknownOperation, key_hash};
+use serde::Serialize;
 
 use super::call::Call;
 use super::error::ApiError;
@@ -94,7 +96,30 @@ async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError
 
 pub(super) async fn forget(call: Call) -> Result<Response, ApiError> {
     let forgotten = ring(call.node(), call.name("name"))?.forget(call.name("id")).await?;
-    Ok(json(&Forgotten { forgotten }))
+    let warning = tombstone_warning(call.node()).filter(|_| forgotten);
+    Ok(json(&ForgottenWithWarning { outcome: Forgotten { forgotten }, warning }))
+}
+
+/// Adds a field to the released response type.
+#[derive(Serialize)]
+struct ForgottenWithWarning {
+    #[serde(flatten)]
+    outcome: Forgotten,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+/// Returns a warning if forgetting an instance through this node writes a tombstone to Consul or etcd. Programs that
+/// use only that store are not gossip members, so the node cannot rule out that they exist.
+pub(super) fn tombstone_warning(node: &Node) -> Option<String> {
+    let status = node.migration().filter(|_| node.config().kv.multi.keep_tombstones)?;
+    let mut written = std::iter::once(status.primary).chain(status.mirror_enabled.then_some(status.secondary));
+    let store = written.find(|store| matches!(store, StoreKind::Consul | StoreKind::Etcd))?;
+    Some(format!(
+        "a forgotten instance stays in {store} as a LEFT entry for memberlist.left_ingesters_timeout. Cortex, Mimir, \
+         Loki and Tempo count that entry as an unhealthy instance if they read {store}, and may stay unready after a \
+         restart. If such programs share this ring, set kv.multi.keep_tombstones: false on every Annulus node"
+    ))
 }
 
 pub(super) fn ring(node: &Node, name: &str) -> Result<RingHandle, ApiError> {

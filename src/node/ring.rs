@@ -301,6 +301,9 @@ impl RingHandle {
     /// During a migration, an instance that exists only in the secondary store is removed there. Such an instance may
     /// come from another cluster that reused one of this cluster's addresses.
     ///
+    /// A node with two stores leaves a LEFT entry in Consul or etcd, which Cortex, Mimir, Loki and Tempo count as an
+    /// unhealthy instance. If they read that store, set `kv.multi.keep_tombstones: false`.
+    ///
     /// # Errors
     /// Returns [`StoreError`] if the store could not be written.
     pub async fn forget(&self, id: &str) -> Result<bool, StoreError> {

@@ -10,6 +10,7 @@ use super::words::{count, name, percent, visible};
 use crate::http::call::{Call, Form, encode};
 use crate::http::error::ApiError;
 use crate::http::response::Response;
+use crate::http::rings::tombstone_warning;
 use crate::http::types::RingStatus;
 use crate::node::RingHandle;
 
@@ -41,6 +42,7 @@ pub(super) async fn question(call: &Call, ring: &RingHandle, status: &RingStatus
                 strong { (percent(moved.share_to_copy)) } " of the replicas will move, in " (moved.ranges) " ranges."
             }
             @if living { p { strong.bad { "▲ " } "A live instance registers again with its next heartbeat." } }
+            @if let Some(warning) = tombstone_warning(call.node()) { p { strong.bad { "▲ Warning: " } (warning) "." } }
             form method="post" action="?" {
                 (mark(call))
                 @if unhealthy { input type="hidden" name="forget_unhealthy" value=(number); }
