@@ -7,7 +7,7 @@ use annulus::kv::{CasOutcome, LwwMap};
 use annulus::node::Concern;
 use annulus::testing::Cluster;
 use annulus::{JSON_PREFIX, Node};
-use annulus_testkit::fleet::{Fleet, PATIENCE};
+use annulus_testkit::fleet::{Fleet, PATIENCE, live_members};
 use annulus_testkit::page;
 use serde_json::{Value, json};
 
@@ -77,4 +77,30 @@ fn who_died_a_moment_ago_is_named_and_the_write_stands() {
     let said = error.to_string();
     assert!(said.contains("written locally but not confirmed") && said.ends_with("no response from node-4"), "{said}");
     assert!(cluster.nodes().all(|node| cluster.run(has(node, "without the fifth"))));
+}
+
+#[test]
+fn only_the_larger_side_of_a_partition_confirms_a_fixed_majority() {
+    let cluster = Cluster::new(5);
+    cluster.cut(&[0, 1], &[2, 3, 4]);
+    let sees = |number, count| live_members(cluster.node(number)).len() == count;
+    cluster.until("each side considers the other dead", || sees(0, 2) && sees(2, 3));
+    let key = format!("{JSON_PREFIX}flags");
+    let confirm = |number, concern| {
+        let writer = cluster.node(number);
+        let written = cluster.run(write(writer, &format!("{number} {concern:?}")));
+        cluster.run(writer.confirm(&key, &written, concern, Duration::from_secs(2)))
+    };
+    assert!(confirm(0, Concern::Majority).is_ok(), "the majority of the live members shrinks");
+    assert_eq!(confirm(0, Concern::majority_of(5)).unwrap_err().by.len(), 1);
+    assert!(confirm(0, Concern::majority_of(4)).is_err(), "half is not a majority");
+    assert_eq!(confirm(2, Concern::majority_of(5)).unwrap().len(), 2);
+
+    let put = |number: usize, concern: &str| {
+        let path = format!("/api/v1/kv/{key}?confirm={concern}");
+        let request = annulus::http::in_process(annulus::http::Method::PUT, &path, "{\"a\": 2}").unwrap();
+        cluster.run(annulus::http::Api::new(cluster.node(number).clone()).handle(request)).status().as_u16()
+    };
+    assert_eq!([put(0, "majority-of-5"), put(2, "majority-of-5")], [503, 200]);
+    assert_eq!([put(2, "majority-of-0"), put(2, "majority-of-")], [400, 400]);
 }

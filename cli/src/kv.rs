@@ -28,11 +28,13 @@ pub(crate) enum KvCommand {
         key: String,
         /// The value as JSON, or `-` to read it from standard input.
         value: String,
-        /// Write only if the key has this version; 0 means that it must not exist.
+        /// Write only if the key has this version; 0 means that it must not exist. In gossip this is not a lock: it
+        /// checks only the queried node's copy, so writes through different nodes can all succeed.
         #[arg(long, value_name = "N")]
         if_version: Option<u64>,
-        /// Wait until other nodes confirm the write: `majority` (of all members), `zones` (a node in most zones), or a
-        /// number of nodes, including the queried one. Exits with 1 on a timeout, but the write is not undone.
+        /// Wait until other nodes confirm the write: `majority-of-N` (of a fleet of N nodes), `majority` (of the live
+        /// members), `zones` (a node in most live zones), or a number of nodes, including the queried one. `majority`
+        /// and `zones` also succeed on an isolated node. Exits with 1 on a timeout, but the write is not undone.
         #[arg(long, value_name = "WHO")]
         confirm: Option<String>,
     },

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
-use annulus::http::types::{GuideOrder, GuideStatus, Migration, Progress, Rings};
+use annulus::http::types::{GuideOrder, GuideStatus, Migration, Progress, Rings, StoreKeys};
 use annulus::migration::{Ack, Objection, Stage};
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +59,9 @@ pub(crate) struct Outlook {
     steady_for: Option<String>,
     /// Rings in which the node would generate new tokens at the restart that ends the migration.
     new_tokens_at_restart: Vec<String>,
+    /// A warning about application keys, if the migration leads to gossip.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cas_warning: Option<String>,
     /// Suggested next commands.
     next_steps: Vec<String>,
 }
@@ -115,6 +118,30 @@ fn duration(steps: &[Stage], order: &GuideOrder) -> Duration {
         _ => Duration::ZERO,
     };
     steps.iter().map(|stage| STEP + waits(stage)).sum()
+}
+
+/// Returns a warning that `cas` is not a lock in gossip, unless the node's store is known to have no application keys.
+async fn cas_warning(client: &Client) -> Option<String> {
+    /// The plan must not wait long for a store that is down.
+    const TIMEOUT: Duration = Duration::from_secs(3);
+    const MOST_NAMED: usize = 5;
+    let listed = tokio::time::timeout(TIMEOUT, client.get::<StoreKeys>("/api/v1/kv?application=true")).await;
+    let finding = match listed {
+        Ok(Ok(listed)) if listed.keys.is_empty() => return None,
+        Ok(Ok(listed)) => {
+            let mut names: Vec<String> = listed.keys.iter().take(MOST_NAMED).cloned().collect();
+            if listed.keys.len() > MOST_NAMED {
+                names.push(format!("and {} more", listed.keys.len() - MOST_NAMED));
+            }
+            format!("the fleet has application keys ({})", names.join(", "))
+        }
+        Ok(Err(error)) => format!("could not check for application keys ({error})"),
+        Err(_) => "could not check for application keys (the request timed out)".to_owned(),
+    };
+    Some(format!(
+        "{finding}. In gossip, compare-and-swap is not a lock: several nodes can succeed on the same key. Move locks, \
+         leader election and unique counters to a separate Consul or etcd client before the flip"
+    ))
 }
 
 /// The parts of a node's configuration that the plan needs.
@@ -180,7 +207,9 @@ impl Outlook {
         let by_hand = stores.map(|stores| by_hand(&guide, stores, at)).filter(|text| !text.is_empty());
         let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key("steady");
         let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.draws_anew());
+        let to_gossip = !order.back && stores.is_some_and(|(_, to)| to == StoreKind::Memberlist);
         Ok(Self {
+            cas_warning: if to_gossip { cas_warning(client).await } else { None },
             steady_for: flips.then(|| settings.migration.steady_for.clone()),
             new_tokens_at_restart: draw_anew.map(|ring| ring.name.clone()).collect(),
             takes_s: duration(&way[1..], &order).saturating_add(checked).as_secs_f64().round() as u64,
@@ -252,6 +281,9 @@ impl Outlook {
                  would move keys to other owners. Set rings[].tokens_file_path\n",
                 escape(ring)
             );
+        }
+        if let Some(warning) = &self.cas_warning {
+            text += &format!("warning: {}\n", escape(warning));
         }
         if let Some(steady_for) = &self.steady_for {
             text += &format!("the flip waits until the ring has not changed for {}\n", escape(steady_for));

@@ -1,5 +1,7 @@
 //! Handlers that read and write store values as JSON.
 
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,13 +25,29 @@ const MOST_PATIENT: u64 = 8000;
 type JsonMap = LwwMap<Json>;
 
 pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["prefix", "watch"])?;
+    call.allow_only(&["prefix", "watch", "application"])?;
     let prefix = call.parameter("prefix").unwrap_or_default();
     let store = call.node().store();
-    if call.flag("watch")? {
-        return watch(&call, store.watch_prefix(prefix));
+    let keys = match (call.flag("watch")?, call.flag("application")?) {
+        (true, true) => return Err(ApiError::bad_request("watch and application cannot be combined")),
+        (true, false) => return watch(&call, store.watch_prefix(prefix)),
+        (false, true) => application_keys(call.node(), prefix).await?,
+        (false, false) => store.list(prefix).await?,
+    };
+    Ok(json(&StoreKeys { keys }))
+}
+
+/// Returns the keys under `prefix` that a migration copies, except those of rings.
+async fn application_keys(node: &Node, prefix: &str) -> Result<Vec<String>, StoreError> {
+    let (config, codecs, store) = (node.config(), node.codecs(), node.store());
+    let rings = config.rings.iter().map(|ring| &ring.key).chain(config.partition_rings.iter().map(|ring| &ring.key));
+    let rings: BTreeSet<String> = rings.map(|key| config.kv.full_key(key)).collect();
+    let mut keys = BTreeSet::new();
+    for registered in codecs.prefixes().iter().filter(|registered| !rings.contains(*registered)) {
+        keys.extend(store.list(registered).await?);
     }
-    Ok(json(&StoreKeys { keys: store.list(prefix).await? }))
+    keys.retain(|key| key.starts_with(prefix) && !rings.contains(key) && codecs.for_key(key).is_some());
+    Ok(keys.into_iter().collect())
 }
 
 pub(super) async fn get(call: Call) -> Result<Response, ApiError> {
@@ -97,13 +115,20 @@ pub(super) async fn put(call: Call) -> Result<Response, ApiError> {
     Ok(json(&written))
 }
 
-/// Parses the `confirm` parameter: `majority`, `zones`, or a number of nodes.
+/// Parses the `confirm` parameter: `majority`, `majority-of-N`, `zones`, or a number of nodes.
 fn concern(call: &Call) -> Result<Option<Concern>, ApiError> {
     let named = |text: &str| match text {
         "majority" => Ok(Concern::Majority),
         "zones" => Ok(Concern::MajorityOfZones),
-        number => number.parse().map(Concern::Nodes).map_err(|_| {
-            ApiError::bad_request(format!("confirm={text:?} is invalid; use majority, zones or a number of nodes"))
+        _ => match text.strip_prefix("majority-of-") {
+            Some(size) => size.parse().map(|size: NonZeroUsize| Concern::majority_of(size.get())),
+            None => text.parse().map(Concern::Nodes),
+        }
+        .map_err(|_| {
+            ApiError::bad_request(format!(
+                "confirm={text:?} is invalid; use majority, zones or a number of nodes, or majority-of-N for a fleet \
+                 of N nodes"
+            ))
         }),
     };
     call.parameter("confirm").map(named).transpose()

@@ -22,14 +22,36 @@ const AGAIN: Duration = Duration::from_millis(250);
 /// The write concern for [`Node::confirm`]: which nodes must have a write for it to count as confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concern {
-    /// At least this many nodes, including this one.
+    /// At least this many nodes, including this one. See also [`Concern::majority_of`].
     Nodes(usize),
     /// More than half of the live members, including this node. Members that run other software count towards the total
     /// but cannot confirm.
+    ///
+    /// **This majority shrinks in a network partition.** Once the other side is considered dead, each side confirms
+    /// its own writes, even a single isolated node. [`Concern::majority_of`] does not shrink.
     Majority,
     /// At least one node in more than half of the zones, including this node's zone. A member's zone is that of its
     /// instance in one of this node's rings. All members without a zone count as one zone.
+    ///
+    /// Only zones with a live member count, so this majority also shrinks in a network partition.
     MajorityOfZones,
+}
+
+impl Concern {
+    /// Returns the concern for more than half of a fleet of `fleet_size` nodes, however many of them are reachable.
+    ///
+    /// At most one side of a network partition can meet it, provided that the fleet has no more than `fleet_size`
+    /// nodes. Raise the size before you add nodes, and count nodes that only read rings too. The caller supplies the
+    /// size because a node cannot know it: one that restarts during a partition sees only its own side.
+    ///
+    /// ```
+    /// # use annulus::node::Concern;
+    /// assert_eq!(Concern::majority_of(5), Concern::Nodes(3));
+    /// ```
+    #[must_use]
+    pub const fn majority_of(fleet_size: usize) -> Self {
+        Self::Nodes(fleet_size / 2 + 1)
+    }
 }
 
 /// A node that has confirmed a write.
@@ -95,6 +117,10 @@ impl Count {
 impl Node {
     /// Waits until enough nodes have confirmed a gossip write, and returns those nodes.
     ///
+    /// **Confirmation is not consensus, and does not make a compare-and-swap a lock.** Conflicting writes on different
+    /// nodes can all be confirmed, and are then merged. [`Concern::Majority`] counts only the members that this node
+    /// considers alive, so it succeeds on an isolated node. Use [`Concern::majority_of`] to prevent that.
+    ///
     /// The write is sent directly to other nodes, and each acknowledges it. Only Annulus nodes can confirm. `key` is
     /// the full key including its prefix, and `written` is the result of the compare-and-swap.
     ///
@@ -109,7 +135,7 @@ impl Node {
     ///
     /// # let limits = node.kv::<LwwMap<u32>>("limits/");
     /// let written = limits.cas("tenant-7", |map| Ok(map)).await?;
-    /// let by = node.confirm("limits/tenant-7", &written, Concern::Majority, Duration::from_secs(2)).await?;
+    /// let by = node.confirm("limits/tenant-7", &written, Concern::majority_of(5), Duration::from_secs(2)).await?;
     /// # drop(by);
     /// # Ok(())
     /// # }

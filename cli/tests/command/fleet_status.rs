@@ -194,3 +194,50 @@ async fn a_plan_names_who_does_not_answer_and_a_log_that_was_edited_does_not_ver
     assert!(log.status.success() && String::from_utf8_lossy(&log.stdout).contains("inconsistent decision"), "{log:?}");
     fleet.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forget_warns_if_it_leaves_a_tombstone_in_consul() {
+    let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
+    let host = consul.host();
+    let mut fleet = Fleet::empty(move |number, config| {
+        two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
+        config.kv.consul.host.clone_from(&host);
+        config.kv.multi.keep_tombstones = number == 1;
+    });
+    let nodes = [serve(&mut fleet, 1, |_| {}).await, serve(&mut fleet, 2, |_| {}).await];
+    for (node, other, warns) in [(&nodes[0], &nodes[1], true), (&nodes[1], &nodes[0], false)] {
+        fleet.complete().await;
+        let url = api(other, node.id()).await;
+        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let form = http.get(format!("{url}/ring/{RING}?forget={}", other.id())).header("accept", "text/html");
+        let form = form.send().await.unwrap().text().await.unwrap();
+        assert!(form.contains("Forget 1 instance"), "{form}");
+        assert_eq!(form.contains("kv.multi.keep_tombstones: false"), warns, "{form}");
+
+        let done = annulus(&["ring", "forget", RING, other.id(), "--node", &url, "--output", "json"]).await;
+        let response: Value = serde_json::from_slice(&done.stdout).unwrap();
+        assert_eq!((&response["forgotten"], response["warning"].is_string()), (&json!(true), warns), "{response}");
+        assert_eq!(String::from_utf8_lossy(&done.stderr).contains("kv.multi.keep_tombstones: false"), warns);
+    }
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_warns_about_application_keys() {
+    let mut fleet = Fleet::empty(|_, config| {
+        two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+        config.migration.enabled = true;
+    });
+    serve(&mut fleet, 1, |_| {}).await;
+    let second = fleet.add(2).await;
+    fleet.complete().await;
+    let url = api(&second, &id(1)).await;
+    let plan = async || String::from_utf8(annulus(&["migrate", "plan", "--node", &url]).await.stdout).unwrap();
+    let rings_only = plan().await;
+    assert!(rings_only.contains("stages:") && !rings_only.contains("not a lock"), "{rings_only}");
+
+    assert!(annulus(&["kv", "put", "annulus/kv/lock", "{\"holder\": 1}", "--node", &url]).await.status.success());
+    let warned = plan().await;
+    assert!(warned.contains("application keys (annulus/kv/lock)") && warned.contains("not a lock"), "{warned}");
+    fleet.stop().await;
+}

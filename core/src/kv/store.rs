@@ -129,6 +129,10 @@ pub trait Store: Send + Sync + 'static {
 
     /// Runs a compare-and-swap: reads the value, calls `f` and writes the result. Retries if another write intervened.
     ///
+    /// **In gossip, this is not a lock.** It compares against the local copy only, so concurrent calls on different
+    /// nodes can all succeed, and their values are merged. Code that relies on a single winner in Consul or etcd breaks
+    /// when a migration flips to gossip.
+    ///
     /// A node's store calls `f` in the awaiting task, never on the node's own thread. `f` may therefore be slow or read
     /// the store, and a panic affects only that task. A callback that is slower than competing writers keeps losing and
     /// eventually fails with [`StoreError::Conflict`].

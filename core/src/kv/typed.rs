@@ -65,6 +65,10 @@ impl<T: Mergeable> Kv<T> {
     /// Runs a compare-and-swap. `f` receives the current value and returns the new value, `Ok(None)` to keep it, or an
     /// error to abort. `f` may be called several times.
     ///
+    /// **In gossip, this is not a lock.** It compares against the local copy only, so concurrent calls on different
+    /// nodes can all succeed, and their values are merged. Code that relies on a single winner in Consul or etcd breaks
+    /// when a migration flips to gossip.
+    ///
     /// `f` runs in the awaiting task, never on the node's own thread. It may borrow, be slow and read the store. A
     /// panic in `f` propagates to the caller.
     ///
@@ -101,6 +105,8 @@ impl<T: Mergeable> Kv<T> {
 
     /// Modifies a value in place with a compare-and-swap, starting from `T::default()` if the key does not exist.
     /// `change` may be called several times. If it returns an error, its modifications are discarded.
+    ///
+    /// **In gossip, this is not a lock**; see [`Kv::cas`].
     ///
     /// ```
     /// # use annulus_core::clock::Now;
