@@ -51,6 +51,7 @@ mod metrics_parity;
 mod migration;
 mod migration_faults;
 mod mixed_migration;
+mod mixed_removals;
 mod node;
 mod odd_answers;
 mod odd_requests;

@@ -108,6 +108,9 @@ impl Mirror {
                 Output::View(view) => {
                     self.shared.views.send_replace(view);
                 }
+                Output::Corrections(corrections) => {
+                    self.shared.corrections.send_replace(corrections);
+                }
                 Output::Event(event) => {
                     self.report(event);
                     self.status_at = None;

@@ -1,12 +1,13 @@
 //! The `Store` implementation of the multi store, which presents two stores as one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, KeyChange, Store, StoreError, StoreKind, Value, ValueSize, Watch,
 };
-use annulus_core::migration::{Side, View, WatchJoin};
+use annulus_core::migration::{Corrections, Side, View, WatchJoin};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -67,11 +68,16 @@ impl MultiStore {
     pub(super) fn homed(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> Homed {
         let mut views = self.shared.views.subscribe();
         let view = *views.borrow_and_update();
+        let mut corrections = self.shared.corrections.subscribe();
+        corrections.mark_changed();
         Homed {
             shared: self.shared.clone(),
             deliveries: self.deliveries.clone(),
             open: Arc::new(open),
             views,
+            corrections,
+            rings: BTreeMap::new(),
+            corrected: Vec::new(),
             join: WatchJoin::new(view, self.shared.config.tombstone_ttl),
             inner: None,
         }
@@ -87,6 +93,11 @@ pub(super) struct Homed {
     deliveries: Recipient<Delivered>,
     open: Arc<Open>,
     views: watch::Receiver<View>,
+    corrections: watch::Receiver<Corrections>,
+    /// The version and freshness of each ring's last delivery, which a corrected value repeats.
+    rings: BTreeMap<Arc<str>, (u64, bool)>,
+    /// Corrected values that the reader has not received yet.
+    corrected: Vec<(Arc<str>, Value)>,
     /// Tracks the watched store and the delivered values, so that a reader never sees older data after a flip.
     join: WatchJoin,
     /// Opened on the first poll after the primary is known.
@@ -102,6 +113,10 @@ impl Homed {
 
     pub(super) async fn next(&mut self) -> Option<KeyChange> {
         loop {
+            if let Some((key, value)) = self.corrected.pop() {
+                let (version, fresh) = self.rings.get(&key).copied().unwrap_or((0, true));
+                return Some(KeyChange { key, entry: Some(Entry { value, version }), fresh });
+            }
             if self.inner.is_none() && !self.join.waits() {
                 self.inner = Some((self.open)(&*self.shared.side(self.join.side())));
             }
@@ -112,6 +127,10 @@ impl Homed {
                         return None;
                     }
                     self.follow();
+                }
+                changed = self.corrections.changed() => {
+                    changed.ok()?;
+                    self.corrected = self.join.correct(self.corrections.borrow_and_update().clone());
                 }
                 change = next_of(&mut self.inner) => return self.deliver(change?),
             }
@@ -136,6 +155,11 @@ impl Homed {
         } else {
             self.join.lost(&change.key, reported, self.shared.env.now())
         };
+        if shown.as_ref().is_some_and(Corrections::can_affect) {
+            self.rings.insert(change.key.clone(), (version, change.fresh));
+        } else {
+            self.rings.remove(&change.key);
+        }
         change.entry = shown.map(|value| Entry { value, version });
         Some(change)
     }

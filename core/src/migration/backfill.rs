@@ -232,7 +232,9 @@ impl Backfill {
         }
         let Some(step) = run.key(key) else { return };
         let At::Checking(wanted) = &step.at else { return };
-        let (wanted, settled, sent) = (wanted.clone(), step.settled, step.sent);
+        // The primary may have removed an entry since it was read.
+        let wanted = shared.durable.corrections.without_hidden(key, wanted).unwrap_or_else(|| wanted.clone());
+        let (settled, sent) = (step.settled, step.sent);
         let Some(Missing { delta, seen }) = shared.policy.missing(found.as_ref(), &wanted, now) else {
             return run.done(&mut shared.requests, key);
         };

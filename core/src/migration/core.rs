@@ -16,6 +16,7 @@ use super::job::{Asker, Job};
 use super::message::{Input, Output, TaskId, TaskResult};
 use super::ops::{self, Ops};
 use super::parity::Parity;
+use super::removals::Removals;
 use super::reporter::Reporter;
 use super::restore::Restore;
 use super::shared::{Shared, Signal};
@@ -36,6 +37,7 @@ pub struct MultiCore {
     deliveries: Deliveries,
     pub(super) backfill: Backfill,
     pub(super) flip: Flip,
+    pub(super) removals: Removals,
     pub(super) restore: Restore,
     pub(super) after_crash: AfterCrash,
     pub(super) elsewhere: Elsewhere,
@@ -77,6 +79,7 @@ impl MultiCore {
             ops: Ops::default(),
             deliveries: Deliveries::default(),
             backfill: Backfill::default(),
+            removals: Removals::default(),
             restore: Restore::default(),
             after_crash: AfterCrash::default(),
             elsewhere: Elsewhere::default(),
@@ -151,7 +154,14 @@ impl MultiCore {
             Some(known) => joined(known, &found, now),
             None => found,
         });
-        self.handle(now, Input::Delivered { key: key.clone(), side, value: value.clone() });
+        let value = value.map(|value| self.shared.durable.corrections.applied(key, &value).unwrap_or(value));
+        if value.is_none() {
+            self.handle(now, Input::Delivered { key: key.clone(), side, value: None });
+        } else if !self.closed {
+            // Only a watch shows removals: unlike a read, it knows when the store's version has gone back.
+            self.shared.delivered(key, side, value.clone(), now);
+            self.handle(now, Input::Tick);
+        }
         value
     }
 
@@ -174,7 +184,10 @@ impl MultiCore {
             Input::OpDone { id, side, result } => self.ops.done(shared, id, side, result, now),
             Input::OpOnLastDone { id, delta } => self.ops.on_last_done(shared, id, delta, now),
             Input::TaskDone { id, result } => self.task_done(now, id, result),
-            Input::Delivered { key, side, value } => shared.delivered(&key, side, value, now),
+            Input::Delivered { key, side, value } => {
+                self.removals.delivered(shared, &key, side, value.as_ref());
+                shared.delivered(&key, side, value, now);
+            }
             Input::ParityAsked { id } => self.parity.ask(id),
             Input::Prefixes(prefixes) => self.prefixes(now, prefixes),
             Input::RestoreAsked => self.restore.ask(shared, now),
@@ -206,6 +219,7 @@ impl MultiCore {
             self.restore.next_deadline(shared, last),
             self.after_crash.next_deadline(last),
             self.elsewhere.next_deadline(last),
+            self.removals.next_deadline(last),
             self.ops.next_deadline(),
             self.drain_until,
         ];
@@ -214,7 +228,8 @@ impl MultiCore {
 
     /// Runs every state machine. The order matters:
     ///
-    /// 1. *Operations* time out first, because they may add outbox entries and unconfirmed deletes.
+    /// 1. *Operations* time out first, because they may add outbox entries and unconfirmed deletes. *Removals* then
+    ///    correct the known values, on which the other machines rely.
     /// 2. *Restore* decides whether operations and the store checks below must wait.
     /// 3. *Backfill, parity and sizes* run before the flip, because finishing may open a gate that blocks it.
     /// 4. The *flip* may switch the primary, which restarts the machines above in the other direction.
@@ -227,6 +242,7 @@ impl MultiCore {
         self.last_pump = now.mono;
         self.shared.prune(now);
         self.ops.step(&mut self.shared, now);
+        self.removals.step(&mut self.shared, now);
         if self.drain_until.is_none() {
             self.restore.step(&mut self.shared, now);
             self.pass_on(now);
@@ -241,7 +257,8 @@ impl MultiCore {
             self.after_crash.step(&mut self.shared, now);
             self.elsewhere.step(&mut self.shared, now);
         }
-        self.shared.send_requests(now, |asker| looks || matches!(asker, Asker::Restore | Asker::Flip));
+        self.shared
+            .send_requests(now, |asker| looks || matches!(asker, Asker::Restore | Asker::Flip | Asker::Removals));
         self.deliveries.step(&mut self.shared, now);
         self.note_rollback(now);
         self.report(now);
@@ -272,7 +289,10 @@ impl MultiCore {
                     self.flip.heard(&key);
                     self.backfill.heard(shared, &key);
                 }
-                Signal::Deleted(key) => self.backfill.deleted(&mut shared.requests, &key),
+                Signal::Deleted(key) => {
+                    self.backfill.deleted(&mut shared.requests, &key);
+                    self.removals.deleted(shared, &key);
+                }
                 Signal::Recheck(key) => self.backfill.recheck(shared, &key, now),
                 Signal::CopyLeftOut => self.backfill.copy_left_out(shared, now),
                 Signal::CompareNow => {
@@ -295,6 +315,7 @@ impl MultiCore {
             None => {}
             Some(Job::Restore(ask)) => self.restore.answered(shared, now, ask, result),
             Some(Job::Flip(_)) => self.flip.answered(result),
+            Some(Job::Removals(ask)) => self.removals.answered(shared, now, ask, result),
             Some(Job::Deletions(key)) => deletions::answered(shared, &key, &result, now),
             Some(Job::Backfill(ask)) => self.backfill.answered(shared, &mut self.sizes, now, (id, ask), result),
             Some(Job::Parity(ask)) => self.parity.answered(shared, now, ask, result),

@@ -79,6 +79,10 @@ impl MultiCore {
 
     /// Starts or advances a pending flip.
     pub(super) fn step_flip(&mut self, now: Now) {
+        // The carry-over must not start with an entry whose removal is being confirmed.
+        if self.shared.carrying.is_none() && self.removals.is_confirming() {
+            return;
+        }
         let closed = if self.flip.waits_for_gates(&self.shared) { self.closed_gates(now) } else { Vec::new() };
         if let Some(swap) = self.flip.step(&mut self.shared, closed, now) {
             self.swap(now, swap);
@@ -110,6 +114,7 @@ impl MultiCore {
         shared.event(MigrationEvent::Flipped { from, to: shared.primary_kind(), took: swap.took, generation });
         deletions::flipped(shared, now);
         self.ops.flipped(shared, now);
+        self.removals.flipped(shared);
         // Earlier results apply to the opposite direction.
         self.sizes.restart(shared);
         self.parity.restart(shared);

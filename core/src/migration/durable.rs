@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::config::MultiConfig;
 use super::message::OpId;
 use super::outbox::Outbox;
+use super::removals::{Absences, Corrections};
 use super::side::Side;
 use crate::clock::Now;
 use crate::kv::Value;
@@ -26,6 +27,10 @@ pub struct Durable {
     pub(super) pending: Option<Side>,
     /// For each key, the merge of all values delivered to readers or acknowledged to writers.
     pub(super) known: SharedMap<Arc<str>, Value>,
+    /// The ring entries for which the primary overrules `known`.
+    pub(super) corrections: Corrections,
+    /// The ring entries that the primary lacks and the other store may still have.
+    pub(super) absences: Absences,
     /// Pending writes for side A and side B.
     pub(super) outbox: [Outbox; 2],
     /// The changes that running operations are about to make.
@@ -81,6 +86,8 @@ impl Durable {
             waiting: config.wait_for_runtime,
             pending: None,
             known: SharedMap::default(),
+            corrections: Corrections::default(),
+            absences: Absences::default(),
             outbox: [Outbox::default(), Outbox::default()],
             intents: SharedMap::default(),
             unconfirmed: SharedMap::default(),

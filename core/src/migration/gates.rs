@@ -32,7 +32,8 @@ impl MultiCore {
     pub fn gates(&self, now: Now) -> Vec<Gate> {
         let shared = &self.shared;
         let mut parity = self.parity.gate(shared, now);
-        if let Some(objection) = self.restore.keeps_apart(shared) {
+        if let Some(objection) = self.restore.keeps_apart(shared).or_else(|| shared.durable.absences.objection(shared))
+        {
             parity = Gate { warning: parity.warning, ..Gate::new("parity", Err(objection)) };
         }
         let mirror = if shared.durable.mirror { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) };

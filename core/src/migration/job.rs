@@ -9,6 +9,7 @@ use super::side::Side;
 pub(super) enum Asker {
     Restore,
     Flip,
+    Removals,
     Deletions,
     Backfill,
     Parity,
@@ -24,8 +25,8 @@ impl Asker {
             Self::Restore | Self::Backfill => 16,
             Self::Parity => 8,
             Self::Deletions | Self::Sizes | Self::AfterCrash => 4,
-            // Already bounded: one per prefix (`Flip`) or per ring (`Elsewhere`).
-            Self::Flip | Self::Elsewhere => usize::MAX,
+            // Already bounded: one per prefix (`Flip`) or per ring (the others).
+            Self::Flip | Self::Removals | Self::Elsewhere => usize::MAX,
         }
     }
 
@@ -42,6 +43,7 @@ pub(super) enum Job {
     Restore(RestoreJob),
     /// Lists the old primary's keys under a prefix.
     Flip(String),
+    Removals(RemovalsJob),
     /// Checks whether a key still exists after an unconfirmed delete.
     Deletions(Arc<str>),
     Backfill(BackfillJob),
@@ -57,6 +59,7 @@ impl Job {
         match self {
             Self::Restore(_) => Asker::Restore,
             Self::Flip(_) => Asker::Flip,
+            Self::Removals(_) => Asker::Removals,
             Self::Deletions(_) => Asker::Deletions,
             Self::Backfill(_) => Asker::Backfill,
             Self::Parity(_) => Asker::Parity,
@@ -80,6 +83,15 @@ pub(super) enum RestoreJob {
     Own(Arc<str>),
     /// Lists the primary's keys.
     OwnKeys(String),
+}
+
+/// A read of a ring whose entries the primary may have removed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RemovalsJob {
+    /// Reads the primary, to confirm what a watch delivered.
+    Confirm(Arc<str>),
+    /// Reads this store, to follow the entries that the other one lacks.
+    Follow(Side, Arc<str>),
 }
 
 /// A request of the backfill. Later steps sort first, so that values are not all held in memory at once.

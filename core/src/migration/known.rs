@@ -1,7 +1,7 @@
 //! Known values: for each key, the merge of everything this node delivered to readers or acknowledged to writers.
 //!
 //! Reads are merged with the known value, so that no reader regresses after a flip. A flip also copies the known values
-//! to the new primary.
+//! to the new primary. `removals` takes out the ring entries that the primary has removed.
 
 use std::sync::Arc;
 
@@ -48,6 +48,9 @@ impl Shared {
                 self.is_unfit(side, key);
             }
         }
+        let corrections = &self.durable.corrections;
+        let visible = corrections.without_hidden(key, value);
+        let value = visible.as_ref().unwrap_or(value);
         let joined = match self.durable.known.get(key) {
             None => Some((value.clone(), value.clone())),
             Some(known) => match ahead::join(known, value, now) {
@@ -56,6 +59,7 @@ impl Shared {
             },
         };
         let (all, new) = joined?;
+        let all = corrections.applied(key, &all).unwrap_or(all);
         self.durable.known.insert(key.clone(), all);
         Some(new)
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::comparison::ParityReport;
 use super::config::RuntimeMulti;
 use super::event::MigrationEvent;
+use super::removals::Corrections;
 use super::side::Side;
 use super::view::View;
 use crate::kv::beacons::Arrival;
@@ -235,6 +236,8 @@ pub enum Output {
     },
     /// Publish this view. If its generation increased, reopen every watch on the new primary.
     View(View),
+    /// Pass these corrections to every watch, including watches that are opened later.
+    Corrections(Corrections),
     /// A requested comparison finished or failed.
     Parity {
         /// The IDs from [`Input::ParityAsked`] that this result answers.

@@ -28,6 +28,7 @@
 //! - `restore`: fills an empty gossip store from the secondary at startup
 //! - `after_crash`: with mirroring off, reports that data instead of restoring it
 //! - `deletions`: resolves deletes whose outcome is unknown
+//! - `removals`: applies removals that left no tombstone in the primary
 //! - `sizes`: checks that every value fits the secondary
 //! - `elsewhere`: detects that the rest of the fleet uses the secondary
 //! - `reporter`: emits events when the phase, gates or outbox change
@@ -55,6 +56,8 @@
 //! - With mirroring on, writes still reach the secondary while the primary is down. The caller gets the primary's error
 //!   and should expect the write to appear. A write that a healthy primary definitely rejected (too large or not
 //!   permitted) appears in neither store, except for rings, whose heartbeats continue.
+//! - A reader sees the ring entries that a plain reader of the primary sees, and a flip brings back none that were
+//!   removed there.
 //! - No operation hangs because of a flip.
 
 mod after_crash;
@@ -84,6 +87,7 @@ mod parity;
 mod policy;
 mod read;
 mod refused;
+mod removals;
 mod reporter;
 mod requests;
 mod restore;
@@ -107,6 +111,7 @@ pub use self::limits::{KeyCheck, Sizer};
 pub use self::message::{Input, OpEffect, OpId, OpKind, Output, Task, TaskId, TaskResult, Verdict};
 pub use self::objection::Objection;
 pub use self::read::{Read, ReadJoin, WatchJoin};
+pub use self::removals::Corrections;
 pub use self::side::Side;
 pub(crate) use self::status::millis;
 pub use self::status::{

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::status::NAMED;
 use crate::kv::StoreKind;
 
 /// The reason why a gate is closed: a blocker for the next migration step.
@@ -79,6 +80,13 @@ pub enum Objection {
          otherwise copy them with `annulus migrate restore`", would_move(*.moved_ppm)
     )]
     ExtraInstances { store: StoreKind, primary: StoreKind, instances: usize, such_as: String, moved_ppm: u32 },
+    /// Gate `parity`: the primary store has removed or lost ring entries that a flip would bring back.
+    #[error(
+        "{primary} no longer has {such_as}{}, which a flip to {store} would bring back. This resolves itself: an entry \
+         returns with its next heartbeat, or is removed from {store} after a heartbeat timeout without one",
+        if *.entries > NAMED { format!(" and {} more", .entries - NAMED) } else { String::new() }
+    )]
+    RemovalsPending { store: StoreKind, primary: StoreKind, entries: usize, such_as: String },
     /// Gate `parity`: the stores disagree about token ownership.
     #[error("{store} and {primary} have disagreed on owners for {} s: {}", .since_ms / 1000, would_move(*.moved_ppm))]
     OwnersDiffer { store: StoreKind, primary: StoreKind, since_ms: u64, moved_ppm: u32 },

@@ -174,6 +174,13 @@ impl Outbox {
         });
     }
 
+    /// Replaces the key's queued δ by the result of `edit`, if there is one.
+    pub(super) fn edit_delta(&mut self, key: &Arc<str>, edit: impl FnOnce(&Value) -> Option<Value>) {
+        if let Some(delta) = self.entries.get(key).and_then(|entry| entry.delta.as_ref()).and_then(edit) {
+            self.change(key, |entry| entry.delta = Some(delta));
+        }
+    }
+
     /// Queues a delete, which supersedes the key's queued δ.
     pub(super) fn push_delete(&mut self, key: &Arc<str>, stamp: Stamp) {
         self.change(key, |entry| {

@@ -39,7 +39,7 @@ use super::outbox::is_outage;
 use super::shared::{REMOTE_FACTOR, Shared, Signal};
 use crate::clock::Now;
 use crate::kv::StoreError;
-use crate::ring::{Differences, RingParity};
+use crate::ring::{Desc, Differences, RingParity};
 
 /// The comparison state of one multi store.
 #[derive(Debug, Default)]
@@ -148,8 +148,14 @@ impl Parity {
     }
 
     fn end(&mut self, shared: &mut Shared, now: Now) {
-        let Some(run) = self.run.take() else { return };
+        let Some(mut run) = self.run.take() else { return };
         let grace = shared.grace();
+        // Judge what the secondary would hold after a flip. A continuous comparison starts from the known values.
+        for (key, readings) in run.keys.iter_mut().filter(|_| run.thorough.is_some()) {
+            if let Some(carried) = shared.durable.absences.carried_into(key, readings.secondary.as_ref(), now) {
+                readings.secondary = Some(carried);
+            }
+        }
         let report = Arc::new(report::report(&shared.config, &run, grace, now, &mut self.dated));
         if report.ownership_delta > 0.0 || report.replica_set_delta > 0.0 {
             self.moves.get_or_insert(now.mono);
@@ -212,7 +218,7 @@ impl Parity {
 /// Recopies the keys that are incomplete in the secondary. It may have been restored from a snapshot or overwritten by
 /// another writer, and those keys may never be written again.
 fn copy_what_is_missing(shared: &mut Shared, run: &Run, report: &ParityReport) {
-    if !shared.durable.mirror || report.secondary_has_all {
+    if !shared.durable.mirror || report.equal {
         return;
     }
     for (key, readings) in &run.keys {
@@ -220,7 +226,11 @@ fn copy_what_is_missing(shared: &mut Shared, run: &Run, report: &ParityReport) {
         let absent = there && readings.secondary_now.is_none();
         let ring = report.rings.get(&**key).is_some_and(|ring: &RingParity| !ring.secondary_has_all());
         let value = report.values.get(&**key).is_some_and(|value| value.missing_in_secondary > 0);
-        if absent || ring || value {
+        // A store without tombstones accepts a late copy of a removed instance.
+        let primary = readings.last_now.as_ref().and_then(|value| value.downcast_ref::<Desc>());
+        let mut extra = report.rings.get(&**key).into_iter().flat_map(|ring| &ring.only_secondary.ids);
+        let removed = extra.any(|id| primary.is_some_and(|ring| ring.instances.contains_key(id)));
+        if absent || ring || value || removed {
             shared.signal(Signal::Recheck(key.clone()));
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::removals::Corrections;
 use super::side::Side;
 use super::values::{PRUNE_EVERY, joined, without_old_tombstones};
 use super::view::View;
@@ -18,13 +19,14 @@ pub struct WatchJoin {
     tombstone_ttl: Duration,
     /// The delivered values, by key.
     seen: BTreeMap<Arc<str>, ReadJoin>,
+    corrections: Corrections,
 }
 
 impl WatchJoin {
     /// Creates a watch that has delivered nothing. For `tombstone_ttl`, see [`ReadJoin::new`].
     #[must_use]
-    pub const fn new(view: View, tombstone_ttl: Duration) -> Self {
-        Self { view, tombstone_ttl, seen: BTreeMap::new() }
+    pub fn new(view: View, tombstone_ttl: Duration) -> Self {
+        Self { view, tombstone_ttl, seen: BTreeMap::new(), corrections: Corrections::default() }
     }
 
     /// Returns the side to watch.
@@ -45,11 +47,19 @@ impl WatchJoin {
         std::mem::replace(&mut self.view, view).generation != view.generation
     }
 
+    /// Takes the core's latest corrections. Returns the values that they change, which the user must receive.
+    pub fn correct(&mut self, corrections: Corrections) -> Vec<(Arc<str>, Value)> {
+        self.corrections = corrections;
+        let keys = self.corrections.keys();
+        keys.filter_map(|key| Some((key.clone(), self.seen.get_mut(key)?.correct(key, &self.corrections)?))).collect()
+    }
+
     /// Takes an update from the watched store and returns the value for the user. The caller must also send the update
     /// to the core as [`Input::Delivered`](super::Input::Delivered).
     pub fn deliver(&mut self, key: &Arc<str>, incoming: Option<Value>, now: Now) -> Option<Value> {
         let seen = self.seen.entry(key.clone()).or_insert_with(|| ReadJoin::new(self.tombstone_ttl));
         let shown = seen.deliver(self.view.generation, incoming, now).into_value();
+        let shown = seen.correct(key, &self.corrections).or(shown);
         if shown.is_none() {
             // No value needs protecting. Drop the entry, because the set of key names is unbounded.
             self.seen.remove(key);
@@ -61,10 +71,11 @@ impl WatchJoin {
     /// became primary during an outage may be behind the values already delivered.
     #[must_use]
     pub fn lost(&self, key: &str, last: Option<Value>, now: Now) -> Option<Value> {
-        match self.seen.get(key) {
+        let shown = match self.seen.get(key) {
             Some(seen) => seen.lost(last, now),
             None => last,
-        }
+        }?;
+        Some(self.corrections.applied(key, &shown).unwrap_or(shown))
     }
 
     /// Returns the number of keys whose delivered value is tracked.
@@ -76,7 +87,8 @@ impl WatchJoin {
 
 /// The merge of all values that one watch has delivered for one key.
 ///
-/// Each value is merged with the earlier ones, so neither a stale response nor a flip exposes an older value.
+/// Each value is merged with the earlier ones, so neither a stale response nor a flip exposes an older value. A ring
+/// entry that the primary removed without a tombstone is taken out by the core's [`Corrections`].
 ///
 /// A deletion is accepted only if the reporting store has returned the key *since the last flip*. A new primary that
 /// does not have the key *yet* also reports it as absent, and then the reader keeps its value. This is a second
@@ -160,6 +172,12 @@ impl ReadJoin {
             (Some(seen), Some(last)) => Some(joined(seen, &last, now)),
             (seen, last) => last.or_else(|| seen.clone()),
         }
+    }
+
+    /// Applies the corrections to the merged value. Returns the new value if it changed.
+    fn correct(&mut self, key: &str, corrections: &Corrections) -> Option<Value> {
+        self.seen = Some(corrections.applied(key, self.seen.as_ref()?)?);
+        self.seen.clone()
     }
 
     fn prune(&mut self, now: Now) {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use annulus_core::kv::{Codecs, SharedStore};
-use annulus_core::migration::{Durable, MigrationStatus, MultiConfig, MultiCore, Side, View};
+use annulus_core::migration::{Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Side, View};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -27,6 +27,7 @@ pub(crate) struct MirrorShared {
     /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: OnceLock<Arc<Propagation>>,
     pub(crate) views: watch::Sender<View>,
+    pub(crate) corrections: watch::Sender<Corrections>,
     pub(crate) status: ArcSwap<MigrationStatus>,
     /// Notified after each publication of the status.
     pub(crate) published: watch::Sender<()>,
@@ -59,6 +60,7 @@ impl MirrorShared {
             env,
             propagation: OnceLock::new(),
             views: watch::Sender::new(core.view()),
+            corrections: watch::Sender::default(),
             status: ArcSwap::from_pointee(core.status(now)),
             published: watch::Sender::new(()),
             history: HistoryBook::default(),

@@ -128,7 +128,11 @@ impl Moves {
                     }
                 }
                 Output::Event(MigrationEvent::DeletedKeyLeft { .. }) => self.left += 1,
-                Output::Event(_) | Output::View(_) | Output::Parity { .. } | Output::Drained => {}
+                Output::Event(_)
+                | Output::View(_)
+                | Output::Corrections(_)
+                | Output::Parity { .. }
+                | Output::Drained => {}
             }
         }
         if let Some(at) = self.cores[n].next_deadline() {

@@ -264,6 +264,7 @@ impl World {
                     self.push(after, Ev::Exec { node: n, life, id, side, task });
                 }
                 Output::View(view) => self.viewed(n, view),
+                Output::Corrections(_) => {}
                 Output::Event(event) => {
                     if matches!(event, MigrationEvent::FlipBegun { .. }) {
                         self.nodes[n].carry = self.nodes[n].seen.clone();

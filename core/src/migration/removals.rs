@@ -1,0 +1,427 @@
+//! Makes this node show the rings that a plain reader of its primary shows.
+//!
+//! A node with a single Consul or etcd store, and every dskit node, removes a ring entry by writing the ring without
+//! it. It may also write two states within one second. Merging undoes both: the old entry survives in the known values
+//! and in every watch, and a flip would copy it into the new primary.
+//!
+//! When a watch delivers a ring that the merge overrules, this machine reads the primary with the consistency of a
+//! write, which rules out a stale answer. If that read confirms the difference, it publishes a correction, which
+//! readers, the carry-over, the backfill and the outbox all obey.
+//!
+//! An absent entry is then followed in the other store (see `absence`). It stays visible while its heartbeats advance
+//! there, because a dskit node that has flipped overwrites the old store with rings that can lack a live instance.
+//! After a heartbeat timeout without any, the other store gets a tombstone. Until then the parity gate is closed.
+//!
+//! Absence removes nothing if the entry's write to the primary is still queued, as it is after a flip, or if other
+//! heartbeats went back, as they do after a restore or an overwrite. If the store's version went back, its watch
+//! already retains the lost entries.
+
+mod absence;
+mod corrections;
+mod entries;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use self::absence::{Absence, Cause, Timing};
+pub use self::corrections::Corrections;
+use self::entries::{Entry, Id, Ring};
+use super::config::MultiConfig;
+use super::job::{Job, RemovalsJob};
+use super::message::{Output, Task, TaskResult};
+use super::objection::Objection;
+use super::outbox::Reason;
+use super::shared::{Shared, Signal};
+use super::side::Side;
+use super::status::NAMED;
+use super::values::joined;
+use crate::clock::Now;
+use crate::kv::{StoreError, Value};
+use crate::shared_map::SharedMap;
+
+/// The absent entries that are being followed, by key and name. Part of the durable state.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Absences(SharedMap<(Arc<str>, Id), Absence>);
+
+/// See the [module documentation](self).
+#[derive(Debug, Default)]
+pub(super) struct Removals {
+    checks: BTreeMap<Arc<str>, Check>,
+    /// When the other store is next read for the absent entries.
+    follow_at: Option<Instant>,
+    /// When a visible absent entry is next due to be hidden.
+    hide_at: Option<Instant>,
+    /// The version of the corrections that was last published.
+    published: u64,
+}
+
+/// The comparison of one known ring with the primary.
+#[derive(Debug, Default)]
+struct Check {
+    /// The latest delivery, if it has not been examined yet.
+    delivered: Option<Ring>,
+    /// The confirming read in progress.
+    reading: Option<Reading>,
+    /// The earliest time for the next read, after one failed.
+    retry_at: Option<Instant>,
+    /// Entries that the last read showed to have gone back. Readers keep the newer version, so they need no further read.
+    accepted: BTreeMap<Id, Entry>,
+}
+
+/// The state when a confirming read was requested.
+#[derive(Debug)]
+struct Reading {
+    side: Side,
+    delivered: Ring,
+    known: Ring,
+    /// The writes that were still queued for the primary.
+    queued: Option<Ring>,
+}
+
+impl Removals {
+    /// Notes a value that a watch delivered.
+    pub(super) fn delivered(&mut self, shared: &mut Shared, key: &Arc<str>, side: Side, value: Option<&Value>) {
+        if side != shared.durable.primary {
+            return;
+        }
+        match value.map(Ring::of) {
+            Some(Some(ring)) if shared.primary_kind().is_remote() => {
+                self.checks.entry(key.clone()).or_default().delivered = Some(ring);
+            }
+            Some(_) => {}
+            None => self.deleted(shared, key),
+        }
+    }
+
+    /// Discards everything about a deleted key.
+    pub(super) fn deleted(&mut self, shared: &mut Shared, key: &Arc<str>) {
+        if self.checks.remove(key).is_some() {
+            shared.requests.withdraw(&Job::Removals(RemovalsJob::Confirm(key.clone())));
+        }
+        for (id, _) in absences_of(shared, key) {
+            shared.durable.absences.0.remove(&(key.clone(), id));
+        }
+        shared.durable.corrections.remove_where(|of, _, _| of == &**key);
+    }
+
+    /// Drops the corrections that described the old primary. Absent entries stay hidden until the new one agrees.
+    pub(super) fn flipped(&mut self, shared: &mut Shared) {
+        self.checks.retain(|_, check| check.reading.is_some());
+        let absences = &shared.durable.absences.0;
+        let followed = |key: &str, id: &Id| absences.contains_key(&(Arc::from(key), id.clone()));
+        shared.durable.corrections.remove_where(|key, id, correction| correction.entry.is_some() || !followed(key, id));
+        self.publish(shared);
+    }
+
+    /// Returns whether a removal may be about to be confirmed. A flip waits for that.
+    pub(super) fn is_confirming(&self) -> bool {
+        self.checks.values().any(|check| check.reading.is_some())
+    }
+
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let retries = self.checks.values().map(|check| check.retry_at);
+        retries.chain([self.follow_at, self.hide_at]).flatten().filter(|at| *at > now).min()
+    }
+
+    /// Examines new deliveries, follows absent entries and publishes the corrections.
+    pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
+        for (key, check) in &mut self.checks {
+            if check.reading.is_none()
+                && check.retry_at.is_none_or(|at| at <= now.mono)
+                && let Some(delivered) = check.delivered.take()
+            {
+                check.examine(shared, key, delivered, now);
+            }
+        }
+        self.follow(shared, now);
+        self.publish(shared);
+    }
+
+    fn publish(&mut self, shared: &mut Shared) {
+        let corrections = &shared.durable.corrections;
+        if std::mem::replace(&mut self.published, corrections.version()) != corrections.version() {
+            shared.effects.push_back(Output::Corrections(corrections.clone()));
+        }
+    }
+
+    /// Hides the entries whose time is up, drops settled ones, and reads the other store for the rest.
+    fn follow(&mut self, shared: &mut Shared, now: Now) {
+        let due = |at: Option<Instant>| at.is_some_and(|at| at <= now.mono);
+        if shared.durable.absences.0.is_empty() {
+            (self.follow_at, self.hide_at) = (None, None);
+            return;
+        }
+        let reads = self.follow_at.is_none() || due(self.follow_at);
+        if !reads && !due(self.hide_at) {
+            return;
+        }
+        for ((key, id), absence) in shared.durable.absences.0.clone().iter() {
+            if due(absence.shown_until) {
+                let mut hidden = absence.clone();
+                hidden.shown_until = None;
+                update(shared, key, id, hidden);
+            } else if absence.is_settled(timing(&shared.config, key), now) {
+                shared.durable.absences.0.remove(&(key.clone(), id.clone()));
+                if absence.side != shared.durable.primary {
+                    remove_correction(shared, key, id);
+                }
+                continue;
+            }
+            let side = absence.side.other();
+            let job = Job::Removals(RemovalsJob::Follow(side, key.clone()));
+            if reads && !shared.requests.is_open(&job) {
+                shared.requests.ask(job, side, Task::Get { key: key.clone() });
+            }
+        }
+        if reads {
+            let timeout = or_default(shared.config.heartbeat_timeout);
+            self.follow_at = Some(now.mono + shared.config.parity_period.min(timeout / 8));
+        }
+        self.schedule_hiding(shared);
+    }
+
+    fn schedule_hiding(&mut self, shared: &Shared) {
+        self.hide_at = shared.durable.absences.0.values().filter_map(|absence| absence.shown_until).min();
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        shared: &mut Shared,
+        now: Now,
+        job: RemovalsJob,
+        result: Result<TaskResult, StoreError>,
+    ) {
+        let found = match result {
+            Ok(TaskResult::Value(value)) => Some(value.as_ref().and_then(Ring::of)),
+            _ => None,
+        };
+        match (job, found) {
+            (RemovalsJob::Confirm(key), found) => {
+                let Some(check) = self.checks.get_mut(&key) else { return };
+                let Some(reading) = check.reading.take() else { return };
+                match found {
+                    Some(Some(found)) => {
+                        let before = shared.durable.absences.0.len();
+                        check.confirm(shared, &key, &reading, &found, now);
+                        if shared.durable.absences.0.len() > before {
+                            self.follow_at = None;
+                        }
+                    }
+                    // The watch reports a deleted key.
+                    Some(None) => {}
+                    None if reading.side == shared.durable.primary => {
+                        check.delivered.get_or_insert(reading.delivered);
+                        check.retry_at = Some(now.mono + shared.config.patience());
+                    }
+                    None => {}
+                }
+            }
+            (RemovalsJob::Follow(side, key), Some(found)) => observe(shared, &key, side, found.as_ref(), now),
+            (RemovalsJob::Follow(..), None) => {}
+        }
+        self.schedule_hiding(shared);
+    }
+}
+
+impl Check {
+    /// Compares a delivery with the known ring, and requests a confirming read if readers see something else.
+    fn examine(&mut self, shared: &mut Shared, key: &Arc<str>, delivered: Ring, now: Now) {
+        self.retry_at = None;
+        let Some(known) = known_ring(shared, key) else { return };
+        let side = shared.durable.primary;
+        let mut doubtful = false;
+        for (id, absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side == side) {
+            match delivered.get(&id).filter(Entry::is_live) {
+                Some(entry) if entry.timestamp() > absence.last.timestamp() => {
+                    shared.durable.absences.0.remove(&(key.clone(), id));
+                }
+                Some(_) => doubtful = true,
+                None => {}
+            }
+        }
+        shared.durable.corrections.remove_where(|of, id, correction| {
+            of == &**key && delivered.get(id).is_some_and(|entry| entry.timestamp() > correction.up_to)
+        });
+        let queued = shared.on_its_way(key, side, now).as_ref().and_then(Ring::of);
+        for (id, ours, theirs) in known.differences(&delivered) {
+            if is_explained(shared, key, &id, queued.as_ref())
+                || theirs.is_some() && self.accepted.get(&id) == theirs.as_ref()
+            {
+                continue;
+            }
+            match (ours, theirs) {
+                // The store keeps no tombstones, so watches learn of this node's removal only through a correction.
+                (Some(tombstone), None) if !tombstone.is_live() => {
+                    let hides = shared.durable.corrections.get(key, &id).is_some_and(|correction| {
+                        correction.entry.is_none() && correction.up_to >= tombstone.timestamp()
+                    });
+                    if !hides {
+                        correct(shared, key, &id, tombstone.timestamp(), None);
+                    }
+                }
+                (Some(ours), Some(theirs)) => {
+                    doubtful |= (ours.is_live() || theirs.is_live()) && !ours.same_content(&theirs);
+                }
+                (ours, theirs) => doubtful |= ours.or(theirs).is_some_and(|entry| entry.is_live()),
+            }
+        }
+        if doubtful {
+            let job = Job::Removals(RemovalsJob::Confirm(key.clone()));
+            shared.requests.ask(job, side, Task::Get { key: key.clone() });
+            self.reading = Some(Reading { side, delivered, known, queued });
+        }
+    }
+
+    /// Applies the result of a confirming read. Everything in `reading.known` was in the primary before the read began,
+    /// so the result is the later version.
+    fn confirm(&mut self, shared: &mut Shared, key: &Arc<str>, reading: &Reading, found: &Ring, now: Now) {
+        let Some(known) = known_ring(shared, key) else { return };
+        let timing = timing(&shared.config, key);
+        let mut differences = reading.known.differences(found);
+        differences.retain(|(id, ..)| !is_explained(shared, key, id, reading.queued.as_ref()));
+        let went_back = differences.iter().any(|(_, ours, theirs)| {
+            let Some((ours, theirs)) = ours.as_ref().zip(theirs.as_ref()) else { return false };
+            // Only a recent heartbeat counts. A dead instance stays behind forever after a restore.
+            let recent = ours.timestamp().abs_diff(now.unix_secs()) <= timing.heartbeat_timeout.as_secs();
+            recent && ours.is_live() && theirs.timestamp() < ours.timestamp() && !theirs.is_restart_of(ours)
+        });
+        for (id, absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side == reading.side) {
+            if let Some(entry) = found.get(&id).filter(Entry::is_live) {
+                shared.durable.absences.0.remove(&(key.clone(), id.clone()));
+                correct(shared, key, &id, absence.last.timestamp().max(entry.timestamp()), Some(entry));
+            }
+        }
+        self.accepted.clear();
+        // An entry that changed during the read is examined with the delivery that changed it.
+        for (id, ours, theirs) in differences.into_iter().filter(|(id, ours, _)| known.get(id) == *ours) {
+            let corrected = shared.durable.corrections.get(key, &id).map(|correction| correction.up_to);
+            match (ours, theirs) {
+                // The watch must lack the entry too. It retains entries after the store's version went back.
+                (Some(ours), None) if ours.is_live() && reading.delivered.get(&id).is_none() => {
+                    let cause = if went_back && !ours.is_leaving() { Cause::Lost } else { Cause::Removed };
+                    let absence = Absence::new(reading.side, ours, cause, shared.durable.mirror, timing, now);
+                    update(shared, key, &id, absence);
+                }
+                (Some(ours), Some(theirs)) if theirs.timestamp() <= ours.timestamp() => {
+                    if ours.same_content(&theirs) {
+                        continue;
+                    }
+                    if theirs.timestamp() == ours.timestamp() || theirs.is_restart_of(&ours) {
+                        correct(shared, key, &id, ours.timestamp(), Some(theirs));
+                    } else {
+                        self.accepted.insert(id, theirs);
+                    }
+                }
+                (_, Some(theirs)) => {
+                    if let Some(up_to) = corrected.filter(|up_to| theirs.timestamp() <= *up_to) {
+                        correct(shared, key, &id, up_to, Some(theirs));
+                    }
+                }
+                (_, None) => {}
+            }
+        }
+    }
+}
+
+/// Takes the ring that `side` has, for the entries that the opposite store lacks.
+fn observe(shared: &mut Shared, key: &Arc<str>, side: Side, found: Option<&Ring>, now: Now) {
+    let timing = timing(&shared.config, key);
+    let is_primary = side == shared.durable.primary;
+    for (id, mut absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side != side) {
+        let blocked = absence.blocks_flip();
+        let advanced = absence.observe(found.and_then(|ring| ring.get(&id)), timing, now);
+        if advanced && is_primary {
+            shared.durable.absences.0.remove(&(key.clone(), id.clone()));
+            remove_correction(shared, key, &id);
+            continue;
+        }
+        if advanced {
+            correct(shared, key, &id, absence.last.timestamp(), Some(absence.last.clone()));
+        }
+        if (is_primary || shared.durable.mirror)
+            && let Some(tombstone) = absence.take_tombstone(timing, now)
+        {
+            shared.enqueue(side, key, &Ring::with_only(&id, tombstone).into_value(), Reason::Owed, now);
+        }
+        if blocked && !absence.blocks_flip() {
+            shared.signal(Signal::CompareNow);
+        }
+        update(shared, key, &id, absence);
+    }
+}
+
+/// Stores the state of an absent entry, and hides the entry if that state says so.
+fn update(shared: &mut Shared, key: &Arc<str>, id: &Id, absence: Absence) {
+    let up_to = absence.last.timestamp();
+    let hidden = shared.durable.corrections.get(key, id).is_some_and(|old| old.entry.is_none() && old.up_to >= up_to);
+    if absence.shown_until.is_none() && !hidden {
+        correct(shared, key, id, up_to, None);
+    }
+    shared.durable.absences.0.insert((key.clone(), id.clone()), absence);
+}
+
+/// Adds a correction, and applies it to the known ring and to the writes queued for the secondary.
+fn correct(shared: &mut Shared, key: &Arc<str>, id: &Id, up_to: i64, entry: Option<Entry>) {
+    let (other, durable) = (shared.other(), &mut shared.durable);
+    durable.corrections.set(key, id, up_to, entry);
+    if let Some(corrected) = durable.known.get(key).and_then(|known| durable.corrections.applied(key, known)) {
+        durable.known.insert(key.clone(), corrected);
+    }
+    durable.outbox[other.index()].edit_delta(key, |delta| durable.corrections.without_hidden(key, delta));
+}
+
+fn remove_correction(shared: &mut Shared, key: &str, id: &Id) {
+    shared.durable.corrections.remove_where(|of, named, _| of == key && named == id);
+}
+
+/// Returns whether the primary is expected to differ on this entry: it is being followed, or its write is queued.
+fn is_explained(shared: &Shared, key: &Arc<str>, id: &Id, queued: Option<&Ring>) -> bool {
+    queued.is_some_and(|ring| ring.get(id).is_some())
+        || shared.durable.absences.0.contains_key(&(key.clone(), id.clone()))
+}
+
+fn known_ring(shared: &Shared, key: &str) -> Option<Ring> {
+    shared.durable.known.get(key).and_then(Ring::of)
+}
+
+fn absences_of(shared: &Shared, key: &str) -> Vec<(Id, Absence)> {
+    let all = shared.durable.absences.0.iter();
+    all.filter(|((of, _), _)| **of == *key).map(|((_, id), absence)| (id.clone(), absence.clone())).collect()
+}
+
+fn timing(config: &MultiConfig, key: &str) -> Timing {
+    let timeout = config.rings.get(key).map_or(config.heartbeat_timeout, |ring| ring.heartbeat_timeout);
+    Timing { heartbeat_timeout: or_default(timeout), tombstone_ttl: config.tombstone_ttl, patience: config.patience() }
+}
+
+/// Replaces a disabled heartbeat timeout by the default.
+fn or_default(timeout: Duration) -> Duration {
+    if timeout.is_zero() { MultiConfig::default().heartbeat_timeout } else { timeout }
+}
+
+impl Absences {
+    /// Returns the parity gate's objection if a flip could bring back entries that the primary lacks.
+    pub(super) fn objection(&self, shared: &Shared) -> Option<Objection> {
+        let blocking =
+            self.0.iter().filter(|(_, absence)| absence.side == shared.durable.primary && absence.blocks_flip());
+        let names: BTreeSet<String> = blocking.map(|((_, id), _)| id.to_string()).collect();
+        (!names.is_empty()).then(|| Objection::RemovalsPending {
+            store: shared.other_kind(),
+            primary: shared.primary_kind(),
+            entries: names.len(),
+            such_as: names.into_iter().take(NAMED).collect::<Vec<_>>().join(", "),
+        })
+    }
+
+    /// Returns `found` together with the entries of `key` that the primary lacks but a flip would still carry over, or
+    /// `None` if there are none.
+    pub(super) fn carried_into(&self, key: &str, found: Option<&Value>, now: Now) -> Option<Value> {
+        let shown = self.0.iter().filter(|((of, _), absence)| **of == *key && absence.shown_until.is_some());
+        let entries = shown.map(|((_, id), absence)| Ring::with_only(id, absence.last.clone()).into_value());
+        let carried = entries.reduce(|all, entry| joined(&all, &entry, now))?;
+        Some(found.map_or_else(|| carried.clone(), |found| joined(found, &carried, now)))
+    }
+}

@@ -1,0 +1,122 @@
+//! Follows one entry that the primary lacks, until the other store agrees or the entry returns.
+
+use std::time::{Duration, Instant};
+
+use super::entries::Entry;
+use crate::clock::Now;
+use crate::migration::side::Side;
+
+/// The durations that apply to one ring.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    pub(super) heartbeat_timeout: Duration,
+    /// How long stores keep tombstones, and plain readers keep the entries that a restore lost. Zero means forever.
+    pub(super) tombstone_ttl: Duration,
+    /// How long to wait for an answer from a store.
+    pub(super) patience: Duration,
+}
+
+/// Why an entry is absent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// A writer removed it.
+    Removed,
+    /// The store went back to an older state. Such an entry never gets a tombstone.
+    Lost,
+}
+
+/// What the other store has for an absent entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OtherStore {
+    Unknown,
+    Live,
+    Gone,
+}
+
+/// See the [module documentation](self).
+#[derive(Clone, Debug)]
+pub(super) struct Absence {
+    /// The store that lacks the entry.
+    pub(super) side: Side,
+    /// The newest version of the entry seen in either store.
+    pub(super) last: Entry,
+    /// Until when readers still see the entry, or `None` if it is hidden.
+    pub(super) shown_until: Option<Instant>,
+    cause: Cause,
+    other: OtherStore,
+    /// When the absence or a newer heartbeat was last noticed, or a tombstone was last written.
+    quiet_since: Instant,
+}
+
+impl Absence {
+    /// Starts to follow an entry. With mirroring on, it stays visible until the other store has been read.
+    pub(super) fn new(side: Side, last: Entry, cause: Cause, mirror: bool, timing: Timing, now: Now) -> Self {
+        let shown_for = match cause {
+            Cause::Lost => Some(timing.tombstone_ttl.max(timing.heartbeat_timeout)),
+            Cause::Removed => (mirror && !last.is_leaving()).then_some(timing.patience),
+        };
+        let shown_until = shown_for.and_then(|duration| now.mono.checked_add(duration));
+        Self { side, last, shown_until, cause, other: OtherStore::Unknown, quiet_since: now.mono }
+    }
+
+    /// Takes the other store's version of the entry. Returns whether its heartbeat has advanced there.
+    pub(super) fn observe(&mut self, found: Option<Entry>, timing: Timing, now: Now) -> bool {
+        let first = self.other == OtherStore::Unknown;
+        let Some(entry) = found.clone().filter(Entry::is_live) else {
+            self.other = OtherStore::Gone;
+            let removed = found.is_some_and(|tombstone| tombstone.timestamp() >= self.last.timestamp());
+            if removed || self.cause == Cause::Removed {
+                self.shown_until = None;
+            }
+            return false;
+        };
+        self.other = OtherStore::Live;
+        let newer = entry.timestamp() > self.last.timestamp();
+        // The first read may merely show a last heartbeat that this node's watch skipped.
+        let advanced = newer && !first && !entry.is_leaving();
+        if advanced {
+            self.shown_until = self.shown_until.max(now.mono.checked_add(timing.heartbeat_timeout));
+        } else if first && self.cause == Cause::Removed {
+            // If its latest heartbeat was mirrored, the instance may be alive, so wait for the next one.
+            let wait = timing.heartbeat_timeout / 2;
+            let mirrored = entry.timestamp() >= self.last.timestamp() && !entry.is_leaving();
+            let recent = entry.timestamp().abs_diff(now.unix_secs()) <= wait.as_secs();
+            self.shown_until = self.shown_until.filter(|_| mirrored && recent).and(now.mono.checked_add(wait));
+        }
+        if newer {
+            (self.last, self.quiet_since) = (entry, now.mono);
+        }
+        advanced
+    }
+
+    /// Returns the tombstone for the other store, if it is due. It is due again after each further timeout.
+    pub(super) fn take_tombstone(&mut self, timing: Timing, now: Now) -> Option<Entry> {
+        let removed = self.cause == Cause::Removed && self.shown_until.is_none();
+        if !removed || self.other != OtherStore::Live || self.quiet_for(now) < timing.heartbeat_timeout {
+            return None;
+        }
+        self.quiet_since = now.mono;
+        // It has the time of the last heartbeat, so that any later one wins. For a long-dead instance that would be an
+        // expired tombstone, which gossip does not spread.
+        let oldest = match timing.tombstone_ttl {
+            Duration::ZERO => i64::MIN,
+            ttl => now.unix_secs().saturating_sub_unsigned((ttl / 2).max(timing.heartbeat_timeout).as_secs()),
+        };
+        Some(self.last.tombstone(self.last.timestamp().max(oldest)))
+    }
+
+    /// Returns whether a flip could bring the entry back.
+    pub(super) fn blocks_flip(&self) -> bool {
+        self.shown_until.is_some() || self.other != OtherStore::Gone
+    }
+
+    /// Returns whether nothing is left to do. A late copy of the entry could still reach the other store for a while.
+    pub(super) fn is_settled(&self, timing: Timing, now: Now) -> bool {
+        let waited = self.other == OtherStore::Gone && self.quiet_for(now) >= timing.heartbeat_timeout;
+        self.shown_until.is_none() && (self.cause == Cause::Lost || waited)
+    }
+
+    fn quiet_for(&self, now: Now) -> Duration {
+        now.mono.saturating_duration_since(self.quiet_since)
+    }
+}

@@ -1,0 +1,172 @@
+//! Uniform access to the entries of instance rings and partition rings.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::kv::Value;
+use crate::ring::partition::{OwnerState, Partition, PartitionOwner, PartitionRingDesc, PartitionState};
+use crate::ring::{Desc, Instance, InstanceState};
+
+/// How far the timestamp of a LEAVING entry can be ahead of its writer's clock. Each state change adds a second.
+const LEAVING_AHEAD: u64 = 3;
+
+/// The name of an entry within its ring.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Id {
+    Instance(Arc<str>),
+    Partition(i32),
+    Owner(Arc<str>),
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Instance(id) => write!(f, "{id:?}"),
+            Self::Partition(number) => write!(f, "partition {number}"),
+            Self::Owner(id) => write!(f, "owner {id:?}"),
+        }
+    }
+}
+
+/// An entry of a ring, which may be a tombstone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Entry {
+    Instance(Arc<Instance>),
+    Partition(Partition),
+    Owner(PartitionOwner),
+}
+
+impl Entry {
+    /// Returns the time that decides a merge, in Unix seconds.
+    pub(super) fn timestamp(&self) -> i64 {
+        match self {
+            Self::Instance(instance) => instance.timestamp,
+            Self::Partition(partition) => partition.state_timestamp,
+            Self::Owner(owner) => owner.updated_timestamp,
+        }
+    }
+
+    /// Returns `false` for a tombstone.
+    pub(super) fn is_live(&self) -> bool {
+        match self {
+            Self::Instance(instance) => !instance.state.is_left(),
+            Self::Partition(partition) => partition.state != PartitionState::Deleted,
+            Self::Owner(owner) => owner.state != OwnerState::Deleted,
+        }
+    }
+
+    /// Returns whether the entry announces its own removal.
+    pub(super) fn is_leaving(&self) -> bool {
+        matches!(self, Self::Instance(instance) if instance.state == InstanceState::Leaving)
+    }
+
+    /// Returns whether the entries differ at most in a heartbeat.
+    pub(super) fn same_content(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Instance(one), Self::Instance(other)) => one.same_known_content(other),
+            _ => self == other,
+        }
+    }
+
+    /// Returns whether this entry was written by a restart after `earlier`. A process that finds no entry uses its
+    /// clock, so its timestamp can be lower than the last one of the previous run.
+    pub(super) fn is_restart_of(&self, earlier: &Self) -> bool {
+        let (Self::Instance(new), Self::Instance(old)) = (self, earlier) else { return false };
+        let just_left =
+            earlier.is_leaving() && !self.is_leaving() && old.timestamp.abs_diff(new.timestamp) <= LEAVING_AHEAD;
+        new.registered_timestamp > old.registered_timestamp || just_left
+    }
+
+    /// Returns a tombstone for this entry. It wins against entries up to and including `timestamp`.
+    pub(super) fn tombstone(&self, timestamp: i64) -> Self {
+        match self {
+            Self::Instance(instance) => Self::Instance(Arc::new(Instance { timestamp, ..instance.tombstone(0) })),
+            Self::Partition(partition) => Self::Partition(Partition {
+                state: PartitionState::Deleted,
+                state_timestamp: timestamp,
+                ..partition.clone()
+            }),
+            Self::Owner(owner) => Self::Owner(PartitionOwner {
+                state: OwnerState::Deleted,
+                updated_timestamp: timestamp,
+                ..owner.clone()
+            }),
+        }
+    }
+}
+
+/// An instance ring or a partition ring. Clones share structure.
+#[derive(Clone, Debug)]
+pub(super) enum Ring {
+    Instances(Desc),
+    Partitions(PartitionRingDesc),
+}
+
+impl Ring {
+    /// Returns `None` if the value is not a ring.
+    pub(super) fn of(value: &Value) -> Option<Self> {
+        let instances = value.downcast_ref::<Desc>().cloned().map(Self::Instances);
+        instances.or_else(|| value.downcast_ref::<PartitionRingDesc>().cloned().map(Self::Partitions))
+    }
+
+    /// Returns a ring that contains only this entry.
+    pub(super) fn with_only(id: &Id, entry: Entry) -> Self {
+        let mut ring = match id {
+            Id::Instance(_) => Self::Instances(Desc::default()),
+            Id::Partition(_) | Id::Owner(_) => Self::Partitions(PartitionRingDesc::default()),
+        };
+        ring.set(id, Some(entry));
+        ring
+    }
+
+    pub(super) fn into_value(self) -> Value {
+        match self {
+            Self::Instances(ring) => Value::new(ring),
+            Self::Partitions(ring) => Value::new(ring),
+        }
+    }
+
+    pub(super) fn get(&self, id: &Id) -> Option<Entry> {
+        match (self, id) {
+            (Self::Instances(ring), Id::Instance(id)) => ring.instances.get_shared(id).cloned().map(Entry::Instance),
+            (Self::Partitions(ring), Id::Partition(id)) => ring.partitions.get(id).cloned().map(Entry::Partition),
+            (Self::Partitions(ring), Id::Owner(id)) => ring.owners.get(id).cloned().map(Entry::Owner),
+            _ => None,
+        }
+    }
+
+    /// Replaces or removes an entry. Ignores an entry that belongs to the other kind of ring.
+    pub(super) fn set(&mut self, id: &Id, entry: Option<Entry>) {
+        match (self, id, entry) {
+            (Self::Instances(ring), Id::Instance(id), Some(Entry::Instance(new))) => {
+                _ = ring.instances.insert(id.clone(), new)
+            }
+            (Self::Instances(ring), Id::Instance(id), None) => _ = ring.instances.remove(id),
+            (Self::Partitions(ring), Id::Partition(id), Some(Entry::Partition(new))) => {
+                _ = ring.partitions.insert(*id, new)
+            }
+            (Self::Partitions(ring), Id::Partition(id), None) => _ = ring.partitions.remove(id),
+            (Self::Partitions(ring), Id::Owner(id), Some(Entry::Owner(new))) => _ = ring.owners.insert(id.clone(), new),
+            (Self::Partitions(ring), Id::Owner(id), None) => _ = ring.owners.remove(id),
+            _ => {}
+        }
+    }
+
+    /// Returns each entry that differs between the rings, with its value in `self` and in `other`.
+    pub(super) fn differences(&self, other: &Self) -> Vec<(Id, Option<Entry>, Option<Entry>)> {
+        let ids: Vec<Id> = match (self, other) {
+            (Self::Instances(one), Self::Instances(other)) => {
+                other.changes_since(one).map(|change| Id::Instance(change.key.clone())).collect()
+            }
+            (Self::Partitions(one), Self::Partitions(other)) => {
+                let partitions =
+                    other.partitions.changes_since(&one.partitions).map(|change| Id::Partition(*change.key));
+                let owners = other.owners.changes_since(&one.owners).map(|change| Id::Owner(change.key.clone()));
+                partitions.chain(owners).collect()
+            }
+            _ => Vec::new(),
+        };
+        let with_values = ids.into_iter().map(|id| (self.get(&id), other.get(&id), id));
+        with_values.filter(|(ours, theirs, _)| ours != theirs).map(|(ours, theirs, id)| (id, ours, theirs)).collect()
+    }
+}
