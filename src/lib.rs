@@ -156,8 +156,8 @@ pub mod kv {
 pub mod migration {
     pub use annulus_core::guide::{Ack, Break, Epoch, EpochId, Fleet, Patience, Stage, Step, UnknownStage};
     pub use annulus_core::migration::{
-        BackfillStatus, Gate, LargeValue, MigrationStatus, Objection, ParityReport, ParitySummary, PendingFlip, Phase,
-        RestoreStatus, Rollback, ValueParity,
+        BackfillStatus, Blocker, FlipVerdict, Gate, GateState, LargeValue, MigrationStatus, Objection, ParityReport,
+        ParitySummary, PendingFlip, Phase, RestoreStatus, Rollback, ValueParity,
     };
     pub use annulus_core::ring::parity::{Fields, Heartbeats, Ids, RingParity, Sides};
 }

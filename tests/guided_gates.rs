@@ -96,8 +96,7 @@ fn a_change_of_size_holds_the_flip_until_the_ring_is_steady() {
 fn a_node_that_only_the_old_store_hears_of_holds_the_flip_until_it_is_back() {
     let cluster = before_the_flip(guided::fleet(4, 3));
     cluster.cut(&[3], &[0, 1, 2]);
-    // Imitate a fleet of twenty, where one missing node does not close the `members` gate.
-    order(&cluster, flip_despite(&["members", "parity"]));
+    order(&cluster, flip_despite(&["members", "parity", "heartbeats", "mirroring"]));
     let objection = held(&cluster, "node-1", "islands");
     assert!(matches!(&objection, Objection::Islands { instances: 1, such_as, .. } if such_as == "node-3"));
     cluster.heal();

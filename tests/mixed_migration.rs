@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use annulus::Node;
 use annulus::kv::StoreKind;
+use annulus::migration::{Blocker, GateState};
+use annulus::node::Preflight;
 use annulus::ring::InstanceState;
 use annulus_testkit::checker::Workload;
 use annulus_testkit::consul::Consul;
@@ -409,6 +411,56 @@ async fn a_mixed_fleet_goes_back_half_way_while_nodes_of_both_kinds_restart_and_
     workload.stop().await.assert_lookups();
     seen.extend(witness.stop());
     assert!(seen.is_empty(), "living instances were missing or LEFT: {seen:#?}");
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn preflight_needs_evidence_from_every_dskit_instance() {
+    let Some(consul) = Consul::start() else { return };
+    if dskit_peer::program().is_none() {
+        return;
+    }
+    let tokens = tempfile::tempdir().unwrap();
+    let tokens = tokens.path().display().to_string();
+    let (runtime, hold) = (RuntimeFile::new(MIRROR), RuntimeFile::new(HELD));
+    let (host, path) = (consul.host(), runtime.path());
+    let mut fleet = Fleet::empty(move |_, config| {
+        gossip_like_grafana(config, "mixed");
+        two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
+        // A reader, which can only copy the heartbeats of others.
+        config.rings[0].join = false;
+        config.kv.multi.keep_tombstones = false;
+        config.kv.consul.host.clone_from(&host);
+        config.runtime_config.file = vec![path.clone()];
+    });
+    let node = fleet.add(1).await;
+    let seed = node.gossip_addr().unwrap().to_string();
+    let verdict = |overrides: &[&str]| Preflight::verdict(&[&node.preflight().unwrap()], overrides);
+    let blocked = async |gate: &str, state: GateState, name: &str| {
+        let names_it = |one: &Blocker| one.gate == gate && one.state == state && one.reason.contains(name);
+        let what = format!("{gate} is {state} for {name}");
+        until_seen(&what, || verdict(&[]), async || verdict(&[]).blockers.iter().any(names_it)).await;
+    };
+
+    // A member that does not mirror. Its name has a random suffix, and the reader's backfill copies its instance.
+    let one = dskit(1, "multi", &consul, &seed, &tokens, &[&runtime, &hold]).await.unwrap();
+    blocked("heartbeats", GateState::Closed, "dskit-1").await;
+    assert!(verdict(&[]).blockers.iter().all(|one| one.gate != "members"), "{:?}", verdict(&[]));
+
+    hold.write(HELD_ON_CONSUL);
+    mirrors(&one).await;
+    let overrides = ["mirroring", "others"];
+    until_seen("only the overrides are needed", || verdict(&overrides), async || verdict(&overrides).is_safe()).await;
+    blocked("mirroring", GateState::Unknown, "dskit-1").await;
+    blocked("others", GateState::Unknown, "dskit-1").await;
+
+    // A ring that this node does not have.
+    one.tell("/put?key=collectors/distributor&id=d&addr=127.0.0.1:1&tokens=1").await;
+    blocked("prefix", GateState::Unknown, "collectors/distributor").await;
+
+    // An instance outside gossip. The reader makes up the member count, and shares the instance's address.
+    let _two = dskit(2, "consul", &consul, "", &tokens, &[&runtime]).await.unwrap();
+    blocked("members", GateState::Unknown, "dskit-2").await;
     fleet.stop().await;
 }
 

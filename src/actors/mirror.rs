@@ -4,6 +4,7 @@
 //! holds the CAS callbacks, runs the operations and publishes the view that readers follow. Application callbacks
 //! execute in their callers' tasks.
 
+mod evidence;
 pub(crate) mod history;
 mod join;
 mod log;
@@ -28,6 +29,7 @@ use self::operation::{Effect, wanted};
 use self::shared::MirrorShared;
 use super::ask::{Askers, Later, later};
 use super::events::NodeEvent;
+use super::members::Members;
 use super::problems::Severity;
 use super::protocol::{
     CompareStores, CompleteRead, Delivered, Drain, Operate, ParityResult, RestoreNow, Runtime, SharedDecide, UserWrite,
@@ -55,8 +57,12 @@ pub(crate) struct Mirror {
     status_at: Option<Instant>,
     /// Callers waiting for a full comparison of the stores.
     parity: Askers<ParityResult>,
-    /// The number of live members last passed to the core.
-    members_alive: Option<usize>,
+    /// The members last passed to the core.
+    members: Option<Arc<Members>>,
+    /// The mirror setting last announced to the other members.
+    announced: Option<bool>,
+    /// When the next listing of unmirrored keys is due. `None` means at once.
+    listed: Option<Instant>,
     /// The problems that are currently raised.
     troubles: BTreeSet<(&'static str, String)>,
     log: Log,
@@ -86,7 +92,9 @@ impl Mirror {
             timer: CoreTimer::default(),
             status_at: None,
             parity: Askers::default(),
-            members_alive: None,
+            members: None,
+            announced: None,
+            listed: None,
             troubles: BTreeSet::new(),
             log: Log::default(),
         }
@@ -107,6 +115,8 @@ impl Mirror {
                 Output::Task { id, side, task } => self.task(id, side, task, ctx),
                 Output::View(view) => {
                     self.shared.views.send_replace(view);
+                    self.announce(view.mirror_enabled);
+                    self.listed = None;
                 }
                 Output::Corrections(corrections) => {
                     self.shared.corrections.send_replace(corrections);
@@ -142,14 +152,6 @@ impl Mirror {
         let registered = self.shared.codecs.registered();
         if std::mem::replace(&mut self.codecs_registered, registered) != registered {
             self.core.handle(self.shared.env.now(), Input::Prefixes(self.shared.codecs.prefixes()));
-        }
-    }
-
-    fn count_members(&mut self, ctx: &mut Context<Self>) {
-        let Some(members) = &self.shared.members else { return };
-        let alive = members.load().list.iter().filter(|member| member.is_live()).count();
-        if self.members_alive.replace(alive) != Some(alive) {
-            self.input(Input::Members(alive), ctx);
         }
     }
 
@@ -276,7 +278,8 @@ impl Actor for Mirror {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(STATUS_PERIOD, |this, ctx| {
-            this.count_members(ctx);
+            this.update_members(ctx);
+            this.list_unmirrored(ctx);
             if let Some(propagation) = this.shared.propagation.get() {
                 let arrival = propagation.arrival(this.shared.env.now());
                 this.input(Input::Arrival(arrival), ctx);

@@ -167,6 +167,8 @@ pub(crate) enum SetMeta {
     /// The URL of this node's API, which is announced after the application's metadata.
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "there is none"))]
     Api(Option<String>),
+    /// The stores that this node writes to.
+    Mirroring(annulus_core::swim::Mirroring),
 }
 message!(SetMeta => Result<(), MetaError>);
 

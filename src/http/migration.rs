@@ -8,6 +8,9 @@ use super::response::{Response, json};
 use super::types::{GuideOrder, Migration, Progress, RestoreBegun, Solo, StoreKind};
 use crate::node::{GuideError, Node};
 
+/// Maximum number of keys listed as not compared.
+const MAX_LISTED: usize = 20;
+
 pub(super) async fn status(call: Call) -> Result<Response, ApiError> {
     let node = call.node();
     let (store, progress) = match node.migration() {
@@ -31,6 +34,13 @@ pub(super) async fn parity(call: Call) -> Result<Response, ApiError> {
     let report = call.node().parity().await.ok_or_else(one_store)?;
     let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));
     let mut report = serde_json::json!(*report.map_err(unread)?);
+    match call.node().unmirrored_keys().await.ok_or_else(one_store)? {
+        Ok(keys) => {
+            let ids = &keys[..keys.len().min(MAX_LISTED)];
+            report["not_compared"] = serde_json::json!({ "count": keys.len(), "ids": ids });
+        }
+        Err(error) => report["not_compared_error"] = error.to_string().into(),
+    }
     // Clients of 47145ca know these fields by other names.
     let values = report["values"].as_object_mut().into_iter().flat_map(|values| values.values_mut());
     for value in values {

@@ -1,11 +1,13 @@
 //! The public API for migrations between two stores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_core::guide::Stage;
-use annulus_core::kv::StoreKind;
-use annulus_core::migration::{Gate, MigrationStatus, ParityReport, PendingFlip, Phase, Rollback};
+use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::migration::{
+    Blocker, FlipVerdict, Gate, GateState, MigrationStatus, ParityReport, PendingFlip, Phase, Rollback,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{CompareError, Exit, Node, wait};
@@ -16,7 +18,7 @@ use crate::actors::shadow::ShadowStatus;
 
 /// One node's readiness to flip, that is, to switch its reads to the other store.
 ///
-/// Collect one from every node to see whether the whole fleet is ready.
+/// Pass one from every node to [`Preflight::verdict`] to see whether the whole fleet is ready.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Preflight {
     /// The node's member name.
@@ -32,7 +34,7 @@ pub struct Preflight {
     pub primary: StoreKind,
     /// The store that the node would flip to.
     pub to: StoreKind,
-    /// Whether every gate is open.
+    /// Whether every gate of this node is open. An unknown gate is not open.
     pub safe: bool,
     /// The gates: conditions that must hold before a flip.
     pub gates: Vec<Gate>,
@@ -46,8 +48,60 @@ pub struct Preflight {
     pub runtime_config_healthy: bool,
     /// The digest of each ring as this node sees it, excluding heartbeats.
     pub rings: BTreeMap<String, String>,
-    /// Live members of the gossip cluster.
+    /// The nodes that a verdict must cover: the live members of the gossip cluster or, if neither store is gossip, the
+    /// live instances of this node's rings.
     pub members: Vec<String>,
+}
+
+type Figure = fn(&Preflight) -> String;
+
+/// Values that must be equal on all nodes, each with its gate and the message for a mismatch.
+const ALIKE: [(Figure, &str, &str); 5] = [
+    (|node| node.primary.to_string(), AGREEMENT, "the nodes read different stores"),
+    (|node| node.to.to_string(), AGREEMENT, "the nodes would flip to different stores"),
+    (|node| node.runtime_config_hash.clone(), AGREEMENT, "the nodes have different runtime configurations"),
+    (|node| node.version.clone(), "versions", "the nodes run different versions"),
+    (|node| format!("{:?}", node.rings), AGREEMENT, "the nodes see different rings"),
+];
+
+/// The gate that closes when the nodes would not flip alike.
+const AGREEMENT: &str = "agreement";
+
+impl Preflight {
+    /// Combines the nodes' results into the fleet's verdict, as `annulus migrate preflight` does.
+    ///
+    /// A closed or unknown gate blocks the flip unless `overrides` names it. Members that are missing from `nodes` make
+    /// the gate `others` unknown. Nodes that differ in their stores, rings or runtime configuration close `agreement`.
+    #[must_use]
+    pub fn verdict(nodes: &[&Self], overrides: &[&str]) -> FlipVerdict {
+        let gates: Vec<_> = nodes.iter().map(|node| (&*node.node, &*node.gates)).collect();
+        let members: Vec<_> = nodes.iter().flat_map(|node| &node.members).map(String::as_str).collect();
+        let mut verdict = FlipVerdict::of(&gates, &members, overrides);
+        let mut close = |gate: &str, reason: String| {
+            let list = if overrides.contains(&gate) { &mut verdict.overridden } else { &mut verdict.blockers };
+            list.push(Blocker::of_fleet(gate, GateState::Closed, reason));
+        };
+        for node in nodes.iter().filter(|node| !node.runtime_config_healthy) {
+            let what = "its runtime configuration cannot be read, so the node would miss the flip";
+            close(AGREEMENT, format!("{}: {what}", node.node));
+        }
+        for (of, gate, what) in ALIKE {
+            let mut by_value = BTreeMap::<String, Vec<&str>>::new();
+            for node in nodes {
+                by_value.entry(of(node)).or_default().push(&node.node);
+            }
+            if by_value.len() > 1 {
+                let groups: Vec<String> = by_value.values().map(|names| names.join(", ")).collect();
+                close(gate, format!("{what}: {}", groups.join(" / ")));
+            }
+        }
+        verdict
+    }
+
+    /// Returns the names of all gates that [`Preflight::verdict`] or a guided migration can override.
+    pub fn gate_names() -> impl Iterator<Item = &'static str> {
+        annulus_core::guide::gates().chain([AGREEMENT])
+    }
 }
 
 impl Node {
@@ -119,7 +173,11 @@ impl Node {
     pub fn preflight(&self) -> Option<Preflight> {
         let status = self.migration()?;
         let runtime = self.runtime_config();
-        let members = self.members();
+        let members = if [status.primary, status.secondary].contains(&StoreKind::Memberlist) {
+            self.members().list.iter().filter(|one| one.is_live()).map(|one| one.name.to_string()).collect()
+        } else {
+            self.live_instances()
+        };
         Some(Preflight {
             // The member name, because callers compare it with `members`.
             node: self.gossip_name().to_owned(),
@@ -139,8 +197,29 @@ impl Node {
                 .iter()
                 .map(|ring| (ring.name().to_owned(), format!("{:032x}", ring.snapshot().digest())))
                 .collect(),
-            members: members.list.iter().filter(|one| one.is_live()).map(|one| one.name.to_string()).collect(),
+            members,
         })
+    }
+
+    /// Returns the IDs of the instances with a fresh heartbeat in any of this node's rings.
+    fn live_instances(&self) -> Vec<String> {
+        let mut ids = BTreeSet::new();
+        for ring in self.rings().iter() {
+            let snapshot = ring.snapshot();
+            ids.extend(snapshot.heartbeats().filter(|(_, beat)| beat.fresh).map(|(one, _)| one.id.to_string()));
+        }
+        ids.into_iter().collect()
+    }
+
+    /// Lists the keys under `kv.prefix` in the primary store that this node neither mirrors nor compares, because it
+    /// has no ring or codec for them. Returns `None` if `kv.store` is not `multi`.
+    ///
+    /// # Errors
+    /// Returns the store's error if the listing fails.
+    pub async fn unmirrored_keys(&self) -> Option<Result<Vec<String>, StoreError>> {
+        let shared = self.system.mirror.as_ref()?;
+        let primary = shared.views.borrow().primary;
+        Some(shared.unmirrored_keys(primary).await)
     }
 
     /// Returns the results of shadow lookups for each ring. A shadow lookup repeats a lookup against the secondary

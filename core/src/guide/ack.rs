@@ -185,7 +185,10 @@ impl Ack {
 
     /// Formats the result of `holding` as one message.
     pub(super) fn objections(&self, epoch: &Epoch) -> Option<String> {
-        let held: Vec<String> = self.holding(epoch).map(|(gate, reason)| format!("{gate}: {reason}")).collect();
+        let describe = |(gate, reason): (&String, &Objection)| {
+            format!("{gate}: {}{reason}", if reason.is_unknown() { "unknown: " } else { "" })
+        };
+        let held: Vec<String> = self.holding(epoch).map(describe).collect();
         (!held.is_empty()).then(|| held.join("; "))
     }
 }

@@ -51,6 +51,10 @@ const TABLE: &[(&str, &[Passage])] = {
         ("primary", &[Soak]),
         ("members", &[Mirror, Shadow, Flip, Soak, Seal]),
         ("propagation", &[Mirror, Shadow, Flip, Soak, Seal]),
+        // A flip discards the evidence for these three, so they cannot apply to the soak.
+        ("heartbeats", &[Flip]),
+        ("mirroring", &[Flip]),
+        ("prefix", &[Flip]),
         (ISLANDS, &[Mirror, Shadow, Flip, Seal]),
         (STEADY, &[Flip]),
         (LOOKUPS, &[Flip]),

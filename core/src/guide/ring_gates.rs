@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::gates::{HEALTH, ISLANDS, LOOKUPS, STEADY, WATCH, WINDOW};
 use super::words::few;
 use crate::clock::Now;
-use crate::migration::{Objection, millis};
+use crate::migration::{Match, Objection, Peer, match_instances, millis};
 use crate::ring::Snapshot;
 use crate::swim::Member;
 
@@ -77,18 +77,14 @@ impl RingGates {
     /// Detects a gossip partition, which Consul hides because all sides write heartbeats to it. An instance with fresh
     /// heartbeats that is not a member here is on another side. However small that side is, it would miss the decision.
     fn islands(&self, sight: &RingSight<'_>, now: Now) -> Option<Objection> {
-        let RingSight { ring, members, .. } = sight;
-        let is_member = |id: &str| {
-            members.binary_search_by(|member| member.name.as_str().cmp(id)).is_ok_and(|at| members[at].is_live())
-        };
-        let beating = ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);
-        let apart: Vec<String> =
-            beating.filter(|(one, _)| !is_member(&one.id)).map(|(one, _)| one.id.to_string()).collect();
-        // The Grafana databases name members and instances differently, so each unmatched member may account for one
-        // instance.
-        let foreign = members.iter().filter(|member| member.is_live() && !member.reads_own_types());
-        let unmatched = foreign.filter(|member| ring.instance(member.name.as_str()).is_none()).count();
-        let instances = apart.len().saturating_sub(unmatched);
+        let beating =
+            sight.ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);
+        let instances: Vec<(&str, &str)> = beating.map(|(one, _)| (&*one.id, &*one.addr)).collect();
+        let peers = Peer::live(sight.members);
+        // The `members` gate reports ambiguous matches.
+        let missing = instances.iter().zip(match_instances(&instances, &peers)).filter(|(_, to)| *to == Match::Missing);
+        let apart: Vec<String> = missing.map(|((id, _), _)| (*id).to_owned()).collect();
+        let instances = apart.len();
         (instances > 0).then(|| Objection::Islands { ring: self.name.clone(), instances, such_as: few(&apart) })
     }
 

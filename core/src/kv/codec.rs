@@ -258,6 +258,12 @@ impl Codecs {
         self.of_key(key).map(|codec| codec as Arc<dyn Codec>)
     }
 
+    /// Returns `true` if a migration copies this key: it has a codec and is not gossip-only.
+    #[must_use]
+    pub fn is_mirrored(&self, key: &str) -> bool {
+        self.route(key).is_some_and(|route| !route.apart)
+    }
+
     /// Returns the codec for a key if its id equals `id`.
     #[must_use]
     pub fn for_key_and_id(&self, key: &str, id: &str) -> Option<Arc<dyn Codec>> {

@@ -26,6 +26,9 @@ pub struct MultiConfig {
     /// The key prefixes that a backfill copies. [`Input::Prefixes`](super::Input::Prefixes) changes them later.
     /// Default: the empty prefix, which matches every key.
     pub prefixes: Vec<String>,
+    /// The prefix of all the fleet's keys, including those without a codec on this node. If set, the gate `prefix`
+    /// needs an [`Input::Unmirrored`](super::Input::Unmirrored). Default: `None`.
+    pub shared_prefix: Option<String>,
     /// Whether to hold operations until the first runtime configuration arrives, so that a node that starts during a
     /// migration does not write to the wrong primary. Default: false, because a node without a runtime file would wait
     /// forever.
@@ -75,6 +78,7 @@ impl Default for MultiConfig {
             mirror_enabled: false,
             mirror_timeout: DEFAULT_MIRROR_TIMEOUT,
             prefixes: vec![String::new()],
+            shared_prefix: None,
             wait_for_runtime: false,
             retry_min: Duration::from_millis(250),
             retry_max: Duration::from_secs(30),

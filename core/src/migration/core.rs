@@ -12,10 +12,12 @@ use super::durable::{Durable, RestoreStage};
 use super::elsewhere::Elsewhere;
 use super::event::MigrationEvent;
 use super::flip::Flip;
-use super::job::{Asker, Job};
+use super::heartbeats::Heartbeats;
+use super::job::{Asker, BackfillJob, Job};
 use super::message::{Input, Output, TaskId, TaskResult};
 use super::ops::{self, Ops};
 use super::parity::Parity;
+use super::peers::Peer;
 use super::removals::Removals;
 use super::reporter::Reporter;
 use super::restore::Restore;
@@ -41,13 +43,16 @@ pub struct MultiCore {
     pub(super) restore: Restore,
     pub(super) after_crash: AfterCrash,
     pub(super) elsewhere: Elsewhere,
+    pub(super) heartbeats: Heartbeats,
     pub(super) parity: Parity,
     pub(super) sizes: Sizes,
     pub(super) reporter: Reporter,
     /// The gossip delay, if it is measured.
     pub(super) arrival: Option<Arrival>,
-    /// The number of live gossip members, if known.
-    pub(super) members: Option<usize>,
+    /// The live gossip members, if known.
+    pub(super) members: Option<Vec<Peer>>,
+    /// The primary's keys that this node does not mirror, if they were listed.
+    pub(super) unmirrored: Option<Result<Vec<String>, String>>,
     last_pump: Instant,
     /// The deadline for draining the outbox at shutdown.
     drain_until: Option<Instant>,
@@ -83,11 +88,13 @@ impl MultiCore {
             restore: Restore::default(),
             after_crash: AfterCrash::default(),
             elsewhere: Elsewhere::default(),
+            heartbeats: Heartbeats::default(),
             parity: Parity::default(),
             sizes: Sizes::default(),
             reporter: Reporter::default(),
             arrival: None,
             members: None,
+            unmirrored: None,
             last_pump: now.mono,
             drain_until: None,
             closed: false,
@@ -192,6 +199,7 @@ impl MultiCore {
             Input::Prefixes(prefixes) => self.prefixes(now, prefixes),
             Input::RestoreAsked => self.restore.ask(shared, now),
             Input::Members(alive) => self.members = Some(alive),
+            Input::Unmirrored { store, keys } => self.note_unmirrored(store, keys),
             Input::Arrival(arrival) => self.arrival = arrival,
             Input::Shutdown { drain } => self.shutdown(now, drain),
         }
@@ -220,6 +228,7 @@ impl MultiCore {
             self.after_crash.next_deadline(last),
             self.elsewhere.next_deadline(last),
             self.removals.next_deadline(last),
+            self.heartbeats.next_deadline(last),
             self.ops.next_deadline(),
             self.drain_until,
         ];
@@ -234,7 +243,7 @@ impl MultiCore {
     /// 3. *Backfill, parity and sizes* run before the flip, because finishing may open a gate that blocks it.
     /// 4. The *flip* may switch the primary, which restarts the machines above in the other direction.
     /// 5. *Backfill, parity and sizes* run again, to handle that restart and each other's signals.
-    /// 6. *After-crash* and *elsewhere* check the secondary, which is settled only now.
+    /// 6. *After-crash*, *elsewhere* and *heartbeats* check the secondary, which is settled only now.
     /// 7. *Requests and writes* are sent once every machine has queued its own.
     /// 8. The *rollback state* and *events* reflect the results.
     /// 9. The *shutdown* completes if nothing is pending.
@@ -256,6 +265,7 @@ impl MultiCore {
             self.look_at_stores(now);
             self.after_crash.step(&mut self.shared, now);
             self.elsewhere.step(&mut self.shared, now);
+            self.heartbeats.step(&mut self.shared, now);
         }
         self.shared
             .send_requests(now, |asker| looks || matches!(asker, Asker::Restore | Asker::Flip | Asker::Removals));
@@ -317,7 +327,16 @@ impl MultiCore {
             Some(Job::Flip(_)) => self.flip.answered(result),
             Some(Job::Removals(ask)) => self.removals.answered(shared, now, ask, result),
             Some(Job::Deletions(key)) => deletions::answered(shared, &key, &result, now),
-            Some(Job::Backfill(ask)) => self.backfill.answered(shared, &mut self.sizes, now, (id, ask), result),
+            Some(Job::Backfill(ask)) => {
+                if let (BackfillJob::Read(key), Ok(TaskResult::Value(Some(value)))) = (&ask, &result) {
+                    self.heartbeats.may_copy(key, value);
+                }
+                self.backfill.answered(shared, &mut self.sizes, now, (id, ask), result);
+            }
+            Some(Job::Heartbeats(key)) => {
+                self.heartbeats.answered(shared, now, &key, result);
+                self.parity.set_foreign(self.heartbeats.foreign(shared, shared.grace(), now), now);
+            }
             Some(Job::Parity(ask)) => self.parity.answered(shared, now, ask, result),
             Some(Job::Sizes(ask)) => self.sizes.answered(shared, now, ask, result),
             Some(Job::Elsewhere(key)) => self.elsewhere.answered(shared, now, key, result),

@@ -5,6 +5,7 @@ use super::core::MultiCore;
 use super::deletions;
 use super::event::MigrationEvent;
 use super::flip::Swap;
+use super::heartbeats::IdsByRing;
 use super::job::Asker;
 use crate::clock::Now;
 
@@ -50,6 +51,9 @@ impl MultiCore {
         let shared = &mut self.shared;
         shared.durable.mirror = on;
         self.elsewhere.restart(shared);
+        self.heartbeats.restart(shared);
+        self.parity.set_foreign(IdsByRing::new(), now);
+        self.unmirrored = None;
         if on {
             self.after_crash.cancel(shared);
             shared.event(MigrationEvent::MirrorEnabled);
@@ -119,6 +123,8 @@ impl MultiCore {
         self.sizes.restart(shared);
         self.parity.restart(shared);
         self.elsewhere.restart(shared);
+        self.heartbeats.restart(shared);
+        self.unmirrored = None;
         if shared.durable.mirror {
             self.backfill.start_after_flip(shared, now);
         } else {

@@ -10,7 +10,6 @@ use super::removals::{Absences, Corrections};
 use super::side::Side;
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::ring::Desc;
 use crate::shared_map::SharedMap;
 
 /// The part of a [`super::MultiCore`] that survives an actor restart: phase, outbox, intents and known values.
@@ -111,12 +110,6 @@ impl Durable {
     pub(super) fn oldest_write(&self, now: Now) -> Option<Duration> {
         let oldest = self.outbox.iter().filter_map(Outbox::oldest).min()?;
         Some(now.mono.saturating_duration_since(oldest))
-    }
-
-    /// Returns the number of live instances in the largest ring that this node has seen.
-    pub(super) fn known_instances(&self) -> usize {
-        let rings = self.known.values().filter_map(|value| value.downcast_ref::<Desc>());
-        rings.map(|ring| ring.live().count()).max().unwrap_or(0)
     }
 }
 

@@ -14,8 +14,26 @@ use crate::kv::beacons::Arrival;
 /// The gate that closes when the primary rejects writes.
 const PRIMARY: &str = "primary";
 
-/// The gate that closes when the gossip cluster is too small.
-const MEMBERS: &str = "members";
+/// The gate that closes when this node does not mirror.
+pub(super) const MIRROR: &str = "mirror";
+
+/// The gate that closes when a live instance is not a gossip member.
+pub(super) const MEMBERS: &str = "members";
+
+/// The gate that closes when a member runs a version whose flip can restore departed instances.
+pub(super) const VERSIONS: &str = "versions";
+
+/// The gate that closes when a live instance's heartbeats do not reach the secondary.
+pub(super) const HEARTBEATS: &str = "heartbeats";
+
+/// The gate that closes when a live instance reports that it does not mirror.
+pub(super) const MIRRORING: &str = "mirroring";
+
+/// The gate that is unknown while the primary has keys that this node does not mirror.
+pub(super) const PREFIX: &str = "prefix";
+
+/// The fleet's gate that is unknown while some members have not been checked.
+pub(super) const OTHERS: &str = "others";
 
 /// The gate that closes when gossip is slow or does not arrive.
 const PROPAGATION: &str = "propagation";
@@ -27,9 +45,24 @@ const SLOWEST_BEACON: Duration = Duration::from_secs(5);
 const NOTED_EVERY: Duration = Duration::from_millis(500);
 
 impl MultiCore {
-    /// Returns all gates for a flip to the secondary store, both open and closed.
+    /// Returns all gates for a flip to the secondary store, whatever their state.
     #[must_use]
     pub fn gates(&self, now: Now) -> Vec<Gate> {
+        let mut gates = self.store_gates(now);
+        gates.push(Gate::new(PRIMARY, self.shared.primary_gate(now)));
+        gates.extend(self.evidence_gates(now));
+        if self.uses_gossip() {
+            gates.extend(self.propagation_gate().map(|state| Gate::new(PROPAGATION, state)));
+        }
+        gates
+    }
+
+    pub(super) fn uses_gossip(&self) -> bool {
+        [self.shared.config.primary, self.shared.config.secondary].contains(&StoreKind::Memberlist)
+    }
+
+    /// Returns the gates that show whether the secondary has all of the primary's data.
+    fn store_gates(&self, now: Now) -> Vec<Gate> {
         let shared = &self.shared;
         let mut parity = self.parity.gate(shared, now);
         if let Some(objection) = self.restore.keeps_apart(shared).or_else(|| shared.durable.absences.objection(shared))
@@ -37,39 +70,31 @@ impl MultiCore {
             parity = Gate { warning: parity.warning, ..Gate::new("parity", Err(objection)) };
         }
         let mirror = if shared.durable.mirror { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) };
-        let mut gates = vec![Gate::new("mirror", mirror)];
+        let mut gates = vec![Gate::new(MIRROR, mirror)];
         gates.extend(shared.keys_gate());
         gates.extend(self.sizes.gate(shared));
-        gates.extend([
-            self.backfill.gate(shared),
-            outbox_gate(shared, now),
-            lag_gate(shared, now),
-            parity,
-            Gate::new(PRIMARY, shared.primary_gate(now)),
-        ]);
-        if [shared.config.primary, shared.config.secondary].contains(&StoreKind::Memberlist) {
-            gates.push(Gate::new(MEMBERS, self.members_gate()));
-            gates.extend(self.propagation_gate().map(|state| Gate::new(PROPAGATION, state)));
-        }
+        gates.extend([self.backfill.gate(shared), outbox_gate(shared, now), lag_gate(shared, now), parity]);
         gates
     }
 
-    /// Returns the closed gates that block a flip. `primary` is excluded: a failing primary is a reason to flip.
+    /// Returns the gates that a flip waits for if `require_parity` is set.
+    ///
+    /// The runtime file cannot override a gate, so the flip skips those that only an operator can resolve. `heartbeats`
+    /// still holds it back until every live instance writes to the secondary.
     pub(super) fn closed_gates(&self, now: Now) -> Vec<Gate> {
-        self.gates(now).into_iter().filter(|gate| !gate.open && gate.name != PRIMARY).collect()
-    }
-
-    fn members_gate(&self) -> Result<String, Objection> {
-        let Some(members) = self.members else { return Err(Objection::MembersUnknown) };
-        // Even a ring that many nodes share has at most one instance per node.
-        let instances = self.shared.durable.known_instances();
-        let text = format!("{members} members for {instances} instances");
-        if members * 100 >= instances * 95 { Ok(text) } else { Err(Objection::FewMembers { members, instances }) }
+        let waits_for = |gate: &Gate| match (&*gate.name, &gate.objection) {
+            // A failing primary is a reason to flip. Outdated members flip regardless, so waiting would split the fleet.
+            (PRIMARY | VERSIONS | PREFIX, _) => false,
+            (_, Some(Objection::MirroringUnknown { .. } | Objection::MembersAmbiguous { .. })) => false,
+            _ => !gate.open,
+        };
+        self.gates(now).into_iter().filter(waits_for).collect()
     }
 
     /// Checks gossip delay. Returns `None` if the delay is not measured or there are no other members.
     fn propagation_gate(&self) -> Option<Result<String, Objection>> {
-        let Arrival { worst, silent, overdue } = self.arrival.filter(|_| self.members > Some(1))?;
+        let Arrival { worst, silent, overdue } =
+            self.arrival.filter(|_| self.members.as_ref().is_some_and(|members| members.len() > 1))?;
         let limit_ms = millis(SLOWEST_BEACON.min(self.shared.config.heartbeat_timeout / 4));
         Some(match worst.map(millis) {
             None => Err(Objection::NoBeacon),
@@ -96,12 +121,10 @@ impl MultiCore {
         Rollback::Stale { age_ms: millis(now.mono.saturating_duration_since(since)) }
     }
 
-    /// Returns whether the secondary has all the data: every gate is open except those about gossip or the primary.
+    /// Returns whether the secondary has all the data and no live instance has stopped writing to it. Missing evidence
+    /// about other members does not count, because a rollback is the remedy for a failed flip.
     fn returnable(&self, now: Now) -> bool {
-        self.gates(now)
-            .iter()
-            .filter(|gate| ![PRIMARY, MEMBERS, PROPAGATION].contains(&&*gate.name))
-            .all(|gate| gate.open)
+        !self.heartbeats.any_stalled() && self.store_gates(now).iter().all(|gate| gate.open)
     }
 
     /// Records the last time at which rollback was safe. Checks are throttled because the age is shown in seconds.

@@ -15,6 +15,7 @@ pub(super) enum Asker {
     Parity,
     Sizes,
     Elsewhere,
+    Heartbeats,
     AfterCrash,
 }
 
@@ -26,7 +27,7 @@ impl Asker {
             Self::Parity => 8,
             Self::Deletions | Self::Sizes | Self::AfterCrash => 4,
             // Already bounded: one per prefix (`Flip`) or per ring (the others).
-            Self::Flip | Self::Removals | Self::Elsewhere => usize::MAX,
+            Self::Flip | Self::Removals | Self::Elsewhere | Self::Heartbeats => usize::MAX,
         }
     }
 
@@ -51,6 +52,8 @@ pub(super) enum Job {
     Sizes(SizesJob),
     /// Reads a ring from the secondary.
     Elsewhere(Arc<str>),
+    /// Samples a ring in the secondary.
+    Heartbeats(Arc<str>),
     AfterCrash(AfterCrashJob),
 }
 
@@ -65,6 +68,7 @@ impl Job {
             Self::Parity(_) => Asker::Parity,
             Self::Sizes(_) => Asker::Sizes,
             Self::Elsewhere(_) => Asker::Elsewhere,
+            Self::Heartbeats(_) => Asker::Heartbeats,
             Self::AfterCrash(_) => Asker::AfterCrash,
         }
     }

@@ -6,11 +6,12 @@ use std::time::Duration;
 use super::comparison::ParityReport;
 use super::config::RuntimeMulti;
 use super::event::MigrationEvent;
+use super::peers::Peer;
 use super::removals::Corrections;
 use super::side::Side;
 use super::view::View;
 use crate::kv::beacons::Arrival;
-use crate::kv::{StoreError, Value};
+use crate::kv::{StoreError, StoreKind, Value};
 
 /// The ID of a user operation, chosen by the actor. It must never be reused, even after [`super::MultiCore::resume`],
 /// because intents from before the restart may still be in flight.
@@ -135,8 +136,15 @@ pub enum Input {
     Prefixes(Vec<String>),
     /// An operator requested a restore, which merges the secondary's data into the primary.
     RestoreAsked,
-    /// The number of live gossip members, including this node.
-    Members(usize),
+    /// The live gossip members, including this node.
+    Members(Vec<Peer>),
+    /// The actor listed [`MultiConfig::shared_prefix`](super::MultiConfig::shared_prefix).
+    Unmirrored {
+        /// The store that was listed.
+        store: StoreKind,
+        /// The keys that this node does not mirror, or the store's error.
+        keys: Result<Vec<String>, String>,
+    },
     /// The gossip delay at this node, or `None` if it is not measured.
     Arrival(Option<Arrival>),
     /// Drain the outbox and shut down.

@@ -31,6 +31,7 @@
 //! - `removals`: applies removals that left no tombstone in the primary
 //! - `sizes`: checks that every value fits the secondary
 //! - `elsewhere`: detects that the rest of the fleet uses the secondary
+//! - `heartbeats`: checks that every live instance writes to the secondary
 //! - `reporter`: emits events when the phase, gates or outbox change
 //!
 //! Shared helpers:
@@ -42,7 +43,8 @@
 //!
 //! Public API:
 //! - `config`, `side`, `message`, `event`, `view`, `status`, `comparison`, `objection`: plain data
-//! - `gates`: whether a flip or rollback is safe
+//! - `gates`, `evidence`, `peers`: whether a flip or rollback is safe on this node
+//! - `verdict`: whether a flip is safe for the fleet
 //! - `inspect`, `troubles`: the migration's status and problems
 //! - `read`: [`WatchJoin`], which keeps watches monotonic
 //!
@@ -72,8 +74,10 @@ mod direction;
 mod durable;
 mod elsewhere;
 mod event;
+mod evidence;
 mod flip;
 mod gates;
+mod heartbeats;
 mod inspect;
 mod job;
 mod known;
@@ -84,6 +88,7 @@ mod objection;
 mod ops;
 mod outbox;
 mod parity;
+mod peers;
 mod policy;
 mod read;
 mod refused;
@@ -100,6 +105,7 @@ pub(crate) mod tests;
 mod troubles;
 mod unfit;
 mod values;
+mod verdict;
 mod view;
 
 pub use self::comparison::{ParityReport, ValueParity};
@@ -110,12 +116,15 @@ pub use self::event::MigrationEvent;
 pub use self::limits::{KeyCheck, Sizer};
 pub use self::message::{Input, OpEffect, OpId, OpKind, Output, Task, TaskId, TaskResult, Verdict};
 pub use self::objection::Objection;
+pub(crate) use self::peers::{Match, match_instances};
+pub use self::peers::{Peer, PeerKind};
 pub use self::read::{Read, ReadJoin, WatchJoin};
 pub use self::removals::Corrections;
 pub use self::side::Side;
 pub(crate) use self::status::millis;
 pub use self::status::{
-    BackfillStatus, Gate, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
+    BackfillStatus, Gate, GateState, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
 };
 pub use self::troubles::Trouble;
+pub use self::verdict::{Blocker, FlipVerdict};
 pub use self::view::{Phase, View};

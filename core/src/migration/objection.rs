@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::status::NAMED;
 use crate::kv::StoreKind;
 
-/// The reason why a gate is closed: a blocker for the next migration step.
+/// The reason why a gate is closed or unknown: a blocker for the next migration step.
 ///
 /// In JSON, `code` holds the variant name in snake case, next to the variant's fields. `Display` gives the message.
 ///
@@ -102,7 +102,50 @@ pub enum Objection {
     /// Gate `members`: the size of the gossip cluster is not known yet.
     #[error("the gossip members are not known yet")]
     MembersUnknown,
-    /// Gate `members`: the live members number less than 95 % of the largest ring's instances.
+    /// Gate `members`: some live instances are not gossip members.
+    #[error("{instances} live instances are not in the gossip cluster: {such_as}")]
+    NotMembers { instances: usize, such_as: String },
+    /// Gate `members`, unknown: some live instances cannot be matched to a member.
+    #[error(
+        "{instances} live instances match no gossip member by name or by an unshared address: {such_as}. Check that \
+         they have joined, and name their members after their instance IDs"
+    )]
+    MembersAmbiguous { instances: usize, such_as: String },
+    /// Gate `versions`: some members run a version whose flip can restore departed instances.
+    #[error(
+        "{members} members run an earlier version of Annulus, whose flip can restore departed instances: {such_as}. \
+         Upgrade them first"
+    )]
+    OutdatedMembers { members: usize, such_as: String },
+    /// Gate `heartbeats`: the heartbeats of some live instances do not reach the secondary store.
+    #[error("the heartbeats of {instances} live instances do not reach {store}: {such_as}")]
+    HeartbeatsStalled { store: StoreKind, instances: usize, such_as: String },
+    /// Gate `heartbeats`, unknown: some live instances have not been seen writing to the secondary store yet.
+    #[error("waiting for {instances} live instances to write heartbeats to {store}: {such_as}")]
+    HeartbeatsAwaited { store: StoreKind, instances: usize, such_as: String },
+    /// Gate `heartbeats`: some instances recently wrote heartbeats only to the secondary store.
+    #[error("{instances} instances recently wrote heartbeats only to {store}: {such_as}")]
+    ForeignHeartbeats { store: StoreKind, instances: usize, such_as: String },
+    /// Gate `mirroring`: some live instances report that they do not write to the secondary store.
+    #[error("{instances} live instances report that they do not mirror to {store}: {such_as}")]
+    NotMirroring { store: StoreKind, instances: usize, such_as: String },
+    /// Gate `mirroring`, unknown: some live instances cannot report whether they mirror.
+    #[error(
+        "{instances} live instances do not report whether they mirror: {such_as}. Check their runtime configuration, \
+         then use --override mirroring=REASON"
+    )]
+    MirroringUnknown { instances: usize, such_as: String },
+    /// Gate `prefix`, unknown: the primary store has keys that this node neither mirrors nor compares.
+    #[error(
+        "{store} has {keys} keys that this node neither mirrors nor compares: {such_as}. Check that they are unused or \
+         mirrored by their writers, then use --override prefix=REASON"
+    )]
+    UnmirroredKeys { store: StoreKind, keys: usize, such_as: String },
+    /// Gate `prefix`, unknown: the listing has not finished, or it failed.
+    #[error("the keys under {prefix:?} in {store} have not been listed yet{}", behind(": ", .error))]
+    PrefixNotListed { store: StoreKind, prefix: String, error: Option<String> },
+    /// Gate `members`, reported only by earlier versions: the live members number less than 95 % of the largest ring's
+    /// instances.
     #[error("only {members} members for {instances} instances")]
     FewMembers { members: usize, instances: usize },
     /// Gate `propagation`: no beacon has arrived. Beacons are messages that measure gossip delay.
@@ -159,6 +202,25 @@ pub enum Objection {
     #[error("unknown reason, reported by a newer version")]
     #[serde(other)]
     Unknown,
+}
+
+impl Objection {
+    /// Returns `true` if the condition could not be checked, and `false` if it is known to be violated.
+    #[must_use]
+    pub const fn is_unknown(&self) -> bool {
+        matches!(
+            self,
+            Self::SizesUnknown { .. }
+                | Self::NotCompared { .. }
+                | Self::MembersUnknown
+                | Self::MembersAmbiguous { .. }
+                | Self::HeartbeatsAwaited { .. }
+                | Self::MirroringUnknown { .. }
+                | Self::UnmirroredKeys { .. }
+                | Self::PrefixNotListed { .. }
+                | Self::NoBeacon
+        )
+    }
 }
 
 /// Converts a fraction from 0 to 1 to parts per million.

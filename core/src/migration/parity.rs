@@ -32,6 +32,7 @@ use self::readings::Difference;
 use self::run::{FIRST_LOOK, Run};
 use super::comparison::ParityReport;
 use super::event::MigrationEvent;
+use super::heartbeats::IdsByRing;
 use super::job::{Asker, ParityJob};
 use super::message::{Output, TaskResult};
 use super::missing::lives;
@@ -59,6 +60,8 @@ pub(super) struct Parity {
     moves: Option<Instant>,
     /// Secondary-only keys with live entries, and when each was first found.
     only_there: BTreeMap<Arc<str>, Instant>,
+    /// The instances that keep writing only to the secondary. They count even if a comparison finds them LEFT.
+    pub(super) foreign: IdsByRing,
     /// When both stores are next listed.
     survey: Option<Instant>,
 }
@@ -82,6 +85,14 @@ impl Parity {
     /// Schedules an immediate comparison, for example after the secondary was updated.
     pub(super) fn compare_now(&mut self, now: Now) {
         self.due = Some(now.mono);
+    }
+
+    /// Replaces the foreign instances, and compares the stores again if they changed.
+    pub(super) fn set_foreign(&mut self, foreign: IdsByRing, now: Now) {
+        if self.foreign != foreign {
+            self.foreign = foreign;
+            self.compare_now(now);
+        }
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
@@ -156,7 +167,7 @@ impl Parity {
                 readings.secondary = Some(carried);
             }
         }
-        let report = Arc::new(report::report(&shared.config, &run, grace, now, &mut self.dated));
+        let report = Arc::new(report::report(&shared.config, &run, grace, now, &mut self.dated, &self.foreign));
         if report.ownership_delta > 0.0 || report.replica_set_delta > 0.0 {
             self.moves.get_or_insert(now.mono);
         } else {

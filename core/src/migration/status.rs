@@ -140,21 +140,64 @@ pub struct LargeValue {
 }
 
 /// One condition for a safe flip to the secondary store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// The JSON form has the additional field `state`, which holds [`Gate::state`].
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Gate {
     /// The gate's name: `mirror`, `keys` (present only while closed), `size`, `backfill`, `outbox`, `lag`, `parity`,
-    /// `primary`, `members` or `propagation`.
+    /// `primary`, `members`, `versions`, `heartbeats`, `mirroring`, `prefix` or `propagation`.
     pub name: Cow<'static, str>,
-    /// Whether the condition is met.
+    /// Whether the condition is met. `false` if it is violated or cannot be checked.
     pub open: bool,
     /// A human-readable description of the gate's state.
     pub reason: String,
-    /// The machine-readable reason why the gate is closed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The machine-readable reason why the gate is not open.
+    #[serde(default)]
     pub objection: Option<Objection>,
     /// A condition that needs attention or that will close the gate if it persists.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+}
+
+/// The state of a gate. Only an open gate permits a flip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum GateState {
+    /// The condition is met.
+    Open,
+    /// The condition is violated.
+    Closed,
+    /// The condition cannot be checked, or has not been checked yet.
+    Unknown,
+}
+
+impl std::fmt::Display for GateState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Open => "open",
+            Self::Closed => "closed",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
+impl Serialize for Gate {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct WithState<'a> {
+            name: &'a str,
+            open: bool,
+            state: GateState,
+            reason: &'a str,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            objection: Option<&'a Objection>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            warning: Option<&'a str>,
+        }
+        let Self { name, open, reason, objection, warning } = self;
+        let (objection, warning) = (objection.as_ref(), warning.as_deref());
+        WithState { name, open: *open, state: self.state(), reason, objection, warning }.serialize(serializer)
+    }
 }
 
 /// Whether the original primary can become primary again without data loss.
@@ -184,6 +227,16 @@ impl std::fmt::Display for Rollback {
 }
 
 impl Gate {
+    /// Returns whether the gate is open, closed or unknown.
+    #[must_use]
+    pub const fn state(&self) -> GateState {
+        match &self.objection {
+            _ if self.open => GateState::Open,
+            Some(objection) if objection.is_unknown() => GateState::Unknown,
+            _ => GateState::Closed,
+        }
+    }
+
     /// Creates an open gate from `Ok(description)` or a closed one from `Err(objection)`.
     pub(crate) fn new(name: &'static str, state: Result<String, Objection>) -> Self {
         let (reason, objection) = match state {

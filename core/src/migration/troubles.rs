@@ -1,6 +1,7 @@
 //! Migration problems for the node's problem list.
 
 use super::core::MultiCore;
+use super::evidence::listed;
 use super::side::Side;
 use super::status::{NAMED, Rollback};
 use crate::clock::Now;
@@ -26,7 +27,22 @@ impl MultiCore {
             text,
         });
         let of_stores = [self.restore_waits(now), self.only_in_other_store(now), self.mirror_behind(now)];
-        of_stores.into_iter().flatten().chain(of_rings).collect()
+        of_stores.into_iter().flatten().chain(of_rings).chain(self.foreign_instances(now)).collect()
+    }
+
+    /// Reports the instances that write only to the secondary, unless an outage of the primary explains them.
+    fn foreign_instances(&self, now: Now) -> impl Iterator<Item = Trouble> {
+        let (primary, other) = (self.shared.primary_kind(), self.shared.other_kind());
+        let rings = self.parity.foreign.iter().filter(move |_| self.shared.refused(now).is_none());
+        rings.filter_map(move |(key, ids)| {
+            let (count, names) = listed(ids.iter().map(|id| &**id))?;
+            let text = format!(
+                "{count} instances write heartbeats to {other} but are not in the primary store {primary} ({names}). \
+                 A flip would give them a part of the ring. If they belong to another cluster, separate the clusters \
+                 with memberlist.cluster_label or kv.prefix; otherwise configure them to write to both stores"
+            );
+            Some(Trouble { code: "foreign_instances", subject: key.to_string(), text })
+        })
     }
 
     fn restore_waits(&self, now: Now) -> Option<Trouble> {

@@ -146,7 +146,7 @@ pub use push_pulls::{MAX_INBOUND_PUSH_PULLS, push_pull_interval};
 pub use rules::INCARNATION_JUMP;
 pub use stats::{QueuedUpdates, Stats};
 pub use table::MAX_MEMBERS;
-pub use trailer::{MAX_APPLICATION_META, Trailer};
+pub use trailer::{MAX_APPLICATION_META, Mirroring, Trailer};
 pub use zones::MAX_ZONES;
 
 /// Maximum length of a member's metadata, in bytes.

@@ -35,6 +35,33 @@ const OWN_TYPES: u8 = 4;
 /// The entry type for the length of the prefix before the application's metadata.
 const FRONT: u8 = 5;
 
+/// The entry type for [`Mirroring`]. Its value is one byte.
+const MIRRORING: u8 = 6;
+
+/// A node's report of the stores that it writes to.
+///
+/// The report also identifies a version whose flip never restores departed instances.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mirroring {
+    /// The node has two stores and writes only to its primary.
+    Off = 0,
+    /// The node writes to both of its stores.
+    On = 1,
+    /// Gossip is the node's only store.
+    GossipOnly = 2,
+}
+
+impl Mirroring {
+    /// Decodes an entry's value. An unknown value is no evidence of mirroring.
+    const fn read(value: &[u8]) -> Self {
+        match value {
+            [1, ..] => Self::On,
+            [2, ..] => Self::GossipOnly,
+            _ => Self::Off,
+        }
+    }
+}
+
 /// The Annulus-specific part of a member's metadata. Unknown entries from later versions are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trailer {
@@ -46,6 +73,8 @@ pub struct Trailer {
     /// Whether the node supports Annulus-only value types. See
     /// [`Codec::is_known_to_others`](crate::kv::Codec::is_known_to_others).
     pub own_types: bool,
+    /// The stores that the node writes to. `None` for earlier versions.
+    pub mirroring: Option<Mirroring>,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
 }
@@ -61,6 +90,7 @@ impl Trailer {
                 API => trailer.api = std::str::from_utf8(value).ok().map(str::to_owned),
                 COMPACT => trailer.compact = true,
                 OWN_TYPES => trailer.own_types = true,
+                MIRRORING => trailer.mirroring = Some(Mirroring::read(value)),
                 FRONT => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
                 _ => {}
             }
@@ -77,10 +107,12 @@ impl Trailer {
         let front = if has_front { &self.front[..] } else { &[] };
         let room = room.saturating_sub(front.len()).min(255);
         let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
-        let all: [(u8, &[u8], bool); 4] = [
+        let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8)];
+        let all: [(u8, &[u8], bool); 5] = [
             (FRONT, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types),
             (COMPACT, &[], self.compact),
+            (MIRRORING, &mirroring, self.mirroring.is_some()),
             (API, api, !api.is_empty()),
         ];
         let mut entries = Vec::new();
@@ -205,6 +237,14 @@ mod tests {
         let all = both.around(&Bytes::from(vec![7; MAX_META - END - 10]));
         assert_eq!(Trailer::of(&all), Some(Trailer { compact: true, ..Trailer::default() }));
         assert_eq!(Trailer::of(&both.around(&Bytes::new())), Some(both));
+    }
+
+    #[test]
+    fn mirroring_round_trips() {
+        for mirroring in [None, Some(Mirroring::Off), Some(Mirroring::On), Some(Mirroring::GossipOnly)] {
+            let trailer = Trailer { mirroring, ..api(":1") };
+            assert_eq!(Trailer::of(&trailer.around(&Bytes::from_static(b"app"))), Some(trailer));
+        }
     }
 
     #[test]

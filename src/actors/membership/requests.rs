@@ -176,6 +176,7 @@ impl Handler<SetMeta> for Membership {
             match change {
                 SetMeta::Application(meta) => said.application = meta,
                 SetMeta::Api(api) => said.trailer.api = api,
+                SetMeta::Mirroring(mirroring) => said.trailer.mirroring = Some(mirroring),
             }
             said.trailer.around(&said.application)
         };

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
+use actix::Recipient;
 use annulus_core::kv::{Codecs, SharedStore};
 use annulus_core::migration::{Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Side, View};
 use arc_swap::ArcSwap;
@@ -13,6 +14,7 @@ use super::history::HistoryBook;
 use crate::actors::events::EventHub;
 use crate::actors::members::Members;
 use crate::actors::propagation::Propagation;
+use crate::actors::protocol::SetMeta;
 use crate::env::Env;
 
 /// State that survives restarts of the actor.
@@ -24,6 +26,8 @@ pub(crate) struct MirrorShared {
     pub(crate) sides: [SharedStore; 2],
     /// The members of the gossip cluster, when one of the stores is gossip.
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
+    /// Announces the mirror setting to the members. Unset without gossip.
+    pub(crate) announce: OnceLock<Recipient<SetMeta>>,
     /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: OnceLock<Arc<Propagation>>,
     pub(crate) views: watch::Sender<View>,
@@ -58,6 +62,7 @@ impl MirrorShared {
         let core = MultiCore::new(config.clone(), now);
         Arc::new(Self {
             env,
+            announce: OnceLock::new(),
             propagation: OnceLock::new(),
             views: watch::Sender::new(core.view()),
             corrections: watch::Sender::default(),

@@ -7,7 +7,7 @@ use actix::Addr;
 use annulus_core::backoff::Backoff;
 use annulus_core::kv::Codecs;
 use annulus_core::kv::gossip::{Contents, GossipConfig};
-use annulus_core::swim::{LocalNode, Place, SwimConfig, Trailer};
+use annulus_core::swim::{LocalNode, Mirroring, Place, SwimConfig, Trailer};
 use annulus_core::wire::grafana;
 use annulus_core::wire::message::NodeName;
 use annulus_core::wire::{EncryptionVersion, Key, KeyError, Keyring, Label, PacketOptions};
@@ -35,7 +35,7 @@ use crate::actors::seed_book::SeedBook;
 use crate::actors::strangers::Strangers;
 use crate::actors::transport::{TransportActor, TransportShared};
 use crate::actors::watch_hub::{Notifying, WatchHub};
-use crate::config::{Config, Networks, TransportKind};
+use crate::config::{Config, Networks, StoreKind, TransportKind};
 use crate::env::Env;
 use crate::transport::{ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
 
@@ -132,7 +132,14 @@ pub(super) fn start_gossip(
     // If neither feature is used, peers need not recognize this node as Annulus, and the metadata contains only the
     // application's bytes.
     let front = config.memberlist.zone_aware_routing.place(&config.node.zone).and_then(Place::encode);
-    let trailer = Trailer { compact, own_types: compact || !to_all, api: None, front: front.unwrap_or_default() };
+    let own_types = compact || !to_all;
+    // With two stores, the mirror actor keeps this report up to date.
+    let mirroring = match config.kv.store {
+        StoreKind::Multi => Some(Mirroring::Off),
+        StoreKind::Memberlist => own_types.then_some(Mirroring::GossipOnly),
+        _ => own_types.then_some(Mirroring::Off),
+    };
+    let trailer = Trailer { compact, own_types, mirroring, api: None, front: front.unwrap_or_default() };
     let store_config = GossipConfig {
         left_timeout: config.memberlist.left_ingesters_timeout,
         obsolete_timeout: config.memberlist.obsolete_entries_timeout,

@@ -130,6 +130,9 @@ impl System {
         if let (Some(two_stores), Some(propagation)) = (&two_stores, &propagation) {
             let _ = two_stores.shared.propagation.set(propagation.clone());
         }
+        if let (Some(two_stores), Some(gossip)) = (&two_stores, &gossip) {
+            let _ = two_stores.shared.announce.set(gossip.membership.clone().recipient());
+        }
         let guide = match (&two_stores, &gossip) {
             (Some(two_stores), Some(gossip)) if config.migration.enabled => {
                 Some(start_guide(&spawner, &config, &codecs, two_stores, gossip, &members))

@@ -54,6 +54,7 @@ pub(super) fn start_mirror(
         mirror_enabled: multi.mirror_enabled,
         mirror_timeout: multi.mirror_timeout,
         prefixes: codecs.prefixes(),
+        shared_prefix: Some(config.kv.full_key("")),
         // A guided migration selects the primary, just as the runtime file does.
         wait_for_runtime: !config.runtime_config.file.is_empty() || config.migration.enabled,
         own: config.node.id.clone(),

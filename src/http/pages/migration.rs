@@ -12,7 +12,7 @@ use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::migration;
 use crate::http::response::Response;
-use crate::http::types::{Fleet, FleetNode, GuidedMove, MigrationStatus, Rollback, StoreKind};
+use crate::http::types::{Fleet, FleetNode, GuidedMove, MigrationStatus, Preflight, Rollback, StoreKind};
 use crate::node::Node;
 
 /// Returns the caption shown under a stage's name.
@@ -71,7 +71,7 @@ pub(super) fn in_short(node: &Node) -> Markup {
                 (status.primary) " (secondary: " (status.secondary) "); migration stage " (stage) ": "
                 (title(stage).to_lowercase())
                 @let closed = status.gates.iter().filter(|gate| !gate.open).count();
-                @if closed > 0 && status.phase == Phase::Dual { "; " (count(closed, "gate")) " closed" }
+                @if closed > 0 && status.phase == Phase::Dual { "; " (count(closed, "gate")) " not open" }
             },
         }
     }
@@ -123,24 +123,22 @@ fn rail(status: &MigrationStatus, now: Stage) -> Markup {
     }
 }
 
-/// Returns the flip's blockers for each node. Members without an Annulus API, such as Mimir, are not counted.
+/// Returns the flip's blockers: those of the fleet's verdict, and the nodes that gave no preflight result.
 fn in_the_way(fleet: &Fleet) -> Vec<String> {
     let reason = |node: &FleetNode| match (&node.summary, &node.error) {
         (_, Some(error)) => Some(format!("{} {error}", node.name)),
-        (None, None) => None,
-        (Some(said), None) => match &said.preflight {
-            Some(preflight) if preflight.safe => None,
-            Some(preflight) => {
-                let closed = preflight.gates.iter().filter(|gate| !gate.open).count();
-                Some(format!("{}: {} closed", node.name, count(closed, "gate")))
-            }
-            None => Some(format!("{} has one store only, {}", node.name, said.store)),
-        },
+        (Some(said), None) if said.preflight.is_none() => {
+            Some(format!("{} has one store only, {}", node.name, said.store))
+        }
+        _ => None,
     };
-    fleet.nodes.iter().filter_map(reason).chain(fleet.wrong.iter().cloned()).collect()
+    let nodes: Vec<_> = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref()).collect();
+    let blockers = Preflight::verdict(&nodes, &[]).blockers;
+    let blockers = blockers.iter().map(|blocker| format!("{blocker} [{}: {}]", blocker.gate, blocker.state));
+    fleet.nodes.iter().filter_map(reason).chain(blockers).collect()
 }
 
-/// Renders the configuration to apply next. A flip is suggested only if no queried node blocks it.
+/// Renders the configuration to apply next. A flip is suggested only if the fleet's verdict is safe.
 fn next(status: &MigrationStatus, fleet: &Fleet) -> Markup {
     let file = |mirror: bool, primary: Option<StoreKind>| {
         RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml()
@@ -149,9 +147,7 @@ fn next(status: &MigrationStatus, fleet: &Fleet) -> Markup {
     let (about, text) = match step(status) {
         0 => ("Enable mirroring, so that every node writes to both stores.", Some(file(true, None))),
         1 if !in_the_way.is_empty() => ("The flip is blocked until every gate is open on every node:", None),
-        1 => {
-            ("All reachable nodes are ready. Switch reads to the new store.", Some(file(true, Some(status.secondary))))
-        }
+        1 => ("All nodes are ready. Switch reads to the new store.", Some(file(true, Some(status.secondary)))),
         _ => (
             "When you no longer need to roll back, configure the new store as the only store, one node at a time. \
              Leave the runtime file unchanged until the last node has restarted.",
@@ -163,6 +159,12 @@ fn next(status: &MigrationStatus, fleet: &Fleet) -> Markup {
             h2 id="next" { "Next" }
             p { (about) }
             @if !in_the_way.is_empty() { ul { @for one in in_the_way.iter().take(20) { li { (visible(one)) } } } }
+            @if !in_the_way.is_empty() {
+                p {
+                    "If you have checked an unknown gate yourself, get the verdict without it from "
+                    code { "annulus migrate preflight --all --override GATE=REASON" } "."
+                }
+            }
             @if let Some(text) = text {
                 p { @if step(status) < 2 { "In the runtime file of all nodes:" } @else { "In the configuration of each node:" } }
                 pre tabindex="0" { (text) }
@@ -181,7 +183,7 @@ fn gates(status: &MigrationStatus, fleet: &Fleet) -> Markup {
         ul.gates {
             @for gate in &status.gates {
                 li {
-                    @if gate.open { span.fine { "✓ open" } } @else { strong.bad { "▲ closed" } }
+                    @if gate.open { span.fine { "✓ open" } } @else { strong.bad { "▲ " (gate.state()) } }
                     " " strong { (gate.name) } ": " (visible(&gate.reason))
                     @if let Some(warning) = &gate.warning { "; " (visible(warning)) }
                 }
@@ -208,7 +210,7 @@ fn matrix(status: &MigrationStatus, fleet: &Fleet) -> Markup {
                                         @match said.gates.iter().find(|gate| gate.name == wanted.name) {
                                             None => "–",
                                             Some(gate) if gate.open => span.fine title=(visible(&gate.reason)) { "✓ open" },
-                                            Some(gate) => { strong.bad { "▲ closed" } small { (visible(&gate.reason)) } },
+                                            Some(gate) => { strong.bad { "▲ " (gate.state()) } small { (visible(&gate.reason)) } },
                                         }
                                     }
                                 },

@@ -146,7 +146,7 @@ impl Guides {
                 }
             }
         }
-        let seen = self.seen(world, n).len();
+        let seen = crate::migration::tests::evidence::mirroring_peers(self.seen(world, n).into_iter().map(name));
         if world.nodes[n].go.is_none() {
             world.input(n, Input::Members(seen));
         }

@@ -45,8 +45,9 @@ impl Scene {
         self.now = self.now + secs(seconds);
         let mut desc = Desc::default();
         for (token, (id, age)) in (1..).zip(&self.ages) {
+            let addr = format!("10.0.0.{token}:1").into();
             let instance =
-                Instance { timestamp: self.now.unix_secs() - age, tokens: [token].into(), ..Instance::default() };
+                Instance { addr, timestamp: self.now.unix_secs() - age, tokens: [token].into(), ..Instance::default() };
             desc.instances.insert((*id).into(), instance);
         }
         let options = RingOptions { heartbeat_timeout: secs(60), ..RingOptions::default() };
@@ -78,8 +79,8 @@ fn an_instance_that_beats_and_is_no_member_is_an_island_however_many_members_the
     let mut scene = Scene::new();
     scene.members = vec!["a", "b", "c", "querier"];
     assert_eq!(scene.after(1), ["islands"]);
-    scene.members = vec!["a", "b", "c", "mimir-5f3a"];
-    assert_eq!(scene.after(1), OPEN, "it may be that member under another name");
+    scene.members = vec!["a", "b", "c", "d-5f3a09bc"];
+    assert_eq!(scene.after(1), OPEN, "the member's name has dskit's random suffix");
     scene.members.pop();
     scene.ages.insert("d", 32);
     assert_eq!(scene.after(1), OPEN, "it is dead");
@@ -158,7 +159,7 @@ fn every_gate_holds_back_the_steps_that_it_is_for() {
         ("mirror backfill outbox lag parity", ".xx.x.x"),
         ("ready members propagation", "xxxx..x"),
         ("islands versions", "xxxx..."),
-        ("steady lookups window", "..x...."),
+        ("steady lookups window heartbeats mirroring prefix", "..x...."),
         ("skew", "..xx..."),
         ("primary health watch", "......x"),
     ] {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::super::comparison::ParityReport;
 use super::super::config::MultiConfig;
+use super::super::heartbeats::IdsByRing;
 use super::readings::{Difference, Readings};
 use super::run::Run;
 use crate::clock::Now;
@@ -20,6 +21,7 @@ pub(super) fn report(
     grace: Duration,
     now: Now,
     dated: &mut BTreeMap<Arc<str>, Differences>,
+    foreign: &IdsByRing,
 ) -> ParityReport {
     if run.thorough.is_some() {
         dated.retain(|key, _| run.keys.contains_key(key));
@@ -54,7 +56,16 @@ pub(super) fn report(
         }
         if readings.ring() {
             let dated = dated.entry(key.clone()).or_default();
-            report.rings.insert(key.to_string(), compare_rings(config, key, readings, grace, now, dated));
+            let mut ring = compare_rings(config, key, readings, grace, now, dated);
+            // A truncated list cannot show which instances are already counted.
+            if ring.only_secondary.count == ring.only_secondary.ids.len() {
+                for id in foreign.get(key).into_iter().flatten() {
+                    if !ring.only_secondary.ids.iter().any(|listed| **listed == **id) {
+                        ring.only_secondary.add(id);
+                    }
+                }
+            }
+            report.rings.insert(key.to_string(), ring);
         }
     }
     add_up(&mut report);

@@ -117,7 +117,7 @@ pub(super) fn mirroring(require_parity: bool) -> (Bench, Stores) {
     let value = ring(&["a", "k", "x"], bench.now);
     stores.put(Side::A, "ring", &value);
     bench.input(Input::Delivered { key: "ring".into(), side: Side::A, value: Some(value) });
-    bench.input(Input::Members(3));
+    bench.input(Input::Members(super::evidence::mirroring_peers(["a", "k", "x"])));
     bench.runtime(mirror(true));
     stores.work(&mut bench);
     (bench, stores)

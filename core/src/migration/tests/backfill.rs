@@ -30,7 +30,7 @@ fn backfilled(stores: &mut Stores) -> Bench {
     for (key, value) in &stores.0[Side::A.index()] {
         bench.input(Input::Delivered { key: key.as_str().into(), side: Side::A, value: Some(value.clone()) });
     }
-    bench.input(Input::Members(3));
+    bench.input(Input::Members(super::evidence::mirroring_peers(["a", "k", "x"])));
     bench.runtime(mirror(true));
     stores.work(&mut bench);
     bench

@@ -6,6 +6,7 @@ mod answers;
 mod backfill;
 mod deletions;
 mod elsewhere;
+pub(crate) mod evidence;
 mod fleet;
 #[allow(clippy::duplicate_mod, reason = "rooms must not share modules")]
 #[path = "../../../../testkit/src/growth.rs"]

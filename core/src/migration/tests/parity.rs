@@ -250,9 +250,6 @@ fn what_is_heard_of_a_key_while_the_primary_is_asked_for_it_is_not_forgotten() {
 fn every_gate_closes_for_its_reason() {
     let (mut bench, mut stores) = mirroring(true);
     assert!(closed(&bench).is_empty());
-    bench.input(Input::Members(2));
-    assert_eq!(closed(&bench), ["members"], "two members for three instances");
-    bench.input(Input::Members(4));
     // A write that the secondary does not accept.
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(ring(&["b"], bench.now))));

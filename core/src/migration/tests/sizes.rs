@@ -279,15 +279,16 @@ fn phases_and_gates_are_told_when_they_change_and_not_each_time() {
         closed.extend(changes(&mut bench));
     }
     let closed: Vec<_> = closed.into_iter().map(|(gate, open, _)| (gate, open)).collect();
-    assert_eq!(closed, [("members".to_owned(), false)], "once");
-    bench.input(Input::Members(3));
+    assert_eq!(closed, ["members", "versions", "mirroring"].map(|gate| (gate.to_owned(), false)), "once");
+    bench.input(Input::Members(super::evidence::mirroring_peers(["a", "k", "x"])));
     let mut opened = changes(&mut bench);
     for _ in 0..5 {
         bench.wait(secs(2));
         opened.extend(changes(&mut bench));
     }
     let opened: Vec<_> = opened.into_iter().map(|(gate, _, reason)| (gate, reason)).collect();
-    assert_eq!(opened, [("members".to_owned(), "3 members for 0 instances".to_owned())]);
+    assert_eq!(opened.len(), 3);
+    assert_eq!(opened[0], ("members".to_owned(), "every live instance is one of the 3 members".to_owned()));
 }
 
 #[test]

@@ -1,0 +1,162 @@
+//! Gossip members as evidence for the gates: which member runs each instance, and whether that member mirrors.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use crate::swim::{Member, Mirroring, Trailer};
+
+/// A live gossip member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// The member's name.
+    pub name: String,
+    /// The member's IP address, if it announced one.
+    pub ip: Option<IpAddr>,
+    /// The member's program, as far as its metadata shows it.
+    pub kind: PeerKind,
+}
+
+/// The program that a member runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerKind {
+    /// An Annulus version that reports its use of the stores, and whose flip never restores departed instances.
+    Reports(Mirroring),
+    /// An earlier Annulus version.
+    Outdated,
+    /// Another program, such as Mimir. It cannot report whether it mirrors.
+    Foreign,
+}
+
+impl Peer {
+    /// Returns the live members among `members`.
+    #[must_use]
+    pub fn live(members: &[std::sync::Arc<Member>]) -> Vec<Self> {
+        let peer = |member: &Member| Self {
+            name: member.name.to_string(),
+            ip: member.addr.to_ip().map(|ip| ip.to_canonical()),
+            kind: match Trailer::of(&member.announced) {
+                Some(trailer) => trailer.mirroring.map_or(PeerKind::Outdated, PeerKind::Reports),
+                None => PeerKind::Foreign,
+            },
+        };
+        members.iter().filter(|member| member.is_live()).map(|member| peer(member)).collect()
+    }
+}
+
+/// The member that runs an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Match<'a> {
+    Member(&'a Peer),
+    /// An unmatched member may run the instance, but neither its name nor its address proves that.
+    Ambiguous,
+    Missing,
+}
+
+/// Matches the instances of one ring, given as ID and address, to members one to one. Returns one result per instance.
+///
+/// A member matches if its name is the ID, or the ID with dskit's random suffix. Failing that, it matches if no other
+/// member and no other instance has its IP address.
+pub(crate) fn match_instances<'a>(instances: &[(&str, &str)], peers: &'a [Peer]) -> Vec<Match<'a>> {
+    let mut unmatched: BTreeMap<&str, &Peer> = peers.iter().map(|peer| (&*peer.name, peer)).collect();
+    let mut found: Vec<_> = instances.iter().map(|(id, _)| unmatched.remove(id)).collect();
+    let mut by_stem: BTreeMap<_, _> = unmatched.keys().filter_map(|name| Some((stem(name)?, *name))).collect();
+    for ((id, _), found) in instances.iter().zip(&mut found).filter(|(_, found)| found.is_none()) {
+        *found = by_stem.remove(id).and_then(|name| unmatched.remove(name));
+    }
+    if found.iter().all(Option::is_some) {
+        return found.into_iter().flatten().map(Match::Member).collect();
+    }
+
+    let mut hosts = BTreeMap::<Option<IpAddr>, Host<'_>>::new();
+    for peer in peers {
+        let host = hosts.entry(peer.ip).or_default();
+        host.members += 1;
+        host.unmatched.extend(unmatched.get(&*peer.name));
+    }
+    for ((_, addr), found) in instances.iter().zip(&found) {
+        let host = hosts.entry(ip_of(addr)).or_default();
+        host.instances += 1;
+        host.open += usize::from(found.is_none());
+    }
+    let by_address = |addr: &str| {
+        let ip = ip_of(addr);
+        let Some(host) = hosts.get(&ip) else { return Match::Missing };
+        // A host name could resolve to any member's address.
+        let candidates = if ip.is_some() { host.unmatched.len() } else { unmatched.len() };
+        match host.unmatched[..] {
+            [peer] if ip.is_some() && (host.members, host.instances) == (1, 1) => Match::Member(peer),
+            _ if candidates >= host.open => Match::Ambiguous,
+            _ => Match::Missing,
+        }
+    };
+    instances
+        .iter()
+        .zip(found)
+        .map(|((_, addr), found)| found.map_or_else(|| by_address(addr), Match::Member))
+        .collect()
+}
+
+/// The members and instances that share an IP address.
+#[derive(Default)]
+struct Host<'a> {
+    members: usize,
+    instances: usize,
+    /// The members whose names match no instance.
+    unmatched: Vec<&'a Peer>,
+    /// The number of instances whose IDs match no member.
+    open: usize,
+}
+
+/// Returns `name` without its suffix of eight hexadecimal digits, or `None` if it has no such suffix.
+fn stem(name: &str) -> Option<&str> {
+    let (stem, suffix) = name.rsplit_once('-')?;
+    (suffix.len() == 8 && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(stem)
+}
+
+fn ip_of(addr: &str) -> Option<IpAddr> {
+    let ip: IpAddr = addr.parse::<SocketAddr>().map(|addr| addr.ip()).or_else(|_| addr.parse()).ok()?;
+    Some(ip.to_canonical())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns each instance's member name, `?` if ambiguous, or `-` if missing.
+    fn matched(instances: &[(&str, &str)], members: &[(&str, &str)]) -> String {
+        let peer = |(name, ip): &(&str, &str)| Peer { name: (*name).into(), ip: ip_of(ip), kind: PeerKind::Foreign };
+        let peers: Vec<_> = members.iter().map(peer).collect();
+        let names = match_instances(instances, &peers).into_iter().map(|found| match found {
+            Match::Member(peer) => &*peer.name,
+            Match::Ambiguous => "?",
+            Match::Missing => "-",
+        });
+        names.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn names_match_exactly_or_with_a_random_suffix() {
+        let instances = [("a", "10.0.0.1:1"), ("b", "10.0.0.2:1"), ("c", "10.0.0.3:1")];
+        let members = [("a", "10.0.1.1"), ("b-0badf00d", "10.0.1.2"), ("c-1", "10.0.1.3")];
+        assert_eq!(matched(&instances, &members), "a b-0badf00d -");
+    }
+
+    #[test]
+    fn a_member_matches_at_most_one_instance() {
+        let instances = [("a", "10.0.0.1:1"), ("a-0badf00d", "10.0.0.2:1")];
+        assert_eq!(matched(&instances, &[("a-0badf00d", "10.0.0.1")]), "- a-0badf00d");
+    }
+
+    #[test]
+    fn an_address_matches_only_if_it_is_not_shared() {
+        let (a, b) = (("a", "10.0.0.1:1"), ("b", "10.0.0.1:2"));
+        let (x, y) = (("x", "10.0.0.1"), ("y", "10.0.0.1"));
+        assert_eq!(matched(&[a], &[x]), "x");
+        assert_eq!(matched(&[("a", "[::ffff:10.0.0.1]:1")], &[x]), "x");
+        assert_eq!(matched(&[a], &[x, y]), "?");
+        assert_eq!(matched(&[a, b], &[x, y]), "? ?");
+        assert_eq!(matched(&[a, b], &[x]), "- -");
+        assert_eq!(matched(&[a, b], &[("a", "10.0.0.1"), x]), "a ?");
+        assert_eq!(matched(&[("a", "ingester.example:1")], &[x]), "?");
+    }
+}

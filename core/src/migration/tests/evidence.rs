@@ -1,0 +1,265 @@
+//! Tests the gates that need evidence about the fleet, and the fleet's verdict.
+
+use super::super::*;
+use super::answers::{Stores, report};
+use super::rules::Bench;
+use super::world::{mirror, secs, to};
+use crate::clock::Now;
+use crate::kv::{StoreKind, Value};
+use crate::ring::{Desc, Instance, InstanceState};
+use crate::swim::Mirroring;
+
+const ON: PeerKind = PeerKind::Reports(Mirroring::On);
+
+/// Returns members with these names that report that they mirror.
+pub(crate) fn mirroring_peers(names: impl IntoIterator<Item = impl Into<String>>) -> Vec<Peer> {
+    names.into_iter().map(|name| Peer { name: name.into(), ip: None, kind: ON }).collect()
+}
+
+/// One node that watches a ring of the instances `a`, `b` and `c`, which write a heartbeat every five seconds.
+struct Scenario {
+    bench: Bench,
+    stores: Stores,
+    /// The instances that write to the primary, and those that write to the secondary.
+    writers: [Vec<&'static str>; 2],
+    second: u64,
+}
+
+impl Scenario {
+    fn new(config: MultiConfig) -> Self {
+        let bench = Bench::comparing(config, Now::read());
+        let all = vec!["a", "b", "c"];
+        let mut scenario = Self { bench, stores: Stores::default(), writers: [all.clone(), Vec::new()], second: 0 };
+        scenario.set_kind_of_c(Some(ON));
+        scenario.run(5);
+        scenario.bench.runtime(mirror(true));
+        scenario.stores.work(&mut scenario.bench);
+        scenario.writers[1] = all;
+        scenario
+    }
+
+    fn input(&mut self, input: Input) {
+        self.bench.input(input);
+        self.stores.work(&mut self.bench);
+    }
+
+    /// Sets the members. A reader makes up the member count if `c` is not one.
+    fn set_kind_of_c(&mut self, kind: Option<PeerKind>) {
+        let mut peers = mirroring_peers(["a", "b", "reader"]);
+        peers.extend(kind.map(|kind| Peer { name: "c-0badf00d".into(), ip: None, kind }));
+        self.input(Input::Members(peers));
+    }
+
+    fn write(&mut self, side: Side, id: &str, state: InstanceState) {
+        let stored = self.stores.0[side.index()].get("ring").and_then(|value| value.downcast_ref::<Desc>());
+        let (mut ring, number) = (stored.cloned().unwrap_or_default(), id.as_bytes()[0]);
+        let instance = Instance {
+            addr: format!("10.0.0.{number}:1").into(),
+            timestamp: self.bench.now.unix_secs(),
+            registered_timestamp: 1,
+            state,
+            tokens: [u32::from(number) << 24].into(),
+            ..Instance::default()
+        };
+        ring.instances.insert(id.into(), instance);
+        self.stores.put(side, "ring", &Value::new(ring));
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.second += 1;
+            self.bench.now = self.bench.now + secs(1);
+            if self.second.is_multiple_of(5) {
+                for side in [Side::A, Side::B] {
+                    for id in self.writers[side.index()].clone() {
+                        self.write(side, id, InstanceState::Active);
+                    }
+                }
+                let side = self.bench.view().primary;
+                let value = self.stores.0[side.index()].get("ring").cloned();
+                self.input(Input::Delivered { key: "ring".into(), side, value });
+            }
+            self.input(Input::Tick);
+        }
+    }
+
+    fn gates(&self) -> Vec<Gate> {
+        self.bench.core.gates(self.bench.now)
+    }
+
+    /// Returns the name and state of each gate that is not open.
+    fn blocking(&self) -> String {
+        let gates = self.gates().into_iter().filter(|gate| !gate.open);
+        gates.map(|gate| format!("{} {}", gate.name, gate.state())).collect::<Vec<_>>().join(", ")
+    }
+
+    fn reason(&self, name: &str) -> String {
+        self.gates().into_iter().find(|gate| gate.name == name).unwrap().reason
+    }
+}
+
+#[test]
+fn a_healthy_fleet_is_safe_after_one_heartbeat_and_stays_safe() {
+    let mut scenario = Scenario::new(MultiConfig::default());
+    assert_eq!(scenario.blocking(), "heartbeats unknown");
+    scenario.run(5);
+    for _ in 0..200 {
+        assert_eq!(scenario.blocking(), "");
+        scenario.run(1);
+    }
+}
+
+#[test]
+fn a_missing_member_is_named_although_a_reader_makes_up_the_count() {
+    let mut scenario = Scenario::new(MultiConfig::default());
+    scenario.set_kind_of_c(None);
+    scenario.run(10);
+    assert_eq!(scenario.blocking(), "members closed, mirroring unknown");
+    assert_eq!(scenario.reason("members"), "1 live instances are not in the gossip cluster: c");
+    scenario.writers = [vec!["a", "b"], vec!["a", "b"]];
+    scenario.run(60);
+    assert_eq!(scenario.blocking(), "", "a dead instance needs no member");
+}
+
+#[test]
+fn copies_by_this_node_are_no_evidence() {
+    let mut scenario = Scenario::new(MultiConfig::default());
+    scenario.writers[1].pop();
+    for _ in 0..10 {
+        scenario.run(10);
+        // The secondary loses the ring, and this node copies it again with fresh heartbeats.
+        scenario.stores.0[Side::B.index()].clear();
+        assert!(scenario.reason("heartbeats").ends_with(": c"), "{}", scenario.reason("heartbeats"));
+    }
+}
+
+#[test]
+fn one_copy_by_another_node_is_no_evidence_for_a_member_that_cannot_report() {
+    let mut scenario = Scenario::new(MultiConfig::default());
+    scenario.set_kind_of_c(Some(PeerKind::Foreign));
+    scenario.run(5);
+    scenario.writers[1].pop();
+    scenario.run(20);
+    assert_eq!(scenario.blocking(), "heartbeats unknown, mirroring unknown");
+    scenario.run(20);
+    assert_eq!(scenario.blocking(), "heartbeats closed, mirroring unknown");
+    scenario.writers[1].push("c");
+    scenario.run(10);
+    assert_eq!(scenario.blocking(), "mirroring unknown");
+}
+
+#[test]
+fn each_member_must_report_that_it_mirrors() {
+    let mut scenario = Scenario::new(MultiConfig::default());
+    scenario.run(10);
+    for (kind, expected) in [
+        (PeerKind::Reports(Mirroring::Off), "mirroring closed"),
+        (PeerKind::Reports(Mirroring::GossipOnly), ""),
+        (PeerKind::Foreign, "mirroring unknown"),
+        (PeerKind::Outdated, "versions closed"),
+    ] {
+        scenario.set_kind_of_c(Some(kind));
+        assert_eq!(scenario.blocking(), expected, "{kind:?}");
+    }
+}
+
+#[test]
+fn unmirrored_keys_are_unknown_and_an_outage_keeps_the_last_listing() {
+    let mut scenario = Scenario::new(MultiConfig { shared_prefix: Some(String::new()), ..MultiConfig::default() });
+    scenario.run(5);
+    assert_eq!(scenario.blocking(), "prefix unknown");
+    let store = StoreKind::Consul;
+    scenario.input(Input::Unmirrored { store, keys: Ok(vec!["distributor".into()]) });
+    assert_eq!(scenario.blocking(), "prefix unknown");
+    assert!(scenario.reason("prefix").contains(": distributor."));
+    scenario.input(Input::Unmirrored { store, keys: Ok(Vec::new()) });
+    scenario.input(Input::Unmirrored { store, keys: Err("down".into()) });
+    assert_eq!(scenario.blocking(), "");
+}
+
+#[test]
+fn require_parity_waits_for_heartbeats_but_not_for_gates_that_need_an_override() {
+    let config = MultiConfig { require_parity: true, shared_prefix: Some(String::new()), ..MultiConfig::default() };
+    let mut scenario = Scenario::new(config);
+    scenario.set_kind_of_c(Some(PeerKind::Foreign));
+    scenario.writers[1].pop();
+    scenario.input(Input::Runtime(to(StoreKind::Memberlist)));
+    scenario.run(60);
+    assert_eq!(scenario.bench.view().primary, Side::A);
+    scenario.writers[1].push("c");
+    scenario.run(15);
+    assert_eq!(scenario.bench.view().primary, Side::B);
+    scenario.run(35);
+    assert_eq!(scenario.bench.core.rollback(scenario.bench.now), Rollback::Safe);
+}
+
+#[test]
+fn without_gossip_heartbeats_are_the_only_evidence() {
+    let mut scenario = Scenario::new(MultiConfig { secondary: StoreKind::Etcd, ..MultiConfig::default() });
+    scenario.input(Input::Members(Vec::new()));
+    assert_eq!(scenario.blocking(), "heartbeats unknown");
+    scenario.run(15);
+    assert_eq!(scenario.blocking(), "");
+}
+
+#[test]
+fn a_foreign_instance_blocks_steadily_although_it_is_usually_marked_as_left() {
+    let mut scenario = Scenario::new(MultiConfig::default());
+    for round in 0..12 {
+        // A dskit member overwrites each of its heartbeats with a tombstone.
+        scenario.write(Side::B, "z", if round % 4 == 0 { InstanceState::Active } else { InstanceState::Left });
+        scenario.run(5);
+        assert_ne!(scenario.blocking(), "", "round {round}");
+        if round >= 3 {
+            scenario.bench.input(Input::ParityAsked { id: round });
+            let report = report(&scenario.stores.work(&mut scenario.bench));
+            assert!(!report.equal && report.rings["ring"].only_secondary.ids == ["z"], "{report:?}");
+        }
+    }
+    let troubles = scenario.bench.core.troubles(scenario.bench.now);
+    assert!(matches!(&troubles[..], [one] if one.code == "foreign_instances" && one.text.contains("(z)")));
+    scenario.run(65);
+    assert_eq!((scenario.blocking(), scenario.bench.core.troubles(scenario.bench.now)), (String::new(), Vec::new()));
+}
+
+#[test]
+fn the_verdict_needs_every_gate_of_every_member_unless_overridden() {
+    let mut scenario = Scenario::new(MultiConfig::default());
+    scenario.run(10);
+    let open = scenario.gates();
+    scenario.set_kind_of_c(Some(PeerKind::Foreign));
+    let unknown = scenario.gates();
+    let outdated: Vec<_> = open.iter().filter(|gate| gate.name != "heartbeats").cloned().collect();
+    let blocking = |b: &[Gate], members: &[&str], overrides: &[&str]| {
+        let verdict = FlipVerdict::of(&[("a", &open), ("b", b)], members, overrides);
+        verdict.blockers.iter().map(|one| format!("{} {}", one.gate, one.state)).collect::<Vec<_>>().join(", ")
+    };
+    assert_eq!(blocking(&open, &["a", "b"], &[]), "");
+    assert_eq!(blocking(&unknown, &["a", "b", "c"], &[]), "mirroring unknown, others unknown");
+    assert_eq!(blocking(&unknown, &["a", "b", "c"], &["mirroring"]), "others unknown");
+    assert_eq!(blocking(&unknown, &["a", "b", "c"], &["mirroring", "others"]), "");
+    assert_eq!(blocking(&outdated, &[], &[]), "versions closed");
+    assert!(!FlipVerdict::of(&[], &[], &["others"]).is_safe());
+    let gate = unknown.iter().find(|gate| !gate.open).unwrap();
+    let json = serde_json::to_value(gate).unwrap();
+    assert_eq!((&json["open"], &json["state"]), (&false.into(), &"unknown".into()));
+    assert_eq!(serde_json::from_value::<Gate>(json).unwrap(), *gate);
+}
+
+#[test]
+fn an_earlier_version_decodes_new_blockers_in_acknowledgements() {
+    use crate::kv::{CborCodec, Codec as _, LwwRegister};
+
+    #[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+    #[serde(tag = "code", rename_all = "snake_case")]
+    enum Earlier {
+        MirrorOff,
+        #[serde(other)]
+        Unknown,
+    }
+    let mut register = LwwRegister::default();
+    register.set(Now::read(), Objection::MirroringUnknown { instances: 1, such_as: "c".into() });
+    let bytes = CborCodec::<LwwRegister<Objection>>::new("ack").encode(&Value::new(register)).unwrap();
+    let decoded = CborCodec::<LwwRegister<Earlier>>::new("ack").decode(&bytes).unwrap();
+    assert_eq!(decoded.downcast_ref::<LwwRegister<Earlier>>().unwrap().get(), Some(&Earlier::Unknown));
+}

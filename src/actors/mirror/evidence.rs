@@ -1,0 +1,67 @@
+//! Supplies the core with the facts that its gates need, and announces this node's mirror setting to the other members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use annulus_core::kv::StoreError;
+use annulus_core::kv::beacons::BEACONS_KEY;
+use annulus_core::migration::{Input, Peer, Side};
+use annulus_core::swim::Mirroring;
+
+use super::Mirror;
+use super::shared::MirrorShared;
+use crate::actors::protocol::SetMeta;
+
+/// Maximum interval between listings of the shared prefix.
+const LIST_EVERY: Duration = Duration::from_secs(30);
+
+/// The directory, under the shared prefix, that holds a guided migration's own keys.
+const GUIDE_KEYS: &str = "annulus-migration/";
+
+impl Mirror {
+    /// Passes the live members to the core if they changed.
+    pub(super) fn update_members(&mut self, ctx: &mut Context<Self>) {
+        let Some(members) = self.shared.members.as_ref().map(|members| members.load_full()) else { return };
+        if self.members.replace(members.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &members)) {
+            self.input(Input::Members(Peer::live(&members.list)), ctx);
+        }
+    }
+
+    /// Announces the mirror setting if it changed.
+    pub(super) fn announce(&mut self, mirrors: bool) {
+        if let Some(membership) = self.shared.announce.get()
+            && self.announced.replace(mirrors) != Some(mirrors)
+        {
+            membership.do_send(SetMeta::Mirroring(if mirrors { Mirroring::On } else { Mirroring::Off }));
+        }
+    }
+
+    /// Lists the primary's unmirrored keys if this node mirrors and a listing is due.
+    pub(super) fn list_unmirrored(&mut self, ctx: &mut Context<Self>) {
+        let (view, now) = (self.core.view(), self.shared.env.instant());
+        let store = view.primary_kind;
+        if !view.mirror_enabled || self.listed.is_some_and(|due| now < due) {
+            return;
+        }
+        self.listed = Some(now + LIST_EVERY.min(self.shared.config.heartbeat_timeout / 2));
+        let shared = self.shared.clone();
+        let list = async move { shared.unmirrored_keys(view.primary).await.map_err(|error| error.to_string()) };
+        ctx.spawn(list.into_actor(self).map(move |keys, this, ctx| this.input(Input::Unmirrored { store, keys }, ctx)));
+    }
+}
+
+impl MirrorShared {
+    /// Lists the keys under `kv.prefix` in one store that this node neither mirrors nor compares.
+    pub(crate) async fn unmirrored_keys(&self, side: Side) -> Result<Vec<String>, StoreError> {
+        let Some(prefix) = &self.config.shared_prefix else { return Ok(Vec::new()) };
+        let (store, after) = (self.side(side), self.config.patience());
+        let listed = tokio::time::timeout(after, store.list_latest(prefix)).await;
+        let mut keys = listed.map_err(|_| StoreError::Timeout { store: store.kind(), after })??;
+        let guide = format!("{prefix}{GUIDE_KEYS}");
+        // A key that ends with a slash is a folder in Consul.
+        let holds_data = |key: &str| key != BEACONS_KEY && !key.starts_with(&guide) && !key.ends_with('/');
+        keys.retain(|key| holds_data(key) && !self.codecs.is_mirrored(key));
+        Ok(keys)
+    }
+}
