@@ -53,6 +53,24 @@ fn a_clock_that_is_off_holds_the_flip_until_it_is_set() {
 }
 
 #[test]
+fn the_leader_counts_down_until_the_ring_is_steady_and_rejects_an_early_strict_seal() {
+    let cluster = before_the_flip(guided::fleet_with(2, 1, |config| config.migration.steady_for = 120 * SECOND));
+    let refused = cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Sealed))).unwrap_err();
+    assert!(refused.to_string().contains("still reads the old store"), "{refused}");
+    assert_eq!(cluster.node(0).guide_countdown(), None);
+    order(&cluster, flip_despite(&[]));
+    let [earlier, later] = [(); 2].map(|()| {
+        cluster.advance(10 * SECOND);
+        cluster.run(async { cluster.node(0).guide_countdown() }).unwrap()
+    });
+    assert_eq!(earlier.timeout_ms - later.timeout_ms, 10_000);
+    assert_eq!(earlier.steady_ms.unwrap() - later.steady_ms.unwrap(), 10_000);
+    assert_eq!(cluster.node(1).guide_countdown(), None);
+    cluster.advance(Duration::from_millis(later.steady_ms.unwrap()) + 10 * SECOND);
+    assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Flipped)));
+}
+
+#[test]
 fn a_node_that_is_not_ready_holds_the_flip() {
     let cluster = before_the_flip(guided::fleet(4, 8));
     // Another process has held the same id for longer and writes the same entry.

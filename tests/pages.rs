@@ -179,6 +179,8 @@ async fn a_fleet_is_led_on_from_the_page_after_the_stage_was_typed() {
     assert!(html.contains("No decision has been made yet") && html.contains("Write to both stores: type"), "{html}");
     let (status, refused) = send(&node, "/migration", "goal=dual&typed=yes").await;
     assert!(status == 400 && refused.contains("type dual to confirm"), "{refused}");
+    let (status, refused) = send(&node, "/migration", "goal=sealed&typed=sealed").await;
+    assert!(status == 409 && refused.contains("still reads the old store"), "{refused}");
     assert_eq!(send(&node, "/migration", "goal=dual&typed=dual&reason=%3Cb%3Enow").await.0, 303);
     let shown = async || page(&node, "/migration").await.1;
     let is_there = async || shown().await.contains("The fleet is at <strong>dual</strong>");

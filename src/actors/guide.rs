@@ -1,33 +1,29 @@
-//! The guide actor, which coordinates guided migrations by driving the `guide` core. It follows and acknowledges
-//! decisions, and issues the next ones if this node is the leader.
+//! The guide actor, which coordinates guided migrations by driving the core's `Coordinator`. It performs the
+//! coordinator's reads and writes.
 //!
 //! It sits between the runtime file and the mirror. During a guided migration, decisions select the primary store, and
 //! a conflicting runtime file is reported as a problem.
 
-mod company;
 mod lead;
 pub(crate) mod order;
 pub(crate) mod shared;
 pub(crate) mod sight;
 mod tell;
 
-use std::mem::discriminant;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, StreamHandler, Supervised, WrapFuture,
 };
-use annulus_core::guide::{Ack, Chain, Stage};
+use annulus_core::guide::{Adopted, Chain};
 use annulus_core::kv::KeyChange;
-use annulus_core::migration::RuntimeMulti;
 
 use self::shared::GuideShared;
 use self::sight::PERIOD;
 use super::ask::{Later, later};
 use super::problems::Severity;
-use super::protocol::{Aim, Runtime, drillable};
+use super::protocol::{Aim, Guided, Runtime, drillable};
 
 /// Interval between cleanups of acknowledgements left by nodes that are gone.
 const TIDY: Duration = Duration::from_secs(60);
@@ -48,27 +44,17 @@ impl Guide {
 
     /// Handles a chain of decisions received from either store.
     fn see(&mut self, chain: &Chain, ctx: &mut Context<Self>) {
-        let Some((id, epoch)) = chain.latest() else { return };
-        let (memory, back) = {
-            let mut state = self.shared.state.lock();
-            state.learn(chain, self.shared.env.now());
-            let was_guided = state.looked && state.decided(&self.shared).is_some();
-            if !state.follower.see(id, epoch) {
-                return;
-            }
-            // The fleet rolled back before it was released. This node may have missed that step, and the runtime file
-            // may not name a primary, so apply the final stage explicitly.
-            let back = epoch.stage.runtime(epoch.from, epoch.to);
-            (state.follower.memory().cloned(), Some(back).filter(|_| was_guided && epoch.is_released()))
-        };
+        let adopted = self.shared.state.lock().see(chain, self.shared.env.now());
+        let Some(Adopted { memory, last_settings }) = adopted else { return };
+        let (id, epoch) = (&memory.id, &memory.epoch);
         tracing::info!(target: "annulus::migration", epoch = id.number, stage = %epoch.stage, goal = %epoch.goal,
             issuer = %epoch.issuer, reason = %epoch.reason, "new migration decision");
         // Persist the decision before acting on it or acknowledging it.
         let shared = self.shared.clone();
-        let saved = self.shared.env.spawn_blocking(move || shared.save(memory.as_ref()));
+        let saved = self.shared.env.spawn_blocking(move || shared.save(&memory));
         ctx.wait(saved.into_actor(self).map(move |_, this, ctx| {
-            if let Some(back) = back {
-                this.shared.mirror_actor.do_send(Runtime(Ok(back)));
+            if let Some(settings) = last_settings {
+                this.shared.mirror_actor.do_send(Guided(settings));
             }
             this.apply();
             this.turn(ctx);
@@ -79,41 +65,21 @@ impl Guide {
     /// repeatedly, so that a restarted mirror receives them too.
     fn apply(&self) {
         let state = self.shared.state.lock();
-        // Wait for the stores: the decision saved on disk may be obsolete.
-        if !state.looked {
-            return;
-        }
-        let decided = state.decided(&self.shared);
-        self.shared.mirror.guided.store(decided.is_some(), Ordering::Relaxed);
-        let is_given_up = decided.is_some_and(|(stage, _)| stage >= Stage::Sealed);
-        self.shared.mirror.given_up.store(is_given_up, Ordering::Relaxed);
+        let settings = state.settings();
         if let Some(propagation) = self.shared.mirror.propagation.get() {
-            let wanted = (decided.is_some() && !is_given_up).then_some(self.shared.beacon_interval);
+            let is_migrating = settings.is_some_and(|settings| settings.guided && !settings.given_up);
+            let wanted = is_migrating.then_some(self.shared.beacon_interval);
             let members = self.shared.members.load();
             propagation.hurry(wanted, members.list.iter().any(|one| one.is_live() && !one.reads_own_types()));
         }
-        let runtime = match (decided, state.plain) {
-            (Some((_, decided)), plain) => {
-                self.report_overruled(plain, decided);
-                decided
-            }
-            (None, Some(plain)) => {
-                self.shared.events.clear("runtime_file_overruled", "");
-                plain
-            }
-            (None, None) if self.shared.has_file => return,
-            (None, None) => RuntimeMulti::default(),
-        };
-        self.shared.mirror_actor.do_send(Runtime(Ok(runtime)));
+        if let Some(settings) = settings {
+            self.report_overruled(state.overrules_file());
+            self.shared.mirror_actor.do_send(Guided(settings));
+        }
     }
 
-    fn report_overruled(&self, plain: Option<RuntimeMulti>, decided: RuntimeMulti) {
-        let differs = |plain: &RuntimeMulti| {
-            let other = |wanted: Option<bool>| wanted == Some(true);
-            other(plain.primary.map(|primary| Some(primary) != decided.primary))
-                || other(plain.mirror_enabled.map(|mirror| Some(mirror) != decided.mirror_enabled))
-        };
-        if !plain.as_ref().is_some_and(differs) {
+    fn report_overruled(&self, is_overruled: bool) {
+        if !is_overruled {
             return self.shared.events.clear("runtime_file_overruled", "");
         }
         let text = "multi_kv_config in the runtime file conflicts with the guided migration and is ignored until the \
@@ -125,13 +91,13 @@ impl Guide {
     /// Publishes this node's acknowledgement if it changed, and runs the next leader step if this node leads.
     fn turn(&mut self, ctx: &mut Context<Self>) {
         let now = self.shared.env.instant();
-        self.shared.state.lock().company.look(&self.shared.members.load().list, now);
+        self.shared.state.lock().observe(&self.shared.members.load().list, now);
         self.apply();
         if self.has_news() {
             let shared = self.shared.clone();
             ctx.spawn(async move { shared.answer().await }.into_actor(self));
         }
-        if !self.leading && self.shared.state.lock().leads {
+        if !self.leading && self.shared.state.lock().leads() {
             self.leading = true;
             let work = lead::go_on(self.shared.clone());
             ctx.spawn(work.into_actor(self).map(|decided, this, ctx| {
@@ -143,33 +109,17 @@ impl Guide {
         }
     }
 
-    /// Updates this node's acknowledgement and returns whether it changed. Figures inside blockers change constantly
-    /// and are ignored.
+    /// Updates this node's acknowledgement and returns whether it changed.
     fn has_news(&self) -> bool {
         let mut state = self.shared.state.lock();
         let status = self.shared.mirror.status.load();
-        if !state.looked || state.leaves || status.waiting_for_runtime {
+        if !state.acknowledges(&status) {
             return false;
         }
         let GuideShared { own, rings, members, mirror, .. } = &*self.shared;
         let rings = rings.get().map(Vec::as_slice).unwrap_or_default();
-        let besides = sight::closed(own, rings, &members.load(), mirror, state.follower.goes_first(own));
-        let ack = Ack {
-            leads: state.leads,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            unix_ms: self.shared.env.now().unix_millis(),
-            ..Ack::of(&state.follower, own, &status, &besides, self.shared.stores)
-        };
-        let says_the_same = |said: &Ack| {
-            let newer = Ack { closed: said.closed.clone(), unix_ms: said.unix_ms, ..ack.clone() };
-            let mut codes = said.closed.values().map(discriminant).zip(ack.closed.values().map(discriminant));
-            *said == newer && said.closed.keys().eq(ack.closed.keys()) && codes.all(|(before, now)| before == now)
-        };
-        let is_news = !state.said.as_ref().is_some_and(says_the_same);
-        if is_news {
-            state.said = Some(ack);
-        }
-        is_news
+        let besides = sight::closed(own, rings, &members.load(), mirror, state.follower().goes_first(own));
+        state.acknowledge(&status, &besides, self.shared.env.now())
     }
 }
 
@@ -185,7 +135,7 @@ impl Actor for Guide {
         let look = async move { shared.look(FIRST_LOOK).await };
         ctx.spawn(look.into_actor(self).map(|found, this, ctx| {
             // If a store has not responded yet, its watch delivers the decisions later.
-            this.shared.state.lock().looked = true;
+            this.shared.state.lock().set_loaded();
             found.into_iter().for_each(|chain| this.see(&chain, ctx));
             this.apply();
             // Republish decisions that may survive only on disk.
@@ -212,7 +162,7 @@ impl StreamHandler<KeyChange> for Guide {
     fn handle(&mut self, change: KeyChange, ctx: &mut Self::Context) {
         if change.entry.is_none() && *change.key != *self.shared.key {
             // Another node considered this one gone and deleted its acknowledgement. The next turn rewrites it.
-            self.shared.state.lock().said = None;
+            self.shared.state.lock().ack_lost();
         }
         if let Some(chain) = change.entry.as_ref().and_then(|entry| entry.value.downcast_ref::<Chain>()) {
             self.see(chain, ctx);
@@ -232,7 +182,7 @@ impl Handler<Runtime> for Guide {
     fn handle(&mut self, Runtime(runtime): Runtime, _: &mut Self::Context) {
         match runtime {
             Ok(plain) => {
-                self.shared.state.lock().plain = Some(plain);
+                self.shared.state.lock().set_file(plain);
                 self.apply();
             }
             Err(reason) => self.shared.mirror_actor.do_send(Runtime(Err(reason))),
@@ -243,9 +193,9 @@ impl Handler<Runtime> for Guide {
 impl Handler<Aim> for Guide {
     type Result = Later<Result<(), String>>;
 
-    fn handle(&mut self, Aim(order): Aim, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, aim: Aim, ctx: &mut Self::Context) -> Self::Result {
         let (answer, later) = later();
-        let work = lead::begin(self.shared.clone(), order);
+        let work = lead::begin(self.shared.clone(), aim);
         ctx.spawn(work.into_actor(self).map(|decided, this, ctx| {
             let decided = decided.map(|chain| this.see(&chain, ctx));
             let _ = answer.send(decided);

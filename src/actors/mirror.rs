@@ -32,8 +32,8 @@ use super::events::NodeEvent;
 use super::members::Members;
 use super::problems::Severity;
 use super::protocol::{
-    CompareStores, CompleteRead, Delivered, Drain, Operate, ParityResult, RestoreNow, Runtime, SharedDecide, UserWrite,
-    WillWrite, drillable,
+    CompareStores, CompleteRead, Delivered, Drain, Guided, Operate, ParityResult, RestoreNow, Runtime, SharedDecide,
+    UserWrite, WillWrite, drillable,
 };
 use super::timer::CoreTimer;
 
@@ -354,9 +354,17 @@ impl Handler<Runtime> for Mirror {
             Ok(runtime) => Input::Runtime(runtime),
             Err(reason) => Input::RuntimeInvalid(reason),
         };
-        self.core.set_guided(self.shared.guided.load(Ordering::Relaxed));
-        self.core.set_given_up(self.shared.given_up.load(Ordering::Relaxed));
         self.input(input, ctx);
+    }
+}
+
+impl Handler<Guided> for Mirror {
+    type Result = ();
+
+    fn handle(&mut self, Guided(settings): Guided, ctx: &mut Self::Context) {
+        self.core.set_guided(settings.guided);
+        self.core.set_given_up(settings.given_up);
+        self.input(Input::Runtime(settings.runtime), ctx);
     }
 }
 

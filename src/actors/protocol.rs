@@ -258,8 +258,16 @@ message!(CompleteRead => Option<Value>);
 pub(crate) struct Runtime(pub(crate) Result<RuntimeMulti, String>);
 message!(Runtime => ());
 
+/// The mirror's settings on a node with guided migrations, where they take the place of [`Runtime`].
+pub(crate) struct Guided(pub(crate) annulus_core::guide::MirrorSettings);
+message!(Guided => ());
+
 /// Leads the fleet to another stage of a guided migration. Responds once the decision is recorded.
-pub(crate) struct Aim(pub(crate) GuideOrder);
+pub(crate) struct Aim {
+    pub(crate) order: GuideOrder,
+    /// Whether to reject a seal before the flip, and a finish before the seal.
+    pub(crate) strict: bool,
+}
 message!(Aim => Result<(), String>);
 
 /// Runs a full comparison of both stores.

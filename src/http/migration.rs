@@ -1,11 +1,12 @@
 //! Handlers for store migration.
 
 use ::http::StatusCode;
+use annulus_core::guide::Countdown;
 
 use super::call::Call;
 use super::error::ApiError;
 use super::response::{Response, json};
-use super::types::{GuideOrder, Migration, Progress, RestoreBegun, Solo, StoreKind};
+use super::types::{GuideOrder, GuideStatus, Migration, Progress, RestoreBegun, Solo, StoreKind};
 use crate::node::{GuideError, Node};
 
 /// Maximum number of keys listed as not compared.
@@ -61,23 +62,40 @@ pub(super) async fn preflight(call: Call) -> Result<Response, ApiError> {
     Ok(json(&call.node().preflight().ok_or_else(one_store)?))
 }
 
+/// The response of `/api/v1/migration/guide`.
+#[derive(serde::Serialize)]
+struct GuideResponse {
+    #[serde(flatten)]
+    status: GuideStatus,
+    countdown: Option<Countdown>,
+    /// Always true. Clients check for it, because earlier releases reject the parameter `strict`.
+    accepts_strict: bool,
+}
+
 pub(super) async fn guide(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    Ok(json(&call.node().guide_status().await.ok_or_else(|| off(call.node()))?))
+    guide_response(call.node()).await
+}
+
+async fn guide_response(node: &Node) -> Result<Response, ApiError> {
+    let status = node.guide_status().await.ok_or_else(|| off(node))?;
+    Ok(json(&GuideResponse { status, countdown: node.guide_countdown(), accepts_strict: true }))
 }
 
 pub(super) async fn lead(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&[])?;
+    call.allow_only(&["strict"])?;
     let order: GuideOrder = serde_json::from_slice(&call.body).map_err(|error| {
         ApiError::bad_request(format!("the body must be JSON such as {{\"goal\": \"dual\"}}: {error}"))
     })?;
-    guided(call.node(), order).await?;
-    guide(call).await
+    guided(call.node(), order, call.flag("strict")?).await?;
+    guide_response(call.node()).await
 }
 
-/// Makes this node coordinate the fleet's migration towards the requested stage.
-pub(super) async fn guided(node: &Node, order: GuideOrder) -> Result<(), ApiError> {
-    node.guide(order).await.map_err(|error| match error {
+/// Makes this node coordinate the fleet's migration towards the requested stage. For `strict`, see
+/// [`Node::guide_strict`].
+pub(super) async fn guided(node: &Node, order: GuideOrder, strict: bool) -> Result<(), ApiError> {
+    let ordered = if strict { node.guide_strict(order).await } else { node.guide(order).await };
+    ordered.map_err(|error| match error {
         GuideError::Off => off(node),
         GuideError::Refused(_) => ApiError::new(StatusCode::CONFLICT, error.to_string()),
         GuideError::Unanswered => ApiError::unavailable(error.to_string()),

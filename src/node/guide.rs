@@ -1,6 +1,6 @@
 //! The public API of guided migrations, in which one node (the leader) moves all nodes through the stages.
 
-use annulus_core::guide::{Break, Epoch, Fleet, Stage, reached};
+use annulus_core::guide::{Break, Countdown, Epoch, Fleet, Stage, reached};
 use annulus_core::kv::StoreKind;
 use serde::{Deserialize, Serialize};
 
@@ -78,9 +78,16 @@ impl Node {
             None => next_steps(self.stage().unwrap_or(Stage::Wired), None, false),
         };
         let state = shared.state.lock();
-        let epoch = state.chain.latest().map(|(_, epoch)| epoch.clone());
-        let (leads, waits) = (state.leads, state.waits.clone());
+        let epoch = state.chain().latest().map(|(_, epoch)| epoch.clone());
+        let (leads, waits) = (state.leads(), state.waits().to_vec());
         Some(GuideStatus { node: self.id().to_owned(), epoch, leads, waits, fleet, next_steps })
+    }
+
+    /// Returns the time left in the current step of the guided migration. Returns `None` unless this node is the leader
+    /// and the step can time out.
+    #[must_use]
+    pub fn guide_countdown(&self) -> Option<Countdown> {
+        self.system.guide.as_ref()?.0.countdown()
     }
 
     /// Returns this node's migration stage, or `None` if `kv.store` is not `multi`.
@@ -100,14 +107,14 @@ impl Node {
         let (shared, _) = self.system.guide.as_ref()?;
         let own = shared.stage()?;
         let state = shared.state.lock();
-        let (_, latest) = state.chain.latest()?;
+        let (_, latest) = state.chain().latest()?;
         Some(GuidedMove {
             from: latest.from,
             to: latest.to,
             stage: latest.stage,
-            since_unix_ms: state.chain.since().unwrap_or(latest.unix_ms),
+            since_unix_ms: state.chain().since().unwrap_or(latest.unix_ms),
             over: own.min(latest.stage) >= Stage::Sealed,
-            next_steps: next_steps(latest.stage, Some(latest), state.leads),
+            next_steps: next_steps(latest.stage, Some(latest), state.leads()),
         })
     }
 
@@ -115,7 +122,7 @@ impl Node {
     #[must_use]
     pub fn guide_log(&self) -> Option<GuideLog> {
         let (shared, _) = self.system.guide.as_ref()?;
-        let chain = shared.state.lock().chain.clone();
+        let chain = shared.state.lock().chain().clone();
         let breaks = chain.breaks();
         Some(GuideLog { epochs: chain.into(), breaks })
     }
@@ -125,11 +132,28 @@ impl Node {
     /// Returns once the target is recorded. Follow the progress with [`Node::guide_status`]. If this node dies, send
     /// the same order to any other node to resume.
     ///
+    /// **Any later stage is accepted as the target.** An order for [`Stage::Sealed`] or [`Stage::Clean`] before the
+    /// flip takes the fleet through the flip and the irreversible seal without a pause in which to check your service
+    /// or roll back. [`Node::guide_strict`] rejects such orders.
+    ///
     /// # Errors
     /// Returns [`GuideError`] if guided migration is disabled, or the order is refused or not answered.
     pub async fn guide(&self, order: GuideOrder) -> Result<(), GuideError> {
+        self.aim(Aim { order, strict: false }).await
+    }
+
+    /// Like [`Node::guide`], but accepts [`Stage::Sealed`] only once the fleet has flipped and is not rolling back, and
+    /// [`Stage::Clean`] only once it is sealed.
+    ///
+    /// # Errors
+    /// Returns [`GuideError::Refused`] for a premature order, and otherwise fails like [`Node::guide`].
+    pub async fn guide_strict(&self, order: GuideOrder) -> Result<(), GuideError> {
+        self.aim(Aim { order, strict: true }).await
+    }
+
+    async fn aim(&self, aim: Aim) -> Result<(), GuideError> {
         let (_, guide) = self.system.guide.as_ref().ok_or(GuideError::Off)?;
-        let answer = ask_once(guide.clone(), Aim(order)).await;
+        let answer = ask_once(guide.clone(), aim).await;
         answer.map_err(|_| GuideError::Unanswered)?.map_err(GuideError::Refused)
     }
 }

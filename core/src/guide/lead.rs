@@ -2,11 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 use super::ack::{Ack, Fleet};
 use super::advance::{Next, advance};
 use super::epoch::{Epoch, EpochId, Step};
 use super::words::few;
-use crate::migration::Objection;
+use crate::migration::{Objection, millis};
 
 /// How long a canary may be unhealthy before the flip is rolled back.
 const UNWELL: Duration = Duration::from_secs(15);
@@ -24,6 +26,19 @@ impl Default for Patience {
     fn default() -> Self {
         Self { prepare: Duration::from_secs(600), commit: Duration::from_secs(60) }
     }
+}
+
+/// The time left in the step that a guided migration is waiting for, by the leader's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Countdown {
+    /// Milliseconds until the step times out, unless the fleet makes progress.
+    pub timeout_ms: u64,
+    /// Milliseconds until the canaries have been healthy for the soak time. Set while they are being observed.
+    pub soak_ms: Option<u64>,
+    /// Milliseconds until the leader's rings have been unchanged for `migration.steady_for`. Set while the flip waits
+    /// for that. A node that started more recently needs longer.
+    pub steady_ms: Option<u64>,
 }
 
 /// The leader's timers: how long the latest decision has been in effect, and how long the canaries have been healthy.
@@ -76,7 +91,7 @@ impl Leader {
             next => return next,
         };
         held.waits = held.waits.or(Some(now)).filter(|_| waits.is_some());
-        if !held.is_late(soak, patience, now) {
+        if now.saturating_duration_since(held.since) <= held.timeout(soak, patience) {
             return waits.map_or(Next::Watch, Next::Wait);
         }
         match advance((id, latest), fleet, true, soaked) {
@@ -86,6 +101,24 @@ impl Leader {
             }
             next => next,
         }
+    }
+
+    /// Returns the time left for the latest decision, or `None` if its timers are not running. The caller fills in
+    /// `steady_ms`.
+    pub(super) fn countdown(
+        &self,
+        (id, latest): (&EpochId, &Epoch),
+        patience: Patience,
+        now: Instant,
+    ) -> Option<Countdown> {
+        let held = self.0.as_ref().filter(|held| held.id == *id)?;
+        let left = |limit: Duration, since: Instant| millis(limit.saturating_sub(now.saturating_duration_since(since)));
+        let soak = Duration::from_millis(latest.soak_ms);
+        Some(Countdown {
+            timeout_ms: left(held.timeout(soak, patience), held.since),
+            soak_ms: (held.arrived && held.waits.is_none()).then(|| left(soak, held.changed)),
+            steady_ms: None,
+        })
     }
 }
 
@@ -128,22 +161,19 @@ impl Held {
         self.unwell = self.unwell.or(Some(now)).filter(|_| !all_are_well);
     }
 
-    /// Returns whether the step has timed out.
-    fn is_late(&self, soak: Duration, patience: Patience, now: Instant) -> bool {
-        let lasts = |since: Instant| now.saturating_duration_since(since);
-        let held = lasts(self.since);
+    /// Returns how long after its start the step times out.
+    fn timeout(&self, soak: Duration, patience: Patience) -> Duration {
         match &self.step {
-            Step::Prepare { .. } => held > patience.prepare,
-            _ if !self.goes_first() => held > patience.commit,
+            Step::Prepare { .. } => patience.prepare,
+            _ if !self.goes_first() => patience.commit,
             // Neither a briefly unhealthy canary nor a newly started node that has not answered causes a rollback. The
             // overall limit stops a flapping canary from keeping the fleet split forever.
             _ => {
-                let is_unwell = self.unwell.is_some_and(|since| lasts(since) > UNWELL);
-                let is_held = self.waits.is_some_and(|since| lasts(since) > patience.prepare);
-                let had_time = held > patience.commit;
-                (is_unwell && (self.arrived || had_time))
-                    || (is_held && had_time)
-                    || held > soak.saturating_add(patience.prepare)
+                let after = |at: Instant, limit| at.saturating_duration_since(self.since).saturating_add(limit);
+                let to_arrive = if self.arrived { Duration::ZERO } else { patience.commit };
+                let unwell = self.unwell.map(|at| after(at, UNWELL).max(to_arrive));
+                let blocked = self.waits.map(|at| after(at, patience.prepare).max(patience.commit));
+                unwell.into_iter().chain(blocked).fold(soak.saturating_add(patience.prepare), Duration::min)
             }
         }
     }

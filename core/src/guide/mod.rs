@@ -5,6 +5,7 @@
 //! is kept in both stores. Each node follows the newest decision that it sees ([`Follower`]) and responds with an
 //! [`Ack`]. The leader passes the latest decision and the acknowledgements to [`advance`] to get the next decision. The
 //! leader's inputs are all in the stores, so it may die at any time and any node can take over.
+//! [`Coordinator`] combines both roles into the state machine that each node runs.
 //!
 //! ```text
 //! Rest(dual) ─► Prepare(shadow) ─► all live nodes agree ─► Commit(shadow) ─► all arrive ─► Rest(shadow)
@@ -26,10 +27,12 @@
 mod ack;
 mod advance;
 mod chain;
+mod coordinator;
 mod epoch;
 mod follower;
 mod gates;
 mod lead;
+mod participants;
 mod ring_gates;
 mod seal;
 #[cfg(test)]
@@ -39,10 +42,13 @@ mod words;
 pub use self::ack::{Ack, Fleet, compare_nodes};
 pub use self::advance::{Next, advance, aim};
 pub use self::chain::{Break, Chain};
+pub use self::coordinator::{
+    Adopted, Coordinator, CoordinatorConfig, Decision, MirrorSettings, NotStarted, Order, Proposal, check_sequence,
+};
 pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage};
 pub use self::follower::{Follower, Memory};
 pub use self::gates::{READY, gates, reached};
-pub use self::lead::{Leader, Patience};
+pub use self::lead::{Countdown, Leader, Patience};
 pub use self::ring_gates::{RingGates, RingSight};
 pub use self::seal::{begins_seal, seal_or_stay};
 pub use self::words::few;

@@ -88,6 +88,12 @@ impl RingGates {
         (instances > 0).then(|| Objection::Islands { ring: self.name.clone(), instances, such_as: few(&apart) })
     }
 
+    /// Returns the time until the `steady` gate opens if the ring does not change again.
+    #[must_use]
+    pub fn steady_in(&self, now: Instant) -> Duration {
+        self.steady_for.saturating_sub(self.digest.map_or(Duration::ZERO, |(_, at)| now.saturating_duration_since(at)))
+    }
+
     /// Closed during a rollout or resize. The node's own start counts as a sign of one.
     fn steady(&mut self, ring: &Snapshot, now: Instant) -> Option<Objection> {
         let digest = ring.digest();

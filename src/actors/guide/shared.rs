@@ -1,26 +1,23 @@
 //! State that survives restarts of the guide actor.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use actix::Recipient;
-use annulus_core::clock::Now;
-use annulus_core::guide::{Ack, Chain, Epoch, EpochId, Fleet, Follower, Leader, Memory, Stage, compare_nodes, reached};
-use annulus_core::kv::{CasAction, LwwRegister, Mergeable as _, SharedStore, StoreKind, Value};
-use annulus_core::migration::RuntimeMulti;
+use actix::{Addr, Recipient};
+use annulus_core::guide::{Ack, Chain, Coordinator, Countdown, Fleet, Follower, Memory, Stage, Step};
+use annulus_core::kv::{CasAction, LwwRegister, SharedStore, Value};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use super::company::Company;
 use super::sight::JudgedRing;
 use crate::actors::events::EventHub;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::members::Members;
+use crate::actors::mirror::Mirror;
 use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::problems::Severity;
-use crate::actors::protocol::{CompareStores, Runtime};
+use crate::actors::protocol::CompareStores;
 use crate::config::durable;
 use crate::env::Env;
 
@@ -33,8 +30,6 @@ pub(super) const LOOK: Duration = Duration::from_secs(5);
 pub(crate) struct GuideShared {
     pub(crate) env: Env,
     pub(crate) own: String,
-    /// The old store and the new one.
-    pub(crate) stores: (StoreKind, StoreKind),
     /// The store whose compare-and-swap prevents conflicting decisions (Consul or etcd), then gossip.
     pub(crate) sides: [SharedStore; 2],
     pub(crate) gossip: Arc<GossipShared>,
@@ -48,57 +43,14 @@ pub(crate) struct GuideShared {
     pub(crate) answers: String,
     pub(crate) members: Arc<ArcSwap<Members>>,
     pub(crate) mirror: Arc<MirrorShared>,
-    pub(crate) mirror_actor: Recipient<Runtime>,
+    pub(crate) mirror_actor: Addr<Mirror>,
     pub(crate) compare: Recipient<CompareStores>,
     pub(crate) events: EventHub,
-    /// Whether there is a runtime file to wait for.
-    pub(crate) has_file: bool,
     /// The directory for state that survives a process restart, if configured.
     pub(crate) data_dir: Option<PathBuf>,
     /// Held while this node makes a decision.
     pub(crate) turn: tokio::sync::Mutex<()>,
-    pub(crate) state: Mutex<GuideState>,
-}
-
-#[derive(Default)]
-pub(crate) struct GuideState {
-    pub(crate) follower: Follower,
-    /// All decisions seen so far.
-    pub(crate) chain: Chain,
-    /// The settings from the runtime file.
-    pub(crate) plain: Option<RuntimeMulti>,
-    /// Whether the initial read of the decisions has finished or timed out.
-    pub(crate) looked: bool,
-    /// This node's last acknowledgement.
-    pub(crate) said: Option<Ack>,
-    /// Whether this node leads.
-    pub(crate) leads: bool,
-    /// The leader's timers for waiting on the fleet.
-    pub(crate) leader: Leader,
-    /// The conditions that the migration is waiting for, if this node leads.
-    pub(crate) waits: Vec<String>,
-    /// The last decision that this node sent directly to all others as leader, and when.
-    pub(crate) told: Option<(EpochId, Instant)>,
-    /// Lower bound on how far each node's clock was ahead at that time, in milliseconds.
-    pub(crate) clocks: BTreeMap<String, i64>,
-    /// Current and recent participants.
-    pub(crate) company: Company,
-    /// Whether this node is leaving, and so writes no more acknowledgements.
-    pub(crate) leaves: bool,
-}
-
-impl GuideState {
-    /// Returns this node's target stage and the mirror settings for it. Returns `None` if no decision applies: there is
-    /// none, the migration was cancelled, or it concerns other stores.
-    pub(super) fn decided(&self, shared: &GuideShared) -> Option<(Stage, RuntimeMulti)> {
-        let epoch = &self.follower.memory()?.epoch;
-        let stage = self.follower.target(&shared.own).filter(|_| shared.is_ours(epoch))?;
-        Some((stage, stage.runtime(epoch.from, epoch.to)))
-    }
-
-    pub(super) fn learn(&mut self, chain: &Chain, now: Now) {
-        let _ = self.chain.join(chain, now);
-    }
+    pub(crate) state: Mutex<Coordinator>,
 }
 
 impl GuideShared {
@@ -124,8 +76,8 @@ impl GuideShared {
     }
 
     /// Saves the decision that this node follows for the next start.
-    pub(super) fn save(&self, memory: Option<&Memory>) {
-        let (Some(directory), Some(memory)) = (&self.data_dir, memory) else { return };
+    pub(super) fn save(&self, memory: &Memory) {
+        let Some(directory) = &self.data_dir else { return };
         let (file, text) = (directory.join(FILE), serde_json::to_vec(memory).unwrap_or_default());
         let subject = file.display().to_string();
         match durable::replace(&file, &text) {
@@ -161,21 +113,12 @@ impl GuideShared {
 
     /// Returns the stage that this node has reached, or `None` if no decision applies.
     pub(crate) fn stage(&self) -> Option<Stage> {
-        let (status, state) = (self.mirror.status.load(), self.state.lock());
-        let (target, _) = state.decided(self)?;
-        let epoch = &state.follower.memory()?.epoch;
-        Some(reached(&status, target, (epoch.from, epoch.to)))
-    }
-
-    /// Returns whether a decision concerns this node's two stores, in either direction.
-    pub(super) fn is_ours(&self, epoch: &Epoch) -> bool {
-        let (one, other) = self.stores;
-        [(one, other), (other, one)].contains(&(epoch.from, epoch.to))
+        self.state.lock().stage(&self.mirror.status.load())
     }
 
     /// Merges the locally known decisions into gossip.
     pub(super) async fn remind(&self) {
-        let chain = self.state.lock().chain.clone();
+        let chain = self.state.lock().chain().clone();
         if chain.latest().is_some() {
             // A failure is harmless: the leader writes them too.
             let _ = self.sides[1].join(&self.key, Value::new(chain)).await;
@@ -196,7 +139,7 @@ impl GuideShared {
     /// Writes this node's current acknowledgement.
     pub(super) async fn answer(&self) {
         let (key, now) = (self.own_answer(), self.env.now());
-        let Some(answer) = self.state.lock().said.clone() else { return };
+        let Some(answer) = self.state.lock().ack().cloned() else { return };
         let written = answer.clone();
         let write = move |current: Option<&Value>| {
             let known = current.and_then(|value| value.downcast_ref::<LwwRegister<Ack>>()).cloned();
@@ -209,8 +152,8 @@ impl GuideShared {
         if !is_written || self.answer_of(&self.own).await.as_ref() != Some(&answer) {
             // The next turn rewrites it, with a timestamp after the stored one.
             let mut state = self.state.lock();
-            if state.said.as_ref() == Some(&answer) {
-                state.said = None;
+            if state.ack() == Some(&answer) {
+                state.ack_lost();
             }
         }
     }
@@ -218,10 +161,7 @@ impl GuideShared {
     /// Deletes this node's acknowledgement when it leaves. If that fails, another node deletes it later; see
     /// [`Self::tidy`].
     pub(crate) async fn leave(&self, limit: Duration) {
-        {
-            let mut state = self.state.lock();
-            (state.leaves, state.said) = (true, None);
-        }
+        self.state.lock().leave();
         let key = self.own_answer();
         if matches!(self.sides[1].get(&key).await, Ok(Some(_))) {
             let _ = tokio::time::timeout(limit, self.sides[1].delete(&key)).await;
@@ -231,20 +171,13 @@ impl GuideShared {
     /// Forgets long-missing participants and, if this node is responsible for cleanup, deletes their acknowledgements.
     /// A node that was only partitioned notices the deletion when it reconnects and rewrites its acknowledgement.
     pub(super) async fn tidy(&self) {
-        let tidies = {
-            let (mut state, now) = (self.state.lock(), self.env.instant());
-            // The leader waits for missing nodes indefinitely.
-            if !state.leads {
-                state.company.forget(now);
-            }
-            state.company.tidies(&self.own, now)
-        };
+        let tidies = self.state.lock().clean_up(self.env.instant());
         if !tidies {
             return;
         }
         for key in self.sides[1].list(&self.answers).await.unwrap_or_default() {
             let node = key.strip_prefix(&self.answers).unwrap_or_default();
-            let is_known = self.state.lock().company.knows(node);
+            let is_known = self.state.lock().is_participant(node);
             if !is_known {
                 // The next cleanup retries a failed deletion.
                 let _ = self.sides[1].delete(&key).await;
@@ -254,29 +187,24 @@ impl GuideShared {
 
     /// Returns the live nodes with their latest acknowledgements, and the missing participants.
     pub(crate) async fn fleet(&self) -> Fleet {
-        let members = self.members.load_full();
-        let gone = {
-            let mut state = self.state.lock();
-            state.company.look(&members.list, self.env.instant());
-            state.company.gone()
-        };
-        let mut fleet = Fleet { gone, ..Fleet::default() };
-        for member in members.list.iter().filter(|member| member.is_live()) {
-            let name = member.name.to_string();
-            if !member.reads_own_types() {
-                fleet.others.insert(name);
-                continue;
-            }
-            let ack = self.answer_of(&name).await;
-            fleet.nodes.insert(name, ack);
+        let mut fleet = self.state.lock().roster(&self.members.load().list, self.env.instant());
+        for (name, ack) in &mut fleet.nodes {
+            *ack = self.answer_of(name).await;
         }
-        let mut state = self.state.lock();
-        if !state.leads {
-            // Only the leader measures clock offsets.
-            state.clocks.clear();
-        }
-        let latest = state.chain.latest().map(|(_, epoch)| epoch);
-        compare_nodes(&mut fleet, latest, env!("CARGO_PKG_VERSION"), &state.clocks);
+        self.state.lock().compare_nodes(&mut fleet);
         fleet
+    }
+
+    /// Returns the time left in the current step, if this node leads.
+    pub(crate) fn countdown(&self) -> Option<Countdown> {
+        let (state, now) = (self.state.lock(), self.env.instant());
+        let mut countdown = state.countdown(now)?;
+        let (_, latest) = state.chain().latest()?;
+        let is_flip = (latest.stage, &latest.step) == (Stage::Shadow, &Step::Prepare { next: Stage::Flipped });
+        if is_flip && !latest.overrides.contains_key("steady") {
+            let left = self.rings.get().into_iter().flatten().map(|ring| ring.gates.lock().steady_in(now)).max();
+            countdown.steady_ms = left.filter(|left| !left.is_zero()).map(|left| left.as_millis() as u64);
+        }
+        Some(countdown)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use annulus_core::guide::{Chain, Epoch, EpochId, Step};
+use annulus_core::guide::{Chain, Epoch, EpochId};
 use annulus_core::kv::Value;
 
 use super::shared::GuideShared;
@@ -14,12 +14,9 @@ use crate::actors::protocol::SayInShort;
 const ATTEMPTS: u32 = 3;
 const WAIT: Duration = Duration::from_millis(250);
 
-/// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
-const AGAIN: Duration = Duration::from_secs(5);
-
 /// Sends a decision to all nodes if that is due, and records their clock offsets.
 pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
-    if !is_due(shared, id, epoch) {
+    if !shared.state.lock().should_announce((id, epoch), shared.env.instant()) {
         return;
     }
     let (gossip, members) = (&shared.gossip, shared.members.load_full());
@@ -37,23 +34,8 @@ pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
         while !silent.is_empty() {
             let Ok(Some(kept)) = tokio::time::timeout_at(deadline, confirmations.recv()).await else { break };
             if silent.remove(&kept.by) {
-                // A correct clock reads a time between sending and receiving, regardless of network delay.
-                let nearest = kept.unix_millis.min(shared.env.now().unix_millis()).max(sent);
-                shared.state.lock().clocks.insert(kept.by.to_string(), kept.unix_millis.saturating_sub(nearest));
+                shared.state.lock().confirmed(kept.by.as_str(), kept.unix_millis, sent, shared.env.now());
             }
         }
     }
-}
-
-fn is_due(shared: &GuideShared, id: &EpochId, epoch: &Epoch) -> bool {
-    let (mut state, now) = (shared.state.lock(), shared.env.instant());
-    let asks = matches!(epoch.step, Step::Prepare { .. } | Step::Commit { only: Some(_), .. });
-    let is_due = state
-        .told
-        .as_ref()
-        .is_none_or(|(told, at)| told != id || (asks && now.saturating_duration_since(*at) >= AGAIN));
-    if is_due {
-        state.told = Some((id.clone(), now));
-    }
-    is_due
 }

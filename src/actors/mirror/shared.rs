@@ -1,6 +1,6 @@
 //! State that survives restarts of the mirror actor.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use actix::Recipient;
@@ -42,10 +42,6 @@ pub(crate) struct MirrorShared {
     /// and report its intent to the restarted one.
     pub(crate) next_op: AtomicU64,
     pub(crate) drained: watch::Sender<bool>,
-    /// Whether a guided migration selects the primary.
-    pub(crate) guided: AtomicBool,
-    /// Whether the guided migration has permanently abandoned the other store.
-    pub(crate) given_up: AtomicBool,
 }
 
 impl MirrorShared {
@@ -77,8 +73,6 @@ impl MirrorShared {
             durable: Mutex::new(None),
             next_op: AtomicU64::new(0),
             drained: watch::Sender::new(false),
-            guided: AtomicBool::new(false),
-            given_up: AtomicBool::new(false),
         })
     }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
-use annulus_core::guide::{Ack, Chain, RingGates};
+use annulus_core::guide::{Ack, Chain, Coordinator, CoordinatorConfig, Patience, RingGates};
 use annulus_core::kv::{CborCodec, Codecs, LwwRegister, SharedStore, StoreKind};
 use annulus_core::migration::{KeyCheck, MultiConfig, Sizer};
 use arc_swap::ArcSwap;
@@ -18,7 +18,7 @@ use super::rings::{RingEntry, options};
 use super::spawner::Spawner;
 use crate::actors::events::EventHub;
 use crate::actors::guide::Guide;
-use crate::actors::guide::shared::{GuideShared, GuideState};
+use crate::actors::guide::shared::GuideShared;
 use crate::actors::guide::sight::JudgedRing;
 use crate::actors::members::Members;
 use crate::actors::mirror::Mirror;
@@ -94,13 +94,16 @@ pub(super) fn start_guide(
     let server = mirror.sides.iter().find(|side| side.kind() != StoreKind::Memberlist).unwrap_or(&mirror.sides[0]);
     let data_dir = (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir));
     let follower = GuideShared::remembered(data_dir.as_deref(), &mirror.events);
-    let mut chain = Chain::default();
-    // Start from the saved decision, in case both stores have lost it.
-    follower.memory().into_iter().for_each(|memory| chain.push(memory.epoch.clone()));
+    let settings = CoordinatorConfig {
+        own: config.node.id.clone(),
+        stores: (multi.primary, multi.secondary),
+        version: env!("CARGO_PKG_VERSION"),
+        has_file: !config.runtime_config.file.is_empty(),
+        patience: Patience::default(),
+    };
     let shared = Arc::new(GuideShared {
         env: mirror.env.clone(),
         own: config.node.id.clone(),
-        stores: (multi.primary, multi.secondary),
         sides: [server.clone(), gossip.client.clone()],
         gossip: gossip.store.clone(),
         rings: OnceLock::new(),
@@ -109,13 +112,12 @@ pub(super) fn start_guide(
         answers,
         members: members.clone(),
         mirror: mirror.clone(),
-        mirror_actor: two_stores.mirror.clone().recipient(),
+        mirror_actor: two_stores.mirror.clone(),
         compare: two_stores.mirror.clone().recipient(),
         events: mirror.events.clone(),
-        has_file: !config.runtime_config.file.is_empty(),
         data_dir,
         turn: tokio::sync::Mutex::default(),
-        state: Mutex::new(GuideState { follower, chain, ..GuideState::default() }),
+        state: Mutex::new(Coordinator::new(settings, follower)),
     });
     let guide = spawner.spawn("guide", Guide::new(shared.clone()));
     (shared, guide)

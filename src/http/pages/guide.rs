@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use annulus_core::guide::{Epoch, Stage, Step, few};
+use annulus_core::guide::{Countdown, Epoch, Stage, Step, few};
 use maud::{Markup, html};
 
 use super::history::date;
@@ -50,6 +50,7 @@ pub(super) fn panel(call: &Call, status: &GuideStatus) -> Markup {
             @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
             p { (now(status.epoch.as_ref(), stage, is_decided)) }
             @if !status.waits.is_empty() { ul { @for one in status.waits.iter().take(20) { li { (visible(one)) } } } }
+            @if let Some(left) = call.node().guide_countdown() { (countdown(left)) }
             (nodes(status))
             @if !may_change(call) { p { "To change the stage, " a href="login" { "log in" } "." } }
             @else { @for (goal, about) in orders { (order(call, *goal, about)) } }
@@ -82,6 +83,18 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
                 }
                 " " (name(&epoch.issuer)) " leads"
                 @if !epoch.reason.is_empty() { ": " (visible(&epoch.reason)) }
+            }
+        }
+    }
+}
+
+fn countdown(left: Countdown) -> Markup {
+    html! {
+        p role="timer" {
+            @if let Some(ms) = left.steady_ms { "If the ring does not change, it is steady in " (span(ms)) ". " }
+            @match left.soak_ms {
+                Some(ms) => { "The soak time ends in " (span(ms)) "." },
+                None => { "The step times out in " (span(left.timeout_ms)) "." },
             }
         }
     }
@@ -217,6 +230,6 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     }
     let soak_ms = soak.map(|soak| soak.as_millis() as u64);
     let order = GuideOrder { back: goal < stage, reason, canary, soak_ms, ..GuideOrder::to(goal) };
-    migration::guided(call.node(), order).await?;
+    migration::guided(call.node(), order, true).await?;
     see(&format!("?done={}", encode(&format!("The fleet is moving to {goal}."))))
 }

@@ -4,13 +4,18 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::super::*;
-use super::rest;
-use crate::kv::{Mergeable as _, StoreKind};
+use super::{STORES, config, order};
+use crate::kv::Mergeable as _;
 use crate::migration::tests::world::{Node, World, millis, secs};
 use crate::migration::{Input, Side};
+use crate::swim::{self, Trailer};
+use crate::wire::message::{MemberState, VSN, WireIp};
 
 /// How often a node checks whether it has reached its target stage.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -27,8 +32,6 @@ const AGAIN: Duration = Duration::from_secs(5);
 /// Shorter than the production timeouts, which would leave most runs waiting.
 const PATIENCE: Patience = Patience { prepare: Duration::from_secs(60), commit: Duration::from_secs(20) };
 
-const STORES: (StoreKind, StoreKind) = (StoreKind::Consul, StoreKind::Memberlist);
-
 /// The state of a guided migration on all nodes and stores.
 #[derive(Default)]
 pub(super) struct Guides {
@@ -42,23 +45,28 @@ pub(super) struct Guides {
     pub(super) deadly: Option<u64>,
 }
 
-#[derive(Default)]
 pub(super) struct Member {
+    coordinator: Coordinator,
     /// The decisions in this node's gossip store.
     gossip: Chain,
-    /// All decisions known to this node.
-    known: Chain,
     answers: BTreeMap<usize, (u64, Ack)>,
     heard: BTreeMap<usize, Duration>,
-    /// The state persisted on this node's disk.
-    follower: Follower,
     begun: Duration,
-    looked: bool,
-    leads: bool,
-    leader: Leader,
-    waits: Vec<String>,
     /// The node receives no decisions until this time.
     pub(super) deaf_until: Duration,
+}
+
+impl Member {
+    fn new(n: usize, saved: Follower, begun: Duration) -> Self {
+        Self {
+            coordinator: Coordinator::new(CoordinatorConfig { patience: PATIENCE, ..config(&name(n)) }, saved),
+            gossip: Chain::default(),
+            answers: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            begun,
+            deaf_until: Duration::ZERO,
+        }
+    }
 }
 
 pub(super) type Shared = Rc<RefCell<Guides>>;
@@ -89,7 +97,8 @@ pub(super) fn guide(world: &mut World) -> Shared {
 fn turn(world: &mut World, shared: Shared) {
     {
         let mut guides = shared.borrow_mut();
-        guides.members.resize_with(world.nodes.len(), Member::default);
+        let joined = guides.members.len()..world.nodes.len();
+        guides.members.extend(joined.map(|n| Member::new(n, Follower::default(), Duration::ZERO)));
         (0..world.nodes.len()).for_each(|n| guides.turn(world, n));
         guides.give_orders(world);
     }
@@ -114,20 +123,21 @@ impl Guides {
     fn turn(&mut self, world: &mut World, n: usize) {
         if !world.nodes[n].alive {
             // The state on disk survives the restart.
-            let follower = std::mem::take(&mut self.members[n].follower);
-            let deaf_until = self.members[n].deaf_until;
-            let known = follower.memory().map(|memory| Chain::from(vec![memory.epoch.clone()])).unwrap_or_default();
-            self.members[n] = Member { follower, known, begun: world.at, deaf_until, ..Member::default() };
+            let Member { coordinator, deaf_until, .. } = &self.members[n];
+            let saved = coordinator.follower().clone();
+            self.members[n] = Member { deaf_until: *deaf_until, ..Member::new(n, saved, world.at) };
             return;
         }
         self.gossip(world, n);
         if world.nodes[n].go.is_some() {
             return self.by_hand(world, n);
         }
+        let members = self.member_list(world, n);
+        self.members[n].coordinator.observe(&members, world.now().mono);
         self.look(world, n);
         self.apply(world, n);
         self.answer(world, n);
-        if self.members[n].leads {
+        if self.members[n].coordinator.leads() {
             self.lead(world, n);
         }
     }
@@ -158,93 +168,89 @@ impl Guides {
         heard.iter().filter(|(_, at)| world.at - **at < SILENT).map(|(node, _)| *node).collect()
     }
 
-    /// Applies the decisions that have reached node `n`.
-    fn look(&mut self, world: &World, n: usize) {
+    /// Returns the live members as node `n` sees them, sorted by name.
+    fn member_list(&self, world: &World, n: usize) -> Arc<[Arc<swim::Member>]> {
+        let trailer = Trailer { own_types: true, ..Trailer::default() }.around(&Bytes::new());
+        let member = |node: usize| swim::Member {
+            name: name(node).as_str().into(),
+            addr: WireIp::NONE,
+            port: 1,
+            meta: Bytes::new(),
+            announced: if world.nodes[node].go.is_some() { Bytes::new() } else { trailer.clone() },
+            incarnation: 1,
+            state: MemberState::Alive,
+            vsn: VSN,
+            since: world.now().mono,
+        };
+        let mut members: Vec<_> = self.seen(world, n).into_iter().map(member).map(Arc::new).collect();
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        members.into()
+    }
+
+    /// Delivers the decisions that have reached node `n`.
+    fn look(&mut self, world: &mut World, n: usize) {
         let member = &mut self.members[n];
         if world.at < member.deaf_until {
             return;
         }
-        if world.consul.up {
-            let _ = member.known.join(&self.server, world.now());
+        if world.consul.up || world.at - member.begun > FIRST_LOOK {
+            member.coordinator.set_loaded();
         }
-        let _ = member.known.join(&member.gossip.clone(), world.now());
-        member.looked |= world.consul.up || world.at - member.begun > FIRST_LOOK;
-        if let Some((id, epoch)) = member.known.latest() {
-            member.follower.see(id, epoch);
+        for chain in world.consul.up.then_some(&self.server).into_iter().chain([&member.gossip]) {
+            if let Some(settings) = member.coordinator.see(chain, world.now()).and_then(|new| new.last_settings) {
+                configure(world, n, settings);
+            }
         }
     }
 
-    fn apply(&self, world: &mut World, n: usize) {
-        let member = &self.members[n];
-        if !member.looked {
-            return;
-        }
-        let stage = member.follower.target(&name(n)).unwrap_or(Stage::Wired);
-        let (runtime, node) = (stage.runtime(STORES.0, STORES.1), &world.nodes[n]);
-        if node.view.waiting_for_runtime || node.file != runtime {
-            world.runtime(n, runtime);
+    fn apply(&mut self, world: &mut World, n: usize) {
+        let coordinator = &mut self.members[n].coordinator;
+        coordinator.set_file(Stage::Wired.runtime(STORES.0, STORES.1));
+        if let Some(settings) = coordinator.settings() {
+            configure(world, n, settings);
         }
     }
 
     fn answer(&mut self, world: &World, n: usize) {
-        let now = world.now_of(n);
-        let status = world.nodes[n].core.status(now);
-        let member = &mut self.members[n];
-        if !member.looked || status.waiting_for_runtime {
-            return;
-        }
-        let said = member.answers.get(&n);
-        let ack = Ack { leads: member.leads, ..Ack::of(&member.follower, &name(n), &status, &[], STORES) };
-        let is_said = |said: &&(u64, Ack)| Ack { unix_ms: 0, ..said.1.clone() } == ack;
-        if said.filter(is_said).is_none() {
-            let number = said.map_or(0, |(number, _)| *number).max(world.at.as_millis() as u64) + 1;
-            member.answers.insert(n, (number, Ack { unix_ms: now.unix_millis(), ..ack }));
+        let (now, member) = (world.now_of(n), &mut self.members[n]);
+        if member.coordinator.acknowledge(&world.nodes[n].core.status(now), &[], now) {
+            let last = member.answers.get(&n).map_or(0, |(number, _)| *number);
+            let number = last.max(world.at.as_millis() as u64) + 1;
+            member.answers.insert(n, (number, member.coordinator.ack().unwrap().clone()));
         }
     }
 
-    fn fleet(&self, world: &World, n: usize) -> Fleet {
-        let (mut fleet, seen) = (Fleet::default(), self.seen(world, n));
-        let gone = self.members[n].heard.keys().filter(|node| !seen.contains(node) && world.nodes[**node].go.is_none());
-        fleet.gone = gone.map(|node| name(*node)).collect();
-        for node in seen {
-            if world.nodes[node].go.is_some() {
-                fleet.others.insert(name(node));
-            } else {
-                fleet.nodes.insert(name(node), self.members[n].answers.get(&node).map(|(_, ack)| ack.clone()));
-            }
+    fn fleet(&mut self, world: &World, n: usize) -> Fleet {
+        let members = self.member_list(world, n);
+        let Member { coordinator, answers, .. } = &mut self.members[n];
+        let mut fleet = coordinator.roster(&members, world.now().mono);
+        for (node, (_, ack)) in answers {
+            fleet.nodes.entry(name(*node)).and_modify(|known| *known = Some(ack.clone()));
         }
+        coordinator.compare_nodes(&mut fleet);
         fleet
     }
 
     fn lead(&mut self, world: &mut World, n: usize) {
-        let (fleet, now) = (self.fleet(world, n), world.now().mono);
-        let member = &mut self.members[n];
-        let latest = member.known.latest().map(|(id, epoch)| (id.clone(), epoch.clone()));
-        let Some((id, latest)) = latest.filter(|(_, latest)| latest.issuer == name(n)) else {
-            member.leads = false;
-            return;
-        };
-        match member.leader.decide((&id, &latest), &fleet, PATIENCE, now) {
-            Next::Done => member.leads = false,
-            Next::Watch => member.waits.clear(),
-            Next::Wait(waits) => member.waits = waits,
-            Next::Issue(epoch) => _ = self.issue(world, n, &id, *epoch),
+        let fleet = self.fleet(world, n);
+        let coordinator = &mut self.members[n].coordinator;
+        let Ok((id, latest)) = coordinator.confirm_lead() else { return };
+        // The comparison before the seal is not simulated. `tests/guided_gates.rs` covers it.
+        if let Some(proposal) = coordinator.step((&id, &latest), &fleet, world.now().mono)
+            && let Err(error) = self.issue(world, n, proposal)
+        {
+            self.members[n].coordinator.not_recorded(&error);
         }
     }
 
-    fn issue(&mut self, world: &mut World, n: usize, follows: &EpochId, epoch: Epoch) -> Result<(), String> {
-        let (now, member) = (world.now(), &mut self.members[n]);
-        let epoch = Epoch { issuer: name(n), unix_ms: world.now_of(n).unix_millis(), ..epoch };
+    fn issue(&mut self, world: &mut World, n: usize, proposal: Proposal) -> Result<(), String> {
+        let (now, member, number) = (world.now_of(n), &mut self.members[n], proposal.epoch.number);
+        let decision = member.coordinator.sign(proposal, now);
         if world.consul.up {
-            if self.server.latest().is_some_and(|(id, _)| id > follows) {
-                return Err("somebody else has decided something meanwhile".to_owned());
-            }
-            let _ = self.server.join(&member.known, now);
-            self.server.push(epoch.clone());
+            decision.merge_into(&mut self.server, now)?;
         }
-        let number = epoch.number;
-        member.known.push(epoch);
-        let _ = member.gossip.join(&member.known.clone(), now);
+        member.coordinator.recorded(&decision, now);
+        let _ = member.gossip.join(decision.chain(), now);
         if self.deadly.is_some_and(|deadly| deadly <= number) {
             self.deadly = None;
             world.tally.fault("leader killed over a decision");
@@ -259,24 +265,19 @@ impl Guides {
     pub(super) fn order(&mut self, world: &mut World, n: usize, goal: Stage, first: &[usize]) -> Result<(), String> {
         self.look(world, n);
         let fleet = self.fleet(world, n);
-        let (id, epoch) = match self.members[n].known.latest() {
-            Some((id, latest)) if !latest.is_released() => (id.clone(), aim((id, latest), goal)?),
-            latest => {
-                let here = |ack: &Ack| ack.stage == Stage::Wired;
-                if !fleet.nodes.values().all(|ack| ack.as_ref().is_some_and(here)) {
-                    return Err("a move begins where all nodes are".to_owned());
-                }
-                let id = latest.map(|(id, _)| id.clone()).unwrap_or_default();
-                let first = Epoch { number: id.number + 1, previous: id.hash.clone(), ..rest(Stage::Wired, goal) };
-                (id, first)
-            }
-        };
-        let canary = (!first.is_empty()).then(|| first.iter().copied().map(name).collect());
+        let coordinator = &self.members[n].coordinator;
+        let back = coordinator.chain().latest().is_some_and(|(_, latest)| goal < latest.stage);
+        let canary = first.iter().copied().map(name).collect();
         // The operator confirms that the Go nodes' files are updated manually. `by_hand` does that at each stage.
         let has_others = world.nodes.iter().any(|node| node.go.is_some());
         let overrides = has_others.then(|| ("others".to_owned(), "by hand".to_owned())).into_iter().collect();
-        self.issue(world, n, &id, Epoch { canary, soak_ms: 10_000, overrides, ..epoch })?;
-        (self.members[n].leads, self.members[n].leader) = (world.nodes[n].alive, Leader::default());
+        let order = Order { back, canary, soak_ms: 10_000, overrides, ..order(goal) };
+        let proposal = coordinator.propose(order, &fleet, &world.nodes[n].core.status(world.now_of(n)))?;
+        proposal.check_start(&fleet).map_err(|reason| format!("{reason:?}"))?;
+        self.issue(world, n, proposal)?;
+        if world.nodes[n].alive {
+            self.members[n].coordinator.take_lead();
+        }
         Ok(())
     }
 
@@ -284,24 +285,27 @@ impl Guides {
     pub(super) fn rests_at(&self, world: &World, stage: Stage) -> bool {
         let runtime = stage.runtime(STORES.0, STORES.1);
         let is_there = |(node, member): (&Node, &Member)| {
-            let latest = member.follower.memory().map(|memory| &memory.epoch);
+            let latest = member.coordinator.follower().memory().map(|memory| &memory.epoch);
             !node.alive
                 || node.go.is_some()
                 || (node.file == runtime
                     && !node.view.waiting_for_runtime
                     && latest.is_some_and(|epoch| (epoch.stage, &epoch.step) == (stage, &Step::Rest)))
         };
-        !self.members.iter().any(|member| member.leads) && world.nodes.iter().zip(&self.members).all(is_there)
+        !self.members.iter().any(|member| member.coordinator.leads())
+            && world.nodes.iter().zip(&self.members).all(is_there)
     }
 
     fn give_orders(&mut self, world: &mut World) {
         let Some((goal, first)) = self.wish.clone() else { return };
-        let is_led = self.members.iter().any(|member| member.leads);
+        let is_led = self.members.iter().any(|member| member.coordinator.leads());
         if is_led || self.rests_at(world, goal) || (!self.ordered.is_zero() && world.at - self.ordered < AGAIN) {
             return;
         }
         self.ordered = world.at;
-        let able = |n: &usize| world.nodes[*n].alive && world.nodes[*n].go.is_none() && self.members[*n].looked;
+        let able = |n: &usize| {
+            world.nodes[*n].alive && world.nodes[*n].go.is_none() && self.members[*n].coordinator.is_loaded()
+        };
         let able: Vec<usize> = (0..world.nodes.len()).filter(able).collect();
         if let Some(n) = able.get(world.upto(able.len() as u64 * 1000).as_secs() as usize % able.len().max(1)) {
             // A rejected order is retried later.
@@ -311,7 +315,7 @@ impl Guides {
 
     /// Edits the runtime file of a node that does not follow decisions, as the command instructs the operator to.
     fn by_hand(&self, world: &mut World, n: usize) {
-        let known = self.members.iter().filter_map(|member| member.follower.memory());
+        let known = self.members.iter().filter_map(|member| member.coordinator.follower().memory());
         let Some(latest) = known.max_by_key(|memory| memory.id.number) else { return };
         let runtime = latest.epoch.stage.runtime(STORES.0, STORES.1);
         if latest.epoch.step == Step::Rest && world.nodes[n].file != runtime {
@@ -329,12 +333,22 @@ impl Guides {
         while !shared.borrow().rests_at(world, stage) {
             if world.at > end {
                 let guides = shared.borrow();
-                let waits: Vec<_> = guides.members.iter().map(|member| &member.waits).collect();
-                let latest = guides.members[0].known.latest();
+                let waits: Vec<_> = guides.members.iter().map(|member| member.coordinator.waits()).collect();
+                let latest = guides.members[0].coordinator.chain().latest();
                 return world.violations.push(format!("stuck: {stage} is not reached; {latest:?}; {waits:?}"));
             }
             world.run_until(world.at + millis(500));
         }
+    }
+}
+
+/// Passes the coordinator's settings to the multi store of node `n`.
+fn configure(world: &mut World, n: usize, settings: MirrorSettings) {
+    let node = &mut world.nodes[n];
+    node.core.set_guided(settings.guided);
+    node.core.set_given_up(settings.given_up);
+    if node.view.waiting_for_runtime || node.file != settings.runtime {
+        world.runtime(n, settings.runtime);
     }
 }
 

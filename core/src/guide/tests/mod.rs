@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+mod coordinator;
 mod decisions;
 mod fleets;
 mod gates;
@@ -7,11 +8,44 @@ mod majority;
 mod model;
 mod scenarios;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
+use crate::clock::Now;
 use crate::kv::StoreKind;
-use crate::migration::Objection;
+use crate::migration::{MigrationStatus, MultiCore, Objection, Rollback};
+
+const STORES: (StoreKind, StoreKind) = (StoreKind::Consul, StoreKind::Memberlist);
+
+/// Returns the settings of a coordinator without a runtime file.
+fn config(own: &str) -> CoordinatorConfig {
+    CoordinatorConfig {
+        own: own.to_owned(),
+        stores: STORES,
+        version: "",
+        has_file: false,
+        patience: Patience::default(),
+    }
+}
+
+/// Returns an order to advance to `goal`.
+fn order(goal: Stage) -> Order {
+    let (reason, canary, overrides) = (String::new(), BTreeSet::new(), BTreeMap::new());
+    Order { goal, back: false, strict: false, reason, canary, soak_ms: 0, overrides, releases: false }
+}
+
+/// Returns the status of a multi store that is at `stage` with all gates open.
+fn status_at(stage: Stage) -> MigrationStatus {
+    let (now, runtime) = (Now::read(), stage.runtime(STORES.0, STORES.1));
+    MigrationStatus {
+        primary: runtime.primary.unwrap(),
+        mirror_enabled: runtime.mirror_enabled.unwrap(),
+        waiting_for_runtime: false,
+        gates: Vec::new(),
+        rollback: Rollback::Safe,
+        ..MultiCore::new(crate::migration::tests::scenarios::config(), now).status(now)
+    }
+}
 
 /// Returns a blocker with this text.
 fn because(words: &str) -> Objection {

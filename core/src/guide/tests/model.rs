@@ -1,15 +1,27 @@
 //! An exhaustive model check of event orderings. Nodes see decisions late or never, and crash and restart with or
 //! without their disk. There are two leaders, one of which wants a rollback, and possibly no Consul to arbitrate.
+//!
+//! Every node and leader is a [`Coordinator`]. The model allows more than real nodes do: a leader may continue from
+//! another leader's decision without a new order, and without seeing a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use stateright::{Checker, Model, Property};
 
 use super::super::*;
-use super::{ack, rest};
+use super::{config, order, rest, status_at};
+use crate::clock::Now;
+use crate::migration::MigrationStatus;
+
+/// The time of every event. The wall clock stands still, so that equal decisions have equal IDs.
+static NOW: LazyLock<Now> = LazyLock::new(|| Now { unix: Duration::ZERO, ..Now::read() });
+
+/// The status of a multi store at each stage.
+static STATUS: LazyLock<[MigrationStatus; 6]> = LazyLock::new(|| Stage::ALL.map(status_at));
 
 /// The parameters of a model check.
 struct Fleets {
@@ -32,8 +44,8 @@ type Known = (EpochId, Vec<(bool, Option<(EpochId, bool)>)>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct State {
-    /// All decisions in the stores.
-    chain: BTreeMap<EpochId, Arc<Epoch>>,
+    /// All decisions in the stores, each as a chain of one so that it can be delivered alone.
+    chain: BTreeMap<EpochId, Arc<Chain>>,
     nodes: Vec<Node>,
     /// The last decision that each leader knows of.
     leaders: [EpochId; 2],
@@ -48,12 +60,51 @@ impl Hash for State {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug)]
 struct Node {
-    follower: Follower,
+    coordinator: Arc<Coordinator>,
     /// `None` while the node is down.
     at: Option<Stage>,
+    /// The node's acknowledgement in gossip.
     said: Option<Ack>,
+}
+
+impl Node {
+    fn memory(&self) -> Option<&Memory> {
+        self.coordinator.follower().memory()
+    }
+
+    /// Returns whether the node has applied and acknowledged the decision that it follows.
+    fn is_settled(&self) -> bool {
+        let acknowledged = self.said.as_ref().map(|ack| (&ack.epoch, ack.fresh));
+        acknowledged == self.key().0
+    }
+
+    /// Returns the part of the state that determines the node's behaviour.
+    fn key(&self) -> (Option<(&EpochId, bool)>, Option<Stage>, Option<&Ack>) {
+        (self.memory().map(|memory| (&memory.id, memory.fresh)), self.at, self.said.as_ref())
+    }
+}
+
+impl PartialEq for Node {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for Node {}
+
+impl Hash for Node {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.key().hash(state);
+    }
+}
+
+/// Returns the coordinator of a node that has started and read the stores.
+fn started(node: usize, saved: Follower) -> Coordinator {
+    let mut coordinator = Coordinator::new(config(&node.to_string()), saved);
+    coordinator.set_loaded();
+    coordinator
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -78,9 +129,9 @@ enum Action {
 }
 
 impl State {
-    fn latest(&self) -> (EpochId, Arc<Epoch>) {
-        let (id, epoch) = self.chain.last_key_value().unwrap();
-        (id.clone(), epoch.clone())
+    fn latest(&self) -> (EpochId, Arc<Chain>) {
+        let (id, chain) = self.chain.last_key_value().unwrap();
+        (id.clone(), chain.clone())
     }
 
     fn fleet(&self) -> Fleet {
@@ -88,34 +139,49 @@ impl State {
         Fleet { nodes: live.map(|(at, node)| (at.to_string(), node.said.clone())).collect(), ..Fleet::default() }
     }
 
+    fn see(&mut self, node: usize, chain: &Chain) -> bool {
+        Arc::make_mut(&mut self.nodes[node].coordinator).see(chain, *NOW).is_some()
+    }
+
     fn settle(&mut self, node: usize) {
         let it = &mut self.nodes[node];
-        it.at = it.follower.target(&node.to_string());
-        it.said = Some(ack(&it.follower, it.at.unwrap()));
+        let coordinator = Arc::make_mut(&mut it.coordinator);
+        let (stage, _) = coordinator.target().unwrap();
+        coordinator.acknowledge(&STATUS[stage as usize], &[], *NOW);
+        (it.at, it.said) = (Some(stage), coordinator.ack().cloned());
     }
 
     /// Starts a node. It reads the stores first, because its disk may be any number of decisions behind. A node that
     /// reaches neither store uses its disk, but no peer can see it, so the model treats it as still down.
     fn start(&mut self, node: usize, has_disk: bool) {
-        let (id, latest) = self.latest();
+        let saved = if has_disk { self.nodes[node].coordinator.follower().clone() } else { Follower::default() };
+        let mut coordinator = started(node, saved);
+        coordinator.see(&self.latest().1, *NOW);
         let it = &mut self.nodes[node];
-        if !has_disk {
-            it.follower = Follower::default();
-        }
-        it.follower.see(&id, &latest);
-        it.at = it.follower.target(&node.to_string());
+        (it.at, it.coordinator) = (coordinator.target().map(|(stage, _)| stage), Arc::new(coordinator));
+    }
+
+    /// Returns a leader's coordinator and its next proposal, once the soak time or, if `late`, every timeout is over.
+    fn step(&self, leader: usize, late: bool) -> (Coordinator, Option<Proposal>) {
+        let (mut coordinator, fleet) = (started(leader, Follower::default()), self.fleet());
+        let known = self.chain[&self.leaders[leader]].latest().unwrap();
+        let later = NOW.mono + Duration::from_secs(if late { 3600 } else { 1 });
+        coordinator.take_lead();
+        let proposal = coordinator.step(known, &fleet, NOW.mono).or_else(|| coordinator.step(known, &fleet, later));
+        (coordinator, proposal)
     }
 
     /// Stores a leader's decision, unless a competing decision came first and a central store detects the conflict.
-    fn issue(&mut self, leader: usize, epoch: Epoch, server: bool) -> bool {
-        let is_free = !server || self.latest().0 == self.leaders[leader];
-        if is_free {
-            let epoch = Epoch { issuer: leader.to_string(), ..epoch };
-            let id = epoch.id();
-            self.leaders[leader] = id.clone();
-            self.chain.insert(id, Arc::new(epoch));
+    fn issue(&mut self, leader: usize, mut proposal: Proposal, server: bool) -> bool {
+        // The reason affects nothing but the ID, and would multiply the states.
+        proposal.epoch.reason.clear();
+        let decision = started(leader, Follower::default()).sign(proposal, *NOW);
+        if server && decision.merge_into(&mut Chain::clone(&self.latest().1), *NOW).is_err() {
+            return false;
         }
-        is_free
+        self.leaders[leader] = decision.chain().latest().unwrap().0.clone();
+        self.chain.insert(self.leaders[leader].clone(), Arc::new(decision.chain().clone()));
+        true
     }
 
     /// Returns whether the fleet converges, given a single leader and no further faults.
@@ -128,13 +194,14 @@ impl State {
         for round in 0..40 {
             let (id, latest) = self.latest();
             for node in 0..self.nodes.len() {
-                self.nodes[node].follower.see(&id, &latest);
+                self.see(node, &latest);
                 self.settle(node);
             }
-            match advance((&id, &latest), &self.fleet(), round % 2 == 1, true) {
-                Next::Done => return self.nodes.iter().all(|node| node.at == Some(latest.stage)),
-                Next::Wait(_) | Next::Watch => {}
-                Next::Issue(epoch) => _ = self.chain.insert(epoch.id(), Arc::new(*epoch)),
+            self.leaders[0] = id;
+            match self.step(0, round % 2 == 1) {
+                (_, Some(proposal)) => _ = self.issue(0, proposal, false),
+                (coordinator, None) if coordinator.leads() => {}
+                (_, None) => return self.nodes.iter().all(|node| node.at == Some(latest.latest().unwrap().1.stage)),
             }
         }
         false
@@ -148,21 +215,25 @@ impl Model for Fleets {
     fn init_states(&self) -> Vec<State> {
         let canary = Some(BTreeSet::from(["0".to_owned()]));
         let first = Epoch { canary, ..rest(self.from, self.from.toward(Stage::Clean).unwrap()) };
-        let (mut follower, id) = (Follower::default(), first.id());
-        follower.see(&id, &first);
-        let node = Node { at: Some(self.from), said: Some(ack(&follower, self.from)), follower };
-        vec![State {
-            nodes: vec![node; self.nodes],
+        let (id, chain) = (first.id(), Arc::new(Chain::from(vec![first])));
+        let down = Node { coordinator: Arc::new(started(0, Follower::default())), at: None, said: None };
+        let mut state = State {
+            nodes: vec![down; self.nodes],
             leaders: [id.clone(), id.clone()],
-            chain: BTreeMap::from([(id, Arc::new(first))]),
+            chain: BTreeMap::from([(id, chain)]),
             has_aimed: false,
             crashes: 0,
-        }]
+        };
+        for node in 0..self.nodes {
+            state.start(node, false);
+            state.settle(node);
+        }
+        vec![state]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (at, node) in state.nodes.iter().enumerate() {
-            let known = node.follower.memory().map_or(0, |memory| memory.id.number);
+            let known = node.memory().map_or(0, |memory| memory.id.number);
             if node.at.is_none() {
                 actions.extend([true, false].map(|has_disk| Action::Start { node: at, has_disk }));
                 continue;
@@ -170,16 +241,23 @@ impl Model for Fleets {
             let news =
                 state.chain.keys().filter(|id| id.number > known || (self.follows_the_greater && id.number == known));
             actions.extend(news.map(|id| Action::See(at, id.clone())));
-            actions.push(Action::Settle(at));
+            if !node.is_settled() {
+                actions.push(Action::Settle(at));
+            }
             if state.crashes < self.crashes {
                 actions.push(Action::Die(at));
             }
         }
+        let may_issue = |leader: usize| state.leaders[leader].number < self.numbers;
         for leader in 0..2 {
-            actions.push(Action::Look(leader));
-            actions.extend([true, false].map(|late| Action::Decide { leader, late }));
+            if state.chain.keys().next_back() != Some(&state.leaders[leader]) {
+                actions.push(Action::Look(leader));
+            }
+            if may_issue(leader) {
+                actions.extend([true, false].map(|late| Action::Decide { leader, late }));
+            }
         }
-        if !state.has_aimed {
+        if !state.has_aimed && may_issue(1) {
             actions.push(Action::Aim);
         }
     }
@@ -188,9 +266,10 @@ impl Model for Fleets {
         let mut state = last.clone();
         match action {
             Action::See(node, id) => {
-                let (follower, epoch) = (&mut state.nodes[node].follower, &last.chain[&id]);
-                if !follower.see(&id, epoch) && self.follows_the_greater && follower.memory()?.id < id {
-                    *follower = Follower::resume(Some(Memory { id, epoch: (**epoch).clone(), fresh: false }));
+                let chain = &last.chain[&id];
+                if !state.see(node, chain) && self.follows_the_greater && last.nodes[node].memory()?.id < id {
+                    let memory = Memory { id, epoch: chain.latest()?.1.clone(), fresh: false };
+                    state.nodes[node].coordinator = Arc::new(started(node, Follower::resume(Some(memory))));
                 }
             }
             Action::Settle(node) => state.settle(node),
@@ -201,18 +280,17 @@ impl Model for Fleets {
             Action::Start { node, has_disk } => state.start(node, has_disk),
             Action::Look(leader) => state.leaders[leader] = state.latest().0,
             Action::Decide { leader, late } => {
-                let known = &last.leaders[leader];
-                let Next::Issue(epoch) = advance((known, &last.chain[known]), &last.fleet(), late, true) else {
-                    return None;
-                };
-                if epoch.number > self.numbers || !state.issue(leader, *epoch, self.server) {
+                let proposal = last.step(leader, late).1?;
+                if !state.issue(leader, proposal, self.server) {
                     return None;
                 }
             }
             Action::Aim => {
-                let known = &last.leaders[1];
-                let epoch = aim((known, &last.chain[known]), Stage::Wired).ok()?;
-                if epoch.number > self.numbers || !state.issue(1, epoch, self.server) {
+                let mut coordinator = started(1, Follower::default());
+                coordinator.learn(&last.chain[&last.leaders[1]], *NOW);
+                let rollback = Order { back: true, ..order(Stage::Wired) };
+                let proposal = coordinator.propose(rollback, &last.fleet(), &STATUS[self.from as usize]).ok()?;
+                if !state.issue(1, proposal, self.server) {
                     return None;
                 }
                 state.has_aimed = true;
@@ -229,7 +307,7 @@ impl Model for Fleets {
             }),
             Property::always("there is a way on", |model, state: &State| {
                 // Convergence depends only on this part of the state.
-                let followed = |node: &Node| node.follower.memory().map(|memory| (memory.id.clone(), memory.fresh));
+                let followed = |node: &Node| node.memory().map(|memory| (memory.id.clone(), memory.fresh));
                 let nodes = state.nodes.iter().map(|node| (node.at.is_some(), followed(node))).collect();
                 let known: Known = (state.latest().0, nodes);
                 if model.come_to_rest.lock().contains(&known) {

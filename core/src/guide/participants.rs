@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use annulus_core::swim::Member;
-use annulus_core::wire::message::{MemberState, NodeName};
+use crate::swim::Member;
+use crate::wire::message::{MemberState, NodeName};
 
 /// How long a missing node still counts as a participant.
 const REMEMBERED: Duration = Duration::from_secs(3600);
 
-#[derive(Default)]
-pub(crate) struct Company {
+#[derive(Clone, Debug, Default)]
+pub(super) struct Participants {
     /// The member list at the last update.
     list: Arc<[Arc<Member>]>,
     /// The participants, each with the time at which it went missing, if it did.
@@ -21,9 +21,9 @@ pub(crate) struct Company {
     begun: Option<Instant>,
 }
 
-impl Company {
+impl Participants {
     /// Updates the participants from `members`, which is sorted by name. Returns immediately if the list is unchanged.
-    pub(super) fn look(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) {
+    pub(super) fn update(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) {
         self.begun.get_or_insert(now);
         if Arc::ptr_eq(&self.list, members) {
             return;
@@ -49,23 +49,23 @@ impl Company {
     }
 
     /// Returns the missing participants.
-    pub(super) fn gone(&self) -> BTreeSet<String> {
+    pub(super) fn missing(&self) -> BTreeSet<String> {
         self.known.iter().filter(|(_, gone)| gone.is_some()).map(|(name, _)| name.to_string()).collect()
     }
 
     /// Removes participants that have been missing for `REMEMBERED`.
-    pub(super) fn forget(&mut self, now: Instant) {
+    pub(super) fn expire(&mut self, now: Instant) {
         self.known.retain(|_, gone| gone.is_none_or(|since| now.saturating_duration_since(since) < REMEMBERED));
     }
 
     /// Returns whether a node is live or was recently live.
-    pub(super) fn knows(&self, name: &str) -> bool {
+    pub(super) fn contains(&self, name: &str) -> bool {
         self.known.contains_key(&NodeName::from(name))
     }
 
     /// Returns whether this node is responsible for cleanup. That is the first live participant by name, once it has
     /// observed the membership for long enough.
-    pub(super) fn tidies(&self, own: &str, now: Instant) -> bool {
+    pub(super) fn cleans_up(&self, own: &str, now: Instant) -> bool {
         let first = self.known.iter().find(|(_, gone)| gone.is_none());
         first.is_some_and(|(name, _)| name.as_str() == own)
             && self.begun.is_some_and(|begun| now.saturating_duration_since(begun) >= REMEMBERED)
@@ -74,11 +74,12 @@ impl Company {
 
 #[cfg(test)]
 mod tests {
-    use annulus_core::swim::Trailer;
-    use annulus_core::wire::message::{VSN, WireIp};
+    use crate::swim::Trailer;
+    use crate::wire::message::{VSN, WireIp};
     use bytes::Bytes;
 
     use super::*;
+    use crate::clock::Now;
 
     fn members(list: &[(&str, MemberState)]) -> Arc<[Arc<Member>]> {
         let trailer = Trailer { own_types: true, ..Trailer::default() };
@@ -93,41 +94,42 @@ mod tests {
                 incarnation: 1,
                 state: *state,
                 vsn: VSN,
-                since: Instant::now(),
+                since: Now::read().mono,
             })
         };
         list.iter().map(member).collect()
     }
 
     #[test]
-    fn who_dies_is_remembered_for_an_hour_also_when_the_members_have_forgotten_him() {
+    fn a_dead_node_counts_for_an_hour_even_if_membership_forgets_it() {
         use MemberState::{Alive, Dead, Left, Suspect};
-        let (mut company, begun) = (Company::default(), Instant::now());
+        let (mut participants, begun) = (Participants::default(), Now::read().mono);
         let at = |minutes: u64| begun + Duration::from_secs(60 * minutes);
-        let gone = |company: &Company| company.gone().into_iter().collect::<Vec<_>>();
-        company.look(&members(&[("a", Alive), ("b", Alive), ("c", Suspect), ("d", Alive), ("mimir", Alive)]), at(0));
-        assert!(gone(&company).is_empty());
-        company.look(&members(&[("a", Alive), ("b", Dead), ("c", Alive), ("d", Left), ("mimir", Dead)]), at(10));
-        assert_eq!(gone(&company), ["b"], "who left is not missed, nor who never took part");
-        company.look(&members(&[("a", Alive)]), at(11));
-        assert_eq!(gone(&company), ["b", "c"]);
-        company.forget(at(69));
-        assert!(company.knows("b") && !company.knows("d"));
-        company.forget(at(70));
-        assert_eq!((gone(&company), company.knows("b")), (vec!["c".to_owned()], false));
-        company.look(&members(&[("a", Alive), ("c", Alive)]), at(71));
-        assert!(gone(&company).is_empty() && company.knows("c"));
+        let gone = |participants: &Participants| participants.missing().into_iter().collect::<Vec<_>>();
+        participants
+            .update(&members(&[("a", Alive), ("b", Alive), ("c", Suspect), ("d", Alive), ("mimir", Alive)]), at(0));
+        assert!(gone(&participants).is_empty());
+        participants.update(&members(&[("a", Alive), ("b", Dead), ("c", Alive), ("d", Left), ("mimir", Dead)]), at(10));
+        assert_eq!(gone(&participants), ["b"], "nodes that left and Go members do not count");
+        participants.update(&members(&[("a", Alive)]), at(11));
+        assert_eq!(gone(&participants), ["b", "c"]);
+        participants.expire(at(69));
+        assert!(participants.contains("b") && !participants.contains("d"));
+        participants.expire(at(70));
+        assert_eq!((gone(&participants), participants.contains("b")), (vec!["c".to_owned()], false));
+        participants.update(&members(&[("a", Alive), ("c", Alive)]), at(71));
+        assert!(gone(&participants).is_empty() && participants.contains("c"));
     }
 
     #[test]
-    fn one_of_all_tidies_up_when_it_has_looked_for_long_enough() {
+    fn the_first_live_node_cleans_up_after_an_hour() {
         use MemberState::{Alive, Dead};
-        let (mut company, begun) = (Company::default(), Instant::now());
-        company.look(&members(&[("a", Alive), ("b", Alive), ("c", Alive)]), begun);
-        assert!(!company.tidies("a", begun + REMEMBERED / 2), "somebody may be gone for a moment");
+        let (mut participants, begun) = (Participants::default(), Now::read().mono);
+        participants.update(&members(&[("a", Alive), ("b", Alive), ("c", Alive)]), begun);
+        assert!(!participants.cleans_up("a", begun + REMEMBERED / 2), "a node may be missing only briefly");
         let later = begun + REMEMBERED;
-        assert_eq!(["a", "b", "c"].map(|own| company.tidies(own, later)), [true, false, false]);
-        company.look(&members(&[("a", Dead), ("b", Alive), ("c", Alive)]), later);
-        assert_eq!(["a", "b", "c"].map(|own| company.tidies(own, later)), [false, true, false]);
+        assert_eq!(["a", "b", "c"].map(|own| participants.cleans_up(own, later)), [true, false, false]);
+        participants.update(&members(&[("a", Dead), ("b", Alive), ("c", Alive)]), later);
+        assert_eq!(["a", "b", "c"].map(|own| participants.cleans_up(own, later)), [false, true, false]);
     }
 }

@@ -1,0 +1,102 @@
+//! Tests of a single coordinator: its mirror settings, its validation of orders and its countdown.
+
+use std::time::Duration;
+
+use super::*;
+use crate::migration::RuntimeMulti;
+
+/// Returns a coordinator that has read `epoch` from the stores.
+fn following(epoch: Epoch) -> Coordinator {
+    let mut coordinator = Coordinator::new(config("a"), Follower::default());
+    coordinator.set_loaded();
+    coordinator.see(&vec![epoch].into(), Now::read()).unwrap();
+    coordinator
+}
+
+/// Returns a fleet of the coordinator's node alone, which has reached `stage`.
+fn alone(coordinator: &mut Coordinator, stage: Stage) -> Fleet {
+    coordinator.acknowledge(&status_at(stage), &[], Now::read());
+    Fleet { nodes: [("a".to_owned(), coordinator.ack().cloned())].into(), ..Fleet::default() }
+}
+
+#[test]
+fn settings_wait_for_the_stores_and_a_decision_overrules_the_file() {
+    let saved = following(rest(Stage::Sealed, Stage::Sealed)).follower().clone();
+    let mut restarted = Coordinator::new(CoordinatorConfig { has_file: true, ..config("a") }, saved);
+    assert_eq!(restarted.settings(), None);
+    assert!(!restarted.acknowledge(&status_at(Stage::Sealed), &[], Now::read()));
+    restarted.set_loaded();
+    let runtime = Stage::Sealed.runtime(STORES.0, STORES.1);
+    assert_eq!(restarted.settings(), Some(MirrorSettings { runtime, guided: true, given_up: true }));
+    restarted.set_file(RuntimeMulti::default());
+    assert!(!restarted.overrules_file());
+    restarted.set_file(RuntimeMulti { primary: None, mirror_enabled: Some(true) });
+    assert!(restarted.overrules_file());
+    assert_eq!(restarted.settings().unwrap().runtime, runtime);
+}
+
+#[test]
+fn a_node_that_missed_the_rollback_applies_it_when_the_migration_is_cancelled() {
+    let mut coordinator = following(rest(Stage::Flipped, Stage::Flipped));
+    let cancelled = Epoch { number: 9, releases: true, ..rest(Stage::Wired, Stage::Wired) };
+    let adopted = coordinator.see(&vec![cancelled].into(), Now::read()).unwrap();
+    let runtime = Stage::Wired.runtime(STORES.0, STORES.1);
+    assert_eq!(adopted.last_settings, Some(MirrorSettings { runtime, guided: true, given_up: false }));
+    let from_file = MirrorSettings { runtime: RuntimeMulti::default(), guided: false, given_up: false };
+    assert_eq!(coordinator.settings(), Some(from_file));
+}
+
+#[test]
+fn only_a_strict_order_must_not_skip_the_flip_or_the_seal() {
+    for stage in Stage::ALL {
+        for goal in Stage::ALL.into_iter().filter(|goal| *goal >= stage) {
+            let accepts = |strict| {
+                let order = Order { strict, ..order(goal) };
+                following(rest(stage, stage)).propose(order, &Fleet::default(), &status_at(stage)).is_ok()
+            };
+            let skips = goal >= Stage::Sealed && goal as usize > stage as usize + 1;
+            assert_eq!((accepts(false), accepts(true)), (true, !skips), "{stage} to {goal}");
+        }
+    }
+    let seal = Order { strict: true, ..order(Stage::Sealed) };
+    let rolling_back = following(rest(Stage::Flipped, Stage::Shadow));
+    let refused = rolling_back.propose(seal.clone(), &Fleet::default(), &status_at(Stage::Flipped)).unwrap_err();
+    assert!(refused.contains("rolling back"), "{refused}");
+    // Before the first decision, the node's own stage counts.
+    let undecided = Coordinator::new(config("a"), Follower::default());
+    assert!(undecided.propose(seal.clone(), &Fleet::default(), &status_at(Stage::Dual)).is_err());
+    assert!(undecided.propose(seal, &Fleet::default(), &status_at(Stage::Flipped)).is_ok());
+}
+
+#[test]
+fn a_blocked_step_times_out_when_its_countdown_ends() {
+    let epoch = Epoch { step: Step::Prepare { next: Stage::Dual }, ..rest(Stage::Wired, Stage::Dual) };
+    let (mut coordinator, id, start) = (following(epoch.clone()), epoch.id(), Now::read().mono);
+    let silent = Fleet { nodes: [("a".to_owned(), None)].into(), ..Fleet::default() };
+    assert_eq!(coordinator.countdown(start), None);
+    coordinator.take_lead();
+    for (seconds, timeout_ms) in [(0, 600_000), (599, 1000), (600, 0)] {
+        let now = start + Duration::from_secs(seconds);
+        assert!(coordinator.step((&id, &epoch), &silent, now).is_none());
+        assert_eq!(coordinator.countdown(now), Some(Countdown { timeout_ms, soak_ms: None, steady_ms: None }));
+    }
+    let given_up = coordinator.step((&id, &epoch), &silent, start + Duration::from_secs(601)).unwrap();
+    assert_eq!(given_up.epoch.goal, Stage::Wired);
+}
+
+#[test]
+fn the_soak_counts_down_once_the_canaries_have_flipped() {
+    let mut coordinator = following(rest(Stage::Shadow, Stage::Flipped));
+    let step = Step::Commit { next: Stage::Flipped, only: Some(["a".to_owned()].into()) };
+    let epoch = Epoch { number: 1, step, soak_ms: 30_000, ..rest(Stage::Shadow, Stage::Flipped) };
+    let (id, start) = (epoch.id(), Now::read());
+    coordinator.see(&vec![epoch.clone()].into(), start).unwrap();
+    coordinator.take_lead();
+    for (stage, seconds, left) in
+        [(Stage::Shadow, 0, None), (Stage::Flipped, 0, Some(30)), (Stage::Flipped, 12, Some(18))]
+    {
+        let (fleet, now) = (alone(&mut coordinator, stage), start.mono + Duration::from_secs(seconds));
+        assert!(coordinator.step((&id, &epoch), &fleet, now).is_none());
+        assert_eq!(coordinator.countdown(now).unwrap().soak_ms, left.map(|seconds| seconds * 1000));
+    }
+}
