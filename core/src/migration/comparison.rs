@@ -20,8 +20,8 @@ pub struct ParityReport {
     /// Whether both stores were listed and read in full. If `false`, the secondary was compared with the values that
     /// this node has seen.
     pub thorough: bool,
-    /// Whether both stores hold the same data. Ignores heartbeats, in-flight writes, and tombstones of entries that the
-    /// other store also lacks.
+    /// Whether both stores hold the same data. Ignores heartbeats, in-flight writes that change no owner, and
+    /// tombstones of entries that the other store also lacks.
     pub equal: bool,
     /// Whether the secondary has all of the primary's data. It may have more.
     pub secondary_has_all: bool,

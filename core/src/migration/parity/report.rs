@@ -86,6 +86,8 @@ fn add_up(report: &mut ParityReport) {
         && rings.clone().all(RingParity::secondary_has_all);
     report.ownership_delta = rings.clone().map(|ring| ring.ownership_delta).fold(0.0, f64::max);
     report.replica_set_delta = rings.map(|ring| ring.replica_set_delta).fold(0.0, f64::max);
+    // The deltas include writes in flight, which the counts above tolerate.
+    report.equal &= report.ownership_delta == 0.0 && report.replica_set_delta == 0.0;
 }
 
 fn compare_rings(
