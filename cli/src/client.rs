@@ -30,8 +30,8 @@ const MAX_LINE: usize = 128 << 20;
 /// Options that select the nodes to query.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeArgs {
-    /// URL of the node's HTTP API. `keys`, `wait`, `migrate preflight` and `debug bundle` accept several nodes: repeat
-    /// the option, separate URLs with commas, or use --all.
+    /// URL of the node's HTTP API. `keys`, `wait`, `label plan`, `migrate preflight` and `debug bundle` accept several
+    /// nodes: repeat the option, separate URLs with commas, or use --all.
     #[arg(
         long,
         global = true,
@@ -95,10 +95,19 @@ impl<T> Serialize for Answer<T> {
 impl NodeArgs {
     /// Returns the client for a command that queries exactly one node.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
+        static WARNED: std::sync::Once = std::sync::Once::new();
+        if self.all {
+            WARNED.call_once(|| crate::log::complain("annulus: --all is ignored: this command queries one node"));
+        }
         match self.node.as_slice() {
             [node] => self.client_of(node),
             _ => bail!("this command queries one node: give --node once"),
         }
+    }
+
+    /// Returns whether the options select more than one node.
+    pub(crate) fn is_fleet(&self) -> bool {
+        self.all || self.node.len() > 1
     }
 
     /// Returns clients for a read-only command: the nodes in `--node` and, with `--all`, their live members.

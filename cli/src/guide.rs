@@ -2,29 +2,35 @@
 //! fleet, and show its progress.
 
 use std::collections::BTreeSet;
+use std::io::{self, BufRead, IsTerminal as _};
+use std::ops::Deref;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
 use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{GuideOrder, GuideStatus, Rings};
-use annulus::migration::{Epoch, Stage, Step};
+use annulus::migration::{Countdown, Epoch, Stage, Step};
+use annulus_core::guide::check_sequence;
 use anyhow::Context as _;
 use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::canary::{Pick, pick};
 use crate::check::Check;
 use crate::client::{Answer, Client, NodeArgs};
 use crate::log::complain;
 use crate::outlook::{Outlook, by_hand, reached};
-use crate::output::{Format, cell, escape, say};
+use crate::output::{Format, cell, escape, say, whole_seconds};
 use crate::table::Table;
 
 const PATH: &str = "/api/v1/migration/guide";
 
 /// Interval between progress requests.
 const LOOK: Duration = Duration::from_millis(500);
+
+/// Interval at which an unchanged progress line is printed again with the time left.
+const REPEAT: Duration = Duration::from_secs(30);
 
 /// Consecutive polls without a leader after which the leader is considered gone.
 const LEADERLESS: u32 = 30;
@@ -49,6 +55,27 @@ pub(crate) struct LeadArgs {
     /// Return as soon as the node accepts the order, without waiting for the fleet.
     #[arg(long)]
     no_wait: bool,
+    /// Whether the operator must confirm the seal.
+    #[arg(skip)]
+    confirms: bool,
+}
+
+/// A node's guided migration status, with the fields that earlier releases do not send.
+#[derive(Deserialize)]
+struct Status {
+    #[serde(flatten)]
+    guide: GuideStatus,
+    countdown: Option<Countdown>,
+    #[serde(default)]
+    accepts_strict: bool,
+}
+
+impl Deref for Status {
+    type Target = GuideStatus;
+
+    fn deref(&self) -> &GuideStatus {
+        &self.guide
+    }
 }
 
 /// Canary options of `migrate flip`.
@@ -83,6 +110,12 @@ impl LeadArgs {
         self.lead(target, direction, None, None, output).await
     }
 
+    /// Seals the migration. On a terminal, asks for confirmation first unless `yes` is set.
+    pub(crate) async fn seal(self, target: &NodeArgs, yes: bool, output: Format) -> anyhow::Result<ExitCode> {
+        let confirms = !yes && io::stdin().is_terminal() && io::stderr().is_terminal();
+        Self { confirms, ..self }.run(target, (Stage::Sealed, false), output).await
+    }
+
     /// Flips the fleet to the new store, canaries first, and rolls back if `check` fails.
     pub(crate) async fn flip(
         self,
@@ -110,9 +143,16 @@ impl LeadArgs {
         output: Format,
     ) -> anyhow::Result<ExitCode> {
         let client = target.client()?;
+        let mut strict = false;
         if goal >= Stage::Sealed {
-            let status: Answer<GuideStatus> = client.get(PATH).await?;
-            has_come_to(goal, reached(&status))?;
+            let status: Answer<Status> = client.get(PATH).await?;
+            let stage = reached(&status);
+            // Dry runs and nodes of earlier releases depend on this check. Other nodes repeat it when they decide.
+            check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
+            strict = status.accepts_strict;
+            if self.confirms && !self.dry_run && stage < Stage::Sealed {
+                confirm_seal(io::stdin().lock())?;
+            }
         }
         let (picks, soak_ms) = canary.map(|canary| (canary.canary, canary.soak)).unwrap_or_default();
         let mut order = GuideOrder {
@@ -133,13 +173,13 @@ impl LeadArgs {
                 .ok()
                 .context("the time given with --at is in the past; omit --at to start now")?;
             // Validate the order now, while the operator is still at the terminal.
-            give(&client, &GuideOrder { check_only: true, ..order.clone() }).await?;
+            give(&client, &GuideOrder { check_only: true, ..order.clone() }, strict).await?;
             complain(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
             tokio::time::sleep(wait).await;
             // Membership may have changed during the wait.
             order.canary = first(&client, &picks).await?;
         }
-        let status = give(&client, &order).await?;
+        let status = give(&client, &order, strict).await?;
         if self.no_wait {
             output.print(&status, || text(&status))?;
             return Ok(ExitCode::SUCCESS);
@@ -148,17 +188,14 @@ impl LeadArgs {
     }
 }
 
-/// Rejects a premature `seal` or `finish`. Sealing is irreversible, so it must not implicitly run the earlier steps,
-/// which the operator should monitor and can still undo.
-fn has_come_to(goal: Stage, stage: Stage) -> anyhow::Result<()> {
+/// Asks the operator to confirm the seal, and reads the response from `input`.
+fn confirm_seal(mut input: impl BufRead) -> anyhow::Result<()> {
+    complain("Sealing stops all writes to the old store and cannot be undone. Type `yes` to continue:");
+    let mut response = String::new();
+    input.read_line(&mut response).context("cannot read the confirmation")?;
     anyhow::ensure!(
-        goal != Stage::Clean || stage >= Stage::Sealed,
-        "the fleet is at {stage} and still uses the old store. Run `annulus migrate seal` first, which cannot be undone"
-    );
-    anyhow::ensure!(
-        stage >= Stage::Flipped,
-        "the fleet is at {stage} and still reads the old store. Run `annulus migrate flip` first, which can be rolled \
-         back"
+        response.trim().eq_ignore_ascii_case("yes"),
+        "nothing was changed: the seal was not confirmed. Use --yes to skip the question"
     );
     Ok(())
 }
@@ -184,8 +221,10 @@ async fn first(client: &Client, picks: &[Pick]) -> anyhow::Result<BTreeSet<Strin
     Ok(picked)
 }
 
-async fn give(client: &Client, order: &GuideOrder) -> anyhow::Result<Answer<GuideStatus>> {
-    client.ask(Method::POST, PATH, Some(serde_json::to_string(order)?)).await
+/// Sends an order. With `strict`, the node rejects it if it skips the flip or the seal.
+async fn give(client: &Client, order: &GuideOrder, strict: bool) -> anyhow::Result<Answer<GuideStatus>> {
+    let query = if strict { "?strict=true" } else { "" };
+    client.ask(Method::POST, &format!("{PATH}{query}"), Some(serde_json::to_string(order)?)).await
 }
 
 /// A command's JSON output, extended with the suggested next commands.
@@ -218,7 +257,7 @@ async fn follow(
     output: Format,
 ) -> anyhow::Result<ExitCode> {
     let (mut shown, mut alone, mut called_back, mut heard) = (String::new(), 0, false, None);
-    let bar = bar(output);
+    let (bar, mut shown_at) = (bar(output), Instant::now());
     loop {
         let failed = match &mut check {
             Some(check) => check.look().await.err(),
@@ -231,7 +270,7 @@ async fn follow(
                 .context("the rollback could not be started; run `annulus migrate rollback` against another node")?;
             (check, called_back, goal) = (None, true, Some(stage));
         }
-        let status: Answer<GuideStatus> = match client.get(PATH).await {
+        let status: Answer<Status> = match client.get(PATH).await {
             // Retry, so that the check keeps running.
             Err(_) if heard.is_some_and(|heard: Instant| heard.elapsed() < SILENT) => {
                 tokio::time::sleep(LOOK).await;
@@ -241,12 +280,14 @@ async fn follow(
         };
         heard = Some(Instant::now());
         let line = progress(&status);
+        let left = status.countdown.filter(|_| !status.waits.is_empty()).map(time_left).unwrap_or_default();
+        // Without a terminal there is no bar to show the countdown, so the line is repeated.
+        let repeats = bar.is_hidden() && !left.is_empty() && shown_at.elapsed() >= REPEAT;
         // JSON output has only the final status.
-        if matches!(output, Format::Text) && line != shown {
-            bar.suspend(|| say(&escape(&line)))?;
-            shown = line;
+        if matches!(output, Format::Text) && (line != shown || repeats) {
+            bar.suspend(|| say(&format!("{}{left}", escape(&line))))?;
+            (shown, shown_at) = (line, Instant::now());
         }
-        show_progress(&bar, &status);
         let is_at_goal = |epoch: &Epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal;
         let is_over = !status.leads && status.epoch.as_ref().is_none_or(is_at_goal);
         let leads = status.leads || status.fleet.nodes.values().flatten().any(|ack| ack.leads);
@@ -257,8 +298,10 @@ async fn follow(
              decisions so far"
         );
         let is_there = status.epoch.as_ref().is_some_and(|epoch| goal.is_none_or(|goal| epoch.stage == goal));
-        let is_watched = is_over && is_there && check.as_mut().is_some_and(|check| !check.left().is_zero());
-        if is_over && !is_watched {
+        let checked = check.as_mut().filter(|_| is_over && is_there).map(Check::left).filter(|left| !left.is_zero());
+        let checking = checked.map(|left| format!("; the check ends in {}", whole_seconds(left.as_millis() as u64)));
+        show_progress(&bar, &status, &checking.unwrap_or(left));
+        if is_over && checked.is_none() {
             bar.finish_and_clear();
             output.print(&status, || text(&status))?;
             return Ok(if is_there && !called_back { ExitCode::SUCCESS } else { ExitCode::FAILURE });
@@ -285,7 +328,7 @@ async fn order_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
     // flip would continue.
     let goal = status.epoch.as_ref().map_or(Stage::Shadow, |epoch| epoch.stage.min(Stage::Shadow));
     let reason = format!("the check failed: {reason}");
-    give(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }).await?;
+    give(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }, false).await?;
     Ok(goal)
 }
 
@@ -298,8 +341,19 @@ fn bar(output: Format) -> ProgressBar {
     ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
-/// Updates the bar with the number of nodes that have reached the next stage.
-fn show_progress(bar: &ProgressBar, status: &GuideStatus) {
+/// Formats a countdown as the end of a progress line.
+fn time_left(countdown: Countdown) -> String {
+    let seconds = |ms: u64| whole_seconds(ms.saturating_add(999));
+    let timeout = seconds(countdown.timeout_ms);
+    match (countdown.soak_ms, countdown.steady_ms) {
+        (Some(soak), _) => format!("; the soak ends in {}", seconds(soak)),
+        (None, Some(steady)) => format!("; the ring is steady in {}, the step times out in {timeout}", seconds(steady)),
+        (None, None) => format!("; the step times out in {timeout}"),
+    }
+}
+
+/// Updates the bar with the number of nodes that have reached the next stage, and the time left.
+fn show_progress(bar: &ProgressBar, status: &GuideStatus, left: &str) {
     let Some(epoch) = &status.epoch else { return };
     let next = match &epoch.step {
         Step::Prepare { next } | Step::Commit { next, .. } => *next,
@@ -308,7 +362,8 @@ fn show_progress(bar: &ProgressBar, status: &GuideStatus) {
     let there = status.fleet.nodes.values().flatten().filter(|ack| ack.stage == next).count();
     bar.set_length(status.fleet.nodes.len() as u64);
     bar.set_position(there as u64);
-    bar.set_message(format!("{there} of {} nodes at stage {next}, target {}", status.fleet.nodes.len(), epoch.goal));
+    let nodes = status.fleet.nodes.len();
+    bar.set_message(format!("{there} of {nodes} nodes at stage {next}, target {}{left}", epoch.goal));
 }
 
 /// Describes the fleet's current step in one line.
@@ -355,4 +410,27 @@ pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow
     let status: Answer<GuideStatus> = client.get(PATH).await?;
     let order = GuideOrder { back: goal < reached(&status), ..GuideOrder::to(goal) };
     Outlook::ask(client, order, Duration::ZERO).await?.print(output)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_yes_confirms_the_seal() {
+        for (response, confirms) in [("yes\n", true), (" YES\r\n", true), ("\n", false), ("no\n", false), ("", false)] {
+            assert_eq!(confirm_seal(response.as_bytes()).is_ok(), confirms, "{response:?}");
+        }
+    }
+
+    #[test]
+    fn the_status_of_an_earlier_release_has_no_countdown_and_gets_no_strict_orders() {
+        let fleet = json!({ "nodes": {}, "others": [] });
+        let old = json!({ "node": "a", "epoch": null, "leads": true, "waits": [], "fleet": fleet, "next_steps": [] });
+        let status = Status::deserialize(&old).unwrap();
+        assert_eq!((status.leads, status.countdown, status.accepts_strict), (true, None, false));
+    }
 }

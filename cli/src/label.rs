@@ -1,11 +1,14 @@
 //! `annulus label`: shows the cluster labels in use and plans a label change.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use annulus::http::types::{LabelPlan, LabelStatus, LabelStep};
+use annulus::http::types::{LabelPlan, LabelStatus, LabelStep, MemberState, MembershipStatus};
+use anyhow::Context as _;
 use clap::Subcommand;
+use serde::Serialize;
 
-use crate::client::{Answer, NodeArgs, encode};
+use crate::client::{Answer, Client, NodeArgs, encode};
 use crate::output::{Format, cell, escape};
 use crate::table::Table;
 
@@ -16,8 +19,9 @@ pub(crate) enum LabelCommand {
     Status,
     /// Show the next step of a label change and the members that block it. Exits with 1 if the step is not safe.
     ///
-    /// The node probes every member to find out whether it accepts the label.
-    #[command(after_help = "Example:\n  annulus label plan --to prod.mimir")]
+    /// The node probes every member to find out whether it accepts the label. Only a node itself knows which other
+    /// labels it accepts, so use --all to confirm that the change is complete.
+    #[command(after_help = "Example:\n  annulus label plan --all --to prod.mimir")]
     Plan {
         /// The target label, or an empty string for no label. Default: the label that this node sends.
         #[arg(long, value_name = "LABEL")]
@@ -27,21 +31,86 @@ pub(crate) enum LabelCommand {
 
 impl LabelCommand {
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<ExitCode> {
-        let client = target.client()?;
         match self {
             Self::Status => {
-                let answer: Answer<LabelStatus> = client.get("/api/v1/label").await?;
+                let answer: Answer<LabelStatus> = target.client()?.get("/api/v1/label").await?;
                 output.print(&answer, || status(&answer))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Plan { to } => {
-                let query = to.map(|to| format!("?to={}", encode(&to))).unwrap_or_default();
-                let answer: Answer<LabelPlan> = client.get(&format!("/api/v1/label/plan{query}")).await?;
-                output.print(&answer, || plan(&answer))?;
-                Ok(if answer.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+                let fleet = FleetPlan::query(target, to).await?;
+                output.print(&fleet, || plan(&fleet))?;
+                Ok(if fleet.plan.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
         }
     }
+}
+
+/// The plan for all queried nodes: the earliest step that any of them has yet to take.
+#[derive(Serialize)]
+struct FleetPlan {
+    #[serde(flatten)]
+    plan: LabelPlan,
+    /// The queried nodes that have yet to take the step.
+    pending: Vec<String>,
+    /// The members that were not queried or did not respond.
+    not_checked: BTreeSet<String>,
+}
+
+impl FleetPlan {
+    async fn query(target: &NodeArgs, mut to: Option<String>) -> anyhow::Result<Self> {
+        let (mut plans, mut members, mut failed) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        for (position, client) in target.asked().await?.iter().enumerate() {
+            match node_plan(client, to.as_deref()).await {
+                Ok((name, plan, peers)) => {
+                    // All nodes plan for the same label, by default that of the first.
+                    to.get_or_insert_with(|| plan.to.clone());
+                    plans.insert(name, plan);
+                    members.extend(peers);
+                }
+                Err(error) if position == 0 => return Err(error),
+                Err(error) => _ = failed.insert(client.url().to_owned(), format!("{error:#}")),
+            }
+        }
+        let rank = |plan: &&LabelPlan| match plan.step {
+            LabelStep::Accept => 0,
+            LabelStep::Send => 1,
+            LabelStep::Verify => 2,
+            LabelStep::Done => 3,
+        };
+        let mut plan = plans.values().min_by_key(rank).context("no node was named")?.clone();
+        let mut pending = Vec::new();
+        for (name, behind) in plans.iter().filter(|(_, one)| one.step == plan.step && one.step != LabelStep::Done) {
+            pending.push(name.clone());
+            plan.in_the_way.extend(behind.in_the_way.clone());
+        }
+        let not_checked: BTreeSet<String> = members.into_iter().filter(|name| !plans.contains_key(name)).collect();
+        // Probes show whether other members are ready for a step, but not whether they have taken the last one.
+        if plan.step == LabelStep::Done && target.is_fleet() {
+            let reason = "not checked, so it may still accept other labels; check its configuration";
+            plan.in_the_way.extend(not_checked.iter().map(|name| (name.clone(), reason.to_owned())));
+            plan.change = "nothing to do on the nodes that were checked".to_owned();
+        }
+        plan.in_the_way.extend(failed);
+        plan.safe = plan.in_the_way.is_empty();
+        Ok(Self { plan, pending, not_checked })
+    }
+}
+
+/// Returns a node's member name, its plan, and the names of the other live members.
+async fn node_plan(client: &Client, to: Option<&str>) -> anyhow::Result<(String, LabelPlan, Vec<String>)> {
+    let query = to.map(|to| format!("?to={}", encode(to))).unwrap_or_default();
+    let plan: Answer<LabelPlan> = client.get(&format!("/api/v1/label/plan{query}")).await?;
+    let members: Answer<MembershipStatus> = client.get("/api/v1/members").await?;
+    let status: Answer<LabelStatus> = client.get("/api/v1/label").await?;
+    // The member name can differ from the node ID. It is the only live member that the label status omits.
+    let mut live = members.members.iter().filter(|member| member.state == MemberState::Alive);
+    let own = live.find(|member| !status.members.contains_key(&member.name));
+    Ok((
+        own.map_or(client.url(), |member| &member.name).to_owned(),
+        (*plan).clone(),
+        status.members.keys().cloned().collect(),
+    ))
 }
 
 fn status(answer: &LabelStatus) -> String {
@@ -72,14 +141,20 @@ fn status(answer: &LabelStatus) -> String {
     table.into_text()
 }
 
-fn plan(answer: &LabelPlan) -> String {
+fn plan(FleetPlan { plan: answer, pending, not_checked }: &FleetPlan) -> String {
     let verdict = match (answer.step, answer.safe) {
-        (LabelStep::Done, _) => "done",
+        (LabelStep::Done, true) if not_checked.is_empty() => "done",
+        (LabelStep::Done, true) => "done on this node; use --all to check the other members",
+        (LabelStep::Done, false) => "UNKNOWN",
         (_, true) => "safe",
         (_, false) => "NOT SAFE YET",
     };
     let mut table = Table::new(&["to", &cell(&answer.to)]);
     table.row(["next".to_owned(), cell(&answer.change)]);
+    if !pending.is_empty() {
+        let others = if not_checked.is_empty() { "" } else { ", and possibly on members that were not checked" };
+        table.row(["needed on".to_owned(), cell(format!("{}{others}", pending.join(", ")))]);
+    }
     table.row(["verdict".to_owned(), verdict.to_owned()]);
     for (name, reason) in &answer.in_the_way {
         table.row(["blocked by".to_owned(), format!("{}: {}", escape(name), cell(reason))]);

@@ -56,8 +56,16 @@ pub(crate) enum MigrateCommand {
     #[command(after_help = "Example:\n  annulus migrate rollback --reason 'error rate rose' --token-file admin.token")]
     Rollback(LeadArgs),
     /// Stop writing to the old store (stage `sealed`). This cannot be undone.
+    ///
+    /// The fleet must have flipped. On a terminal, the command asks for confirmation.
     #[command(after_help = "Example:\n  annulus migrate seal --token-file admin.token")]
-    Seal(LeadArgs),
+    Seal {
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        lead: LeadArgs,
+    },
     /// Mark the migration as complete (stage `finished`). You can then remove the old store's configuration.
     #[command(after_help = "Example:\n  annulus migrate finish --token-file admin.token")]
     Finish(LeadArgs),
@@ -119,7 +127,7 @@ impl MigrateCommand {
             Self::Backfill(lead) => lead.run(target, (Stage::Shadow, false), output).await,
             Self::Flip { canary, check, lead } => lead.flip(target, canary, check.begin()?, output).await,
             Self::Rollback(lead) => lead.run(target, (Stage::Shadow, true), output).await,
-            Self::Seal(lead) => lead.run(target, (Stage::Sealed, false), output).await,
+            Self::Seal { yes, lead } => lead.seal(target, yes, output).await,
             Self::Finish(lead) => lead.run(target, (Stage::Clean, false), output).await,
             Self::Abort(lead) => lead.run(target, (Stage::Wired, true), output).await,
             Self::Watch => guide::watch(&target.client()?, output).await,
@@ -241,6 +249,9 @@ fn parity_in_short(status: &MigrationStatus) -> String {
         Some(parity) => {
             let state = match (parity.equal, parity.secondary_has_all) {
                 (true, _) => "equal",
+                (false, true) if parity.replica_set_delta > 0.0 => {
+                    "the secondary has extra data or writes are in flight"
+                }
                 (false, true) => "the secondary has extra data",
                 (false, false) => "THE SECONDARY IS MISSING DATA",
             };

@@ -1,4 +1,5 @@
 //! An instant query against the Prometheus HTTP API (`/api/v1/query`). As in an alerting rule, any result is a failure.
+//! So is an empty result with warnings, which may be incomplete.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::{HeaderName, HeaderValue};
-use hyper::{HeaderMap, Request};
+use hyper::{HeaderMap, Request, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
@@ -17,8 +18,8 @@ const LARGEST: usize = 4 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct QueryArgs {
-    /// PromQL health check, written like an alert: it fails if the query returns any series or gets no response. For
-    /// example `sum(rate(errors_total[1m])) > 5`.
+    /// PromQL health check, written like an alert: it fails if the query returns any series, has warnings or gets no
+    /// response. For example `sum(rate(errors_total[1m])) > 5`.
     #[arg(long, value_name = "PROMQL", group = "checks", requires = "prometheus")]
     check_query: Option<String>,
     /// URL of the server for --check-query. For Mimir, include the path: `http://mimir:8080/prometheus`.
@@ -40,12 +41,14 @@ pub(crate) struct Query {
 #[derive(Deserialize)]
 #[serde(tag = "status", rename_all = "lowercase")]
 enum QueryAnswer {
-    Success { data: Vector },
+    Success { data: Vector, warnings: Option<Vec<String>> },
     Error { error: String },
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Vector {
+    result_type: String,
     result: Vec<Sample>,
 }
 
@@ -78,18 +81,24 @@ impl Query {
         let (head, body) = self.server.send(request).await.map_err(silent)?.into_parts();
         let body = Limited::new(body, LARGEST).collect().await;
         let body = body.map_err(|error| format!("cannot read the response from Prometheus: {error}"))?.to_bytes();
-        match serde_json::from_slice(&body) {
-            Ok(QueryAnswer::Success { data: Vector { result } }) => result.first().map_or(Ok(()), |first| {
-                Err(format!(
-                    "the query returned {} series, such as {} for {:?}",
-                    result.len(),
-                    first.value.1,
-                    first.metric
-                ))
-            }),
-            Ok(QueryAnswer::Error { error }) => Err(format!("Prometheus rejected the query: {error}")),
-            Err(_) => Err(format!("the response ({}) is not a Prometheus instant vector", head.status)),
+        verdict(head.status, &body)
+    }
+}
+
+/// Passes only a successful, complete and empty instant vector.
+fn verdict(status: StatusCode, body: &[u8]) -> Result<(), String> {
+    match serde_json::from_slice(body) {
+        Ok(QueryAnswer::Success { data, warnings }) if status.is_success() && data.result_type == "vector" => {
+            if let Some(Sample { metric, value: (_, value) }) = data.result.first() {
+                return Err(format!("the query returned {} series, such as {value} for {metric:?}", data.result.len()));
+            }
+            match warnings.iter().flatten().next() {
+                Some(warning) => Err(format!("the empty result may be incomplete; Prometheus warns: {warning}")),
+                None => Ok(()),
+            }
         }
+        Ok(QueryAnswer::Error { error }) => Err(format!("Prometheus rejected the query: {error}")),
+        _ => Err(format!("the response ({status}) is not a Prometheus instant vector")),
     }
 }
 
@@ -103,4 +112,25 @@ fn headers(file: &Path) -> anyhow::Result<HeaderMap> {
     // The error omits the line, which may contain a secret.
     let wrong = |number: u32| format!("{}, line {number}: expected NAME: VALUE", file.display());
     lines.map(|(number, line)| header(line).with_context(|| wrong(number))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn an_empty_result_passes_only_if_it_is_a_complete_vector() {
+        let empty = |status, kind: &str, more: &str| {
+            let body = format!(r#"{{"status":"success","data":{{"resultType":"{kind}","result":[]}}{more}}}"#);
+            verdict(status, body.as_bytes())
+        };
+        for harmless in ["", r#","warnings":[]"#, r#","warnings":null"#, r#","infos":["not a counter"]"#] {
+            assert_eq!(empty(StatusCode::OK, "vector", harmless), Ok(()), "{harmless}");
+        }
+        let partial = empty(StatusCode::OK, "vector", r#","warnings":["remote read failed"]"#).unwrap_err();
+        assert!(partial.contains("remote read failed"), "{partial}");
+        assert!(empty(StatusCode::OK, "matrix", "").is_err());
+        assert!(empty(StatusCode::BAD_GATEWAY, "vector", "").is_err());
+    }
 }

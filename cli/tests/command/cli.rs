@@ -653,6 +653,26 @@ fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
     assert!(agent.json(&["migrate", "log"])["epochs"][0]["previous"].is_string());
 }
 
+#[tokio::test]
+async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
+    let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
+    let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
+    let mut flip = agent.command(&["migrate", "flip"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(flip.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let _flip = Running::from(flip);
+    let waiting = lines.find(|line| line.contains("steady: ")).unwrap();
+    assert!(waiting.contains("the ring is steady in 5") && waiting.contains("the step times out in "), "{waiting}");
+    let page = reqwest::Client::new().get(format!("{}/migration", agent.url)).header("accept", "text/html");
+    let page = page.send().await.unwrap().text().await.unwrap();
+    assert!(page.contains("The step times out in "), "{page}");
+    for (query, status) in [("?strict=true", 409), ("?strict=maybe", 400), ("", 200)] {
+        let request = reqwest::Client::new().post(format!("{}/api/v1/migration/guide{query}", agent.url));
+        let request = request.header("content-type", "application/json");
+        let response = request.body(r#"{"goal": "sealed", "check_only": true}"#).send().await.unwrap();
+        assert_eq!(response.status(), status, "{query}");
+    }
+}
+
 #[test]
 fn an_order_waits_for_its_time_and_a_dry_run_names_who_objects_unless_overridden() {
     let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
@@ -824,7 +844,28 @@ fn label_status_counts_and_label_plan_says_what_comes_next() {
     assert_eq!((&done["step"], &done["safe"], &done["to"]), (&json!("done"), &json!(true), &json!("lab")));
     let next = first.text(&["label", "plan", "--to", "prod"]);
     assert!(next.contains("accepted_labels") && next.contains("safe"), "{next}");
+    assert!(lines_of(&first.text(&["label", "plan", "--all"])).contains(&"verdict done".to_owned()));
     assert_eq!(first.json(&["members"])["members"][1]["label"], "lab");
+}
+
+#[test]
+fn a_label_change_is_done_only_when_every_node_verifies_the_label() {
+    let config = |id: &str, more: &str| {
+        GOOD.replace("bind_port: 0", &format!("bind_port: 0, cluster_label: lab{more}")).replace("n1", id)
+    };
+    let first = Agent::start(&config("n1", ""));
+    let address = first.json(&["members"])["members"][0]["address"].as_str().unwrap().to_owned();
+    let joins = format!(", join_members: ['{address}']");
+    let second = Agent::start(&config("n2", &joins));
+    let _open = Agent::start(&config("n3", &format!("{joins}, cluster_label_verification_disabled: true")));
+    let is_pending = |plan: &Value| plan["step"] == "verify" && plan["pending"] == json!(["n3"]);
+    first.eventually(&["label", "plan", "--all", "--output", "json"], is_pending);
+    let alone = first.text(&["label", "plan"]);
+    assert!(alone.contains("done on this node; use --all"), "{alone}");
+    let partial = run(&["label", "plan", "--node", &format!("{},{}", first.url, second.url)]);
+    assert_ends(&partial, 1, &[]);
+    assert!(text_of(&partial).contains("UNKNOWN") && text_of(&partial).contains("n3: not checked"), "{partial:?}");
+    assert_ends(&first.ask(&["label", "status", "--all"]), 0, &["--all is ignored"]);
 }
 
 #[test]
