@@ -128,13 +128,13 @@ fn while_mirroring_the_other_store_is_compared_all_the_time_at_the_cost_of_one_r
 
 #[test]
 fn stores_are_not_equal_while_a_write_in_flight_would_change_owners() {
-    let (mut bench, mut stores) = (Bench::new(), Stores::default());
-    stores.put(Side::A, "ring", &ring(&["a"], bench.now + secs(60)));
-    stores.put(Side::B, "ring", &ring(&[], bench.now));
+    let (mut bench, mut stores) = mirroring(false);
+    stores.put(Side::A, "ring", &ring(&["a", "k", "n", "x"], bench.now + secs(60)));
+    stores.put(Side::B, "ring", &ring(&["a", "k", "x"], bench.now));
     bench.input(Input::ParityAsked { id: 7 });
     let report = report(&stores.work(&mut bench));
     assert_eq!(report.rings["ring"].in_flight, 1);
-    assert!(report.ownership_delta > 0.99 && !report.equal, "{report:?}");
+    assert!(report.ownership_delta > 0.0 && report.secondary_has_all && !report.equal, "{report:?}");
 }
 
 /// Sets up mirroring and a pending parity request. Each store's map has an entry that the other lacks.
