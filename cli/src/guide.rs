@@ -90,7 +90,7 @@ pub(crate) struct CanaryArgs {
     soak: Option<Duration>,
 }
 
-fn gate(text: &str) -> Result<(String, String), String> {
+pub(crate) fn gate(text: &str) -> Result<(String, String), String> {
     let (gate, reason) = text.split_once('=').ok_or("expected GATE=REASON")?;
     if reason.trim().is_empty() {
         Err("the reason must not be empty".to_owned())

@@ -91,11 +91,15 @@ pub(crate) enum MigrateCommand {
     Restore,
     /// Check whether a flip to the other store is safe, and list the blockers. Exits with 1 if it is not safe.
     ///
-    /// To check the whole fleet, use --all or name every node with --node.
+    /// Use --all or name every node with --node. Members that were not checked, and gates that are unknown, block the
+    /// flip unless you override them.
     #[command(after_help = "Example:\n  annulus migrate preflight --all")]
     Preflight {
         #[command(flatten)]
         scope: FleetArgs,
+        /// Treat a closed or unknown gate as open, for example 'mirroring=checked in Mimir'. May be repeated.
+        #[arg(long = "override", value_name = "GATE=REASON", value_parser = preflight::gate)]
+        overrides: Vec<(String, String)>,
     },
 }
 
@@ -111,9 +115,9 @@ impl MigrateCommand {
             Self::Plan { goal } => guide::plan(&target.client()?, goal, output).await,
             Self::Parity => {
                 let client = target.client()?;
-                let report: Answer<ParityReport> = client.get("/api/v1/migration/parity").await?;
+                let report: Answer<Parity> = client.get("/api/v1/migration/parity").await?;
                 output.print(&with_next_steps(&client, &report, output).await, || parity(&report))?;
-                Ok(if report.equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+                Ok(if report.compared.equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
             Self::Restore => {
                 let path = "/api/v1/migration/restore";
@@ -122,7 +126,7 @@ impl MigrateCommand {
                     .print(&answer, || "restore started; `annulus migrate status` shows its progress\n".to_owned())?;
                 Ok(ExitCode::SUCCESS)
             }
-            Self::Preflight { scope } => preflight::run(target, &scope, output).await,
+            Self::Preflight { scope, overrides } => preflight::run(target, &scope, &overrides, output).await,
             Self::Mirror(lead) => lead.run(target, (Stage::Dual, false), output).await,
             Self::Backfill(lead) => lead.run(target, (Stage::Shadow, false), output).await,
             Self::Flip { canary, check, lead } => lead.flip(target, canary, check.begin()?, output).await,
@@ -191,7 +195,7 @@ fn two_stores(rows: &mut Rows, status: &MigrationStatus, answer: &Migration) {
     rows.add("rollback", rollback(status.rollback));
     rows.add("parity", parity_in_short(status));
     for gate in status.gates.iter().filter(|gate| !gate.open) {
-        rows.add("closed gate", format!("{}: {}", gate.name, gate.reason));
+        rows.add(format!("{} gate", gate.state()), format!("{}: {}", gate.name, gate.reason));
     }
     for LargeValue { key, size, limit } in &status.large_values {
         rows.add("large value", format!("{key}: {size} of at most {limit} bytes in {}", status.secondary));
@@ -269,8 +273,25 @@ fn percent(share: f64) -> String {
     format!("{:.2} %", 100.0 * share)
 }
 
-fn parity(report: &ParityReport) -> String {
-    let mut rows = Rows::new("verdict", if report.equal { "equal" } else { "DIFFERENT" });
+/// The response of the parity route.
+#[derive(serde::Deserialize)]
+struct Parity {
+    #[serde(flatten)]
+    compared: ParityReport,
+    /// The keys for which the node has no ring or codec.
+    #[serde(default)]
+    not_compared: Ids,
+    /// The reason why those keys could not be listed.
+    not_compared_error: Option<String>,
+}
+
+fn parity(Parity { compared: report, not_compared, not_compared_error }: &Parity) -> String {
+    let verdict = match (report.equal, not_compared.count == 0 && not_compared_error.is_none()) {
+        (true, true) => "equal",
+        (true, false) => "equal in the compared keys, UNKNOWN for the others",
+        (false, _) => "DIFFERENT",
+    };
+    let mut rows = Rows::new("verdict", verdict);
     rows.add("primary", report.primary);
     rows.add("secondary", report.secondary);
     let (owners, replicas) = (percent(report.ownership_delta), percent(report.replica_set_delta));
@@ -279,6 +300,11 @@ fn parity(report: &ParityReport) -> String {
     rows.add("keys missing in secondary", ids(&report.only_primary));
     rows.add("keys missing in primary", ids(&report.only_secondary));
     rows.add("keys that cannot be read", ids(&report.unreadable));
+    match not_compared_error {
+        Some(error) => rows.add("keys not compared", format!("unknown: {error}")),
+        None if not_compared.count > 0 => rows.add("keys not compared", ids(not_compared)),
+        None => {}
+    }
     for (key, ring) in &report.rings {
         ring_parity(&mut rows, key, ring);
     }

@@ -1,9 +1,9 @@
 //! `annulus migrate preflight`: checks whether each node, and the fleet as a whole, can flip safely.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use annulus::http::types::Preflight;
+use annulus::migration::{Blocker, FlipVerdict, GateState};
 use anyhow::Context as _;
 use serde::Serialize;
 
@@ -12,16 +12,36 @@ use crate::guide::with_next_steps;
 use crate::output::{Format, cell, escape, rollback, stage};
 use crate::table::Table;
 
+/// The gate that is unknown while some members were not checked.
+const OTHERS: &str = "others";
+
 /// The output: the verdict and each node's response.
 #[derive(Serialize)]
 struct Fleet {
     safe: bool,
+    /// Every blocker as one message.
     in_the_way: Vec<String>,
     warnings: Vec<String>,
+    #[serde(flatten)]
+    verdict: FlipVerdict,
     nodes: Vec<Answer<Preflight>>,
 }
 
-pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) -> anyhow::Result<ExitCode> {
+/// Parses an override, and rejects a name that is not a gate.
+pub(crate) fn gate(text: &str) -> Result<(String, String), String> {
+    let (name, reason) = crate::guide::gate(text)?;
+    if Preflight::gate_names().any(|known| known == name) {
+        return Ok((name, reason));
+    }
+    Err(format!("there is no gate {name}; valid gates are {}", Preflight::gate_names().collect::<Vec<_>>().join(", ")))
+}
+
+pub(crate) async fn run(
+    target: &NodeArgs,
+    scope: &FleetArgs,
+    overrides: &[(String, String)],
+    output: Format,
+) -> anyhow::Result<ExitCode> {
     let mut nodes: Vec<Answer<Preflight>> = Vec::new();
     let mut silent = Vec::new();
     let clients = target.asked().await?;
@@ -39,66 +59,24 @@ pub(crate) async fn run(target: &NodeArgs, scope: &FleetArgs, output: Format) ->
         }
     }
     let said: Vec<&Preflight> = nodes.iter().map(|node| &**node).collect();
-    let mut in_the_way = in_the_way(&said, silent);
+    let overridden: Vec<&str> =
+        overrides.iter().map(|(gate, _)| &**gate).chain(scope.partial.then_some(OTHERS)).collect();
+    let mut verdict = Preflight::verdict(&said, &overridden);
+    verdict.blockers.extend(silent.into_iter().map(|error| Blocker::of_fleet("response", GateState::Unknown, error)));
     let mut warnings = warnings(&said);
-    if let Some(missing) = not_asked(&said) {
-        // A query to a single node is about that node only, so missing members are just a warning.
-        if scope.partial || alone {
-            warnings.push(format!("cluster members not checked: {missing}"));
-        } else {
-            in_the_way.push(format!(
-                "cluster members not checked: {missing}; name every node with --node, or use --partial if you update \
-                 them separately"
-            ));
-        }
-    }
-    let fleet = Fleet { safe: in_the_way.is_empty(), in_the_way, warnings, nodes };
+    warnings.extend(verdict.overridden.iter().map(ToString::to_string));
+    let in_the_way = verdict.blockers.iter().map(message).collect();
+    let fleet = Fleet { safe: verdict.is_safe(), in_the_way, warnings, verdict, nodes };
     let first = answered.or(clients.first()).context("no node was named")?;
     output.print(&with_next_steps(first, &fleet, output).await, || text(&fleet))?;
     Ok(if fleet.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-type Figure = fn(&Preflight) -> String;
-
-/// Values that must be equal on all nodes, each with the message for a mismatch.
-const ALIKE: [(Figure, &str); 5] = [
-    (|node| node.primary.to_string(), "the nodes read different stores"),
-    (|node| node.to.to_string(), "the nodes would flip to different stores"),
-    (|node| node.runtime_config_hash.clone(), "the nodes have different runtime configurations"),
-    (|node| node.version.clone(), "the nodes run different versions"),
-    (|node| format!("{:?}", node.rings), "the nodes see different rings"),
-];
-
-/// Returns every blocker of a flip, as one message each.
-fn in_the_way(nodes: &[&Preflight], silent: Vec<String>) -> Vec<String> {
-    let mut found = silent;
-    for node in nodes {
-        let closed = node.gates.iter().filter(|gate| !gate.open);
-        found.extend(closed.map(|gate| format!("{}: {}", node.node, gate.reason)));
-        if !node.runtime_config_healthy {
-            let what = "its runtime configuration cannot be read, so the node would miss the flip";
-            found.push(format!("{}: {what}", node.node));
-        }
+fn message(blocker: &Blocker) -> String {
+    if blocker.gate != OTHERS {
+        return blocker.to_string();
     }
-    for (of, what) in ALIKE {
-        let mut by_value = BTreeMap::<String, Vec<&str>>::new();
-        for node in nodes {
-            by_value.entry(of(node)).or_default().push(&node.node);
-        }
-        if by_value.len() > 1 {
-            let groups: Vec<String> = by_value.values().map(|names| names.join(", ")).collect();
-            found.push(format!("{what}: {}", groups.join(" / ")));
-        }
-    }
-    found
-}
-
-/// Lists the cluster members that did not respond: nodes missing from `--node`, and other programs without this API.
-fn not_asked(nodes: &[&Preflight]) -> Option<String> {
-    let named: BTreeSet<&str> = nodes.iter().map(|node| node.node.as_str()).collect();
-    let members = nodes.iter().flat_map(|node| &node.members).map(String::as_str);
-    let missing: BTreeSet<&str> = members.filter(|member| !named.contains(member)).collect();
-    (!missing.is_empty()).then(|| missing.into_iter().collect::<Vec<_>>().join(", "))
+    format!("{blocker}; use --all or name every node with --node, or use --partial if you check them separately")
 }
 
 /// Returns warnings about gates that are open but close to their limit.
@@ -111,18 +89,24 @@ fn text(fleet: &Fleet) -> String {
     let mut table = Table::new(&["NODE", "STAGE", "PRIMARY", "WOULD FLIP TO", "GATES", "ROLLBACK"]);
     for node in &fleet.nodes {
         let open = node.gates.iter().filter(|gate| gate.open).count();
+        let unknown = match node.gates.iter().filter(|gate| gate.state() == GateState::Unknown).count() {
+            0 => String::new(),
+            unknown => format!(", {unknown} unknown"),
+        };
         table.row([
             cell(&node.node),
             cell(stage(node)),
             cell(node.primary),
             cell(node.to),
-            format!("{open} of {} open", node.gates.len()),
+            format!("{open} of {} open{unknown}", node.gates.len()),
             rollback(node.rollback),
         ]);
     }
     let mut text = table.into_text();
     text.push_str(if fleet.safe { "\nsafe: nothing blocks the flip\n" } else { "\nNOT SAFE YET:\n" });
-    fleet.in_the_way.iter().for_each(|reason| text.push_str(&format!("  {}\n", escape(reason))));
+    for (blocker, reason) in fleet.verdict.blockers.iter().zip(&fleet.in_the_way) {
+        text.push_str(&format!("  {} [{}: {}]\n", escape(reason), escape(&blocker.gate), blocker.state));
+    }
     fleet.warnings.iter().for_each(|warning| text.push_str(&format!("warning: {}\n", escape(warning))));
     text
 }
@@ -147,15 +131,15 @@ mod tests {
     fn a_fleet_is_as_ready_as_its_last_node() {
         let (a, b) = (node("a", true, "consul", &["a", "b"]), node("b", true, "consul", &["a", "b"]));
         let ready = [&a, &b];
-        assert!(in_the_way(&ready, Vec::new()).is_empty());
+        let in_the_way = |nodes: &[&Preflight]| -> Vec<String> {
+            Preflight::verdict(nodes, &[]).blockers.iter().map(ToString::to_string).collect()
+        };
+        assert!(in_the_way(&ready).is_empty());
         let waits = node("b", false, "consul", &["a", "b"]);
-        assert_eq!(in_the_way(&[&a, &waits], Vec::new()), ["b: 3 keys wait"]);
+        assert_eq!(in_the_way(&[&a, &waits]), ["b: 3 keys wait"]);
         let apart = node("b", true, "memberlist", &["a", "b"]);
-        assert_eq!(in_the_way(&[&a, &apart], Vec::new()), ["the nodes read different stores: a / b"]);
-        let knows_more = node("a", true, "consul", &["a", "b", "c"]);
-        assert_eq!(not_asked(&[&knows_more, &b]).as_deref(), Some("c"));
-        assert_eq!(not_asked(&ready), None);
-        assert_eq!(in_the_way(&ready, vec!["no answer".to_owned()]), ["no answer"]);
+        assert_eq!(in_the_way(&[&a, &apart]), ["the nodes read different stores: a / b"]);
+        assert_eq!(in_the_way(&[&a]), ["cluster members not checked: b"]);
         assert!(warnings(&ready).is_empty());
         let mut near = b.clone();
         near.gates[0].warning = Some("near the limit of consul".to_owned());

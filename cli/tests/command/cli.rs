@@ -530,7 +530,8 @@ fn lines_of(text: &str) -> Vec<String> {
 #[test]
 fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
     let runtime = RuntimeFile::new();
-    let agent = Agent::start(&runtime.config("inmemory", "memberlist"));
+    let config = runtime.config("inmemory", "memberlist").replace("heartbeat_period: 10m", "heartbeat_period: 1s");
+    let agent = Agent::start(&config);
     let (parity, preflight) = (["migrate", "parity"], ["migrate", "preflight"]);
     let as_json = |command: &[&str]| agent.ask(&[command, &["--output", "json"]].concat());
 
@@ -561,7 +562,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
     let output = agent.ask(&preflight);
     assert_ends(&output, 1, &[]);
     let text = text_of(&output);
-    assert!(text.contains("NOT SAFE YET:\n") && text.contains("  n1: mirroring is off\n"), "{text}");
+    assert!(text.contains("NOT SAFE YET:\n") && text.contains("  n1: mirroring is off [mirror: closed]\n"), "{text}");
     assert!(!text.contains("safe: nothing"), "{text}");
 
     runtime.write(MIRROR);
@@ -784,7 +785,10 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
         agent.eventually(&["members", "--output", "json"], all);
     }
     let both = format!("{},{}", first.url, second.url);
-    let preflight = |nodes: &str, more: &[&str]| run(&[&["migrate", "preflight", "--node", nodes], more].concat());
+    // No instance writes heartbeats in this test, and n3 has no second store.
+    let overrides = ["--override", "heartbeats=a test", "--override", "mirroring=a test"];
+    let preflight =
+        |nodes: &str, more: &[&str]| run(&[&["migrate", "preflight", "--node", nodes], &overrides[..], more].concat());
     let in_the_way = |output: &Output| -> Vec<String> {
         let report = json_of(output);
         report["in_the_way"].as_array().unwrap().iter().map(|reason| reason.as_str().unwrap().to_owned()).collect()
@@ -797,11 +801,15 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
     }
     runtime.write(MIRROR);
     let partial = ["migrate", "preflight", "--node", &both, "--partial", "--output", "json"];
-    first.eventually(&partial, |report| report["safe"] == true);
+    first.eventually(&[&partial[..], &overrides].concat(), |report| report["safe"] == true);
+    let text = text_of(&run(&partial[..5]));
+    assert!(text.contains("[heartbeats: unknown]\n") && text.contains("n3 [mirroring: closed]\n"), "{text}");
+    assert_ends(&preflight(&both, &["--override", "moon=full"]), 2, &["there is no gate moon"]);
 
     let forgotten = "cluster members not checked: n3";
     let report = json_of(&preflight(&both, &partial[4..]));
-    assert_eq!((&report["in_the_way"], &report["warnings"]), (&json!([]), &json!([forgotten])));
+    assert_eq!(report["in_the_way"], json!([]));
+    assert!(report["warnings"].as_array().unwrap().contains(&json!(forgotten)), "{report}");
     let text = stdout(&preflight(&both, &["--partial"]));
     assert!(
         text.contains("\nsafe: nothing blocks the flip\n") && text.contains(&format!("warning: {forgotten}\n")),
@@ -817,9 +825,11 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
     let text = text_of(&output);
     assert!(text.contains("NOT SAFE YET:\n") && text.contains(forgotten) && text.contains("use --partial"), "{text}");
 
-    // Querying one node gives a report on that node, and lists the nodes that it does not cover.
+    // Querying one node is not enough either.
     let report = json_of(&preflight(&first.url, &["--output", "json"]));
-    assert_eq!((&report["safe"], &report["warnings"]), (&json!(true), &json!(["cluster members not checked: n2, n3"])));
+    let reason = "cluster members not checked: n2, n3";
+    assert_eq!(report["safe"], false);
+    assert_eq!(report["blockers"], json!([{ "node": null, "gate": "others", "state": "unknown", "reason": reason }]));
 
     // An explicitly named node that does not respond is a blocker, even in a partial check.
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
