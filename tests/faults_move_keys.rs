@@ -84,8 +84,11 @@ async fn a_key_beside_a_ring_is_no_ring() {
         (1, vec!["collectors/ring"]),
         "{report:?}"
     );
-    let open = wait_until(DEADLINE, async || closed(&node).is_empty()).await;
-    assert!(open, "{:?}", closed(&node));
+    let others = ["collectors/ring.bak", "collectors/ring/old", "collectors/rings"];
+    assert_eq!(node.unmirrored_keys().await.unwrap().unwrap(), others);
+    let only_listed =
+        || matches!(&closed(&node)[..], [(gate, reason)] if gate == "prefix" && reason.contains(&others.join(", ")));
+    assert!(wait_until(DEADLINE, async || only_listed()).await, "{:?}", closed(&node));
     assert_eq!(
         node.store().get("collectors/ring.bak").await.unwrap_err().to_string(),
         "no codec is registered for key \"collectors/ring.bak\""

@@ -42,6 +42,7 @@ async fn dskit(
     let files: Vec<_> = runtime.iter().map(|file| file.path()).collect();
     let arguments = [
         format!("-id=dskit-{number}"),
+        format!("-memberlist.nodename=dskit-{number}"),
         format!("-key={RING_KEY}"),
         format!("-ring.store={store}"),
         format!("-consul.hostname={}", consul.host()),
