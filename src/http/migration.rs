@@ -36,6 +36,7 @@ pub(super) async fn parity(call: Call) -> Result<Response, ApiError> {
     let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));
     let mut report = serde_json::json!(*report.map_err(unread)?);
     match call.node().unmirrored_keys().await.ok_or_else(one_store)? {
+        Ok(keys) if keys.is_empty() => {}
         Ok(keys) => {
             let ids = &keys[..keys.len().min(MAX_LISTED)];
             report["not_compared"] = serde_json::json!({ "count": keys.len(), "ids": ids });
