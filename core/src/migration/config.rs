@@ -1,6 +1,6 @@
 //! The multi store's static configuration, and the section of the runtime file that drives a migration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::limits::{KeyCheck, Sizer};
@@ -66,6 +66,8 @@ pub struct MultiConfig {
     /// The ID of this node's own instances, which are ignored when looking for the rest of the fleet. Default: empty,
     /// which matches no instance.
     pub own: String,
+    /// The keys of the rings in which this node has an instance. Default: empty.
+    pub joins: BTreeSet<String>,
     /// The seed for retry jitter. Should differ between nodes. Default: 0.
     pub seed: u64,
 }
@@ -94,6 +96,7 @@ impl Default for MultiConfig {
             sizer: Sizer::default(),
             keys: KeyCheck::default(),
             own: String::new(),
+            joins: BTreeSet::new(),
             seed: 0,
         }
     }

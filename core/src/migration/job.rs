@@ -79,10 +79,16 @@ impl Job {
 pub(super) enum RestoreJob {
     /// Merges the secondary's value into the primary.
     Write(Arc<str>),
-    /// Reads a key from the secondary.
+    /// Reads a ring from the secondary.
+    Ring(Arc<str>),
+    /// Reads a ring from the secondary, for this node's instance only.
+    Instance(Arc<str>),
+    /// Reads any other key from the secondary.
     Read(Arc<str>),
     /// Lists the secondary's keys.
     Keys(String),
+    /// Checks whether the primary has a ring and this node's instance in it.
+    OwnRing(Arc<str>),
     /// Checks whether a key in the primary has live entries.
     Own(Arc<str>),
     /// Lists the primary's keys.

@@ -5,10 +5,18 @@
 //! rewritten would be lost, instances would generate new tokens, and the backfill would pass vacuously.
 //!
 //! A node that starts with gossip as primary and mirroring on therefore checks its gossip store for live data. That
-//! store responds once the first join attempts are over. If it has data, the node joined a cluster with state and
-//! restores nothing, because the secondary might hold keys that this cluster deleted. Otherwise the record of deletions
-//! is lost too, so the secondary is authoritative and each of its keys is merged in. Operations wait for this. Many
-//! nodes may restore at once, because merges are idempotent.
+//! store responds once the first join attempts are over. If it has none, the record of deletions is lost too, so the
+//! secondary is authoritative and each of its keys is merged in. Operations wait for this. Many nodes may restore at
+//! once, because merges are idempotent.
+//!
+//! If gossip has data, the secondary might hold keys and instances that this cluster removed. But the data may also be
+//! part of another node's restore, which is still running or was interrupted. The rings distinguish these cases,
+//! because a restore writes them last and a running cluster has them:
+//!
+//! - Gossip has none of this node's rings, and the secondary has an established one: everything is restored.
+//! - Gossip lacks some of the rings: those that are in use are restored.
+//! - A ring in gossip has no record of this node's instance: only that entry is restored. This is also the normal start
+//!   of a new instance, so the node does not wait for an unreachable secondary.
 //!
 //! If the secondary is unreachable, the wait is bounded. The node then continues with an empty store, reports a
 //! problem, and finishes the restore when the secondary returns.
@@ -31,7 +39,8 @@ use super::outbox::is_outage;
 use super::shared::{Shared, Signal};
 use super::status::{NAMED, RestoreStatus, millis};
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind};
+use crate::kv::{StoreError, StoreKind, Value};
+use crate::ring::Desc;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -44,10 +53,11 @@ struct Run {
     /// Whether an operator requested the restore. If so, it runs regardless of the primary's content and holds no
     /// operations.
     asked: bool,
-    /// Whether copying from the secondary has started.
-    takes: bool,
-    /// When to release held operations. Set once copying starts or a listing is rejected.
+    stage: Stage,
+    /// When to release held operations. Set once the secondary is needed or a listing is rejected.
     until: Option<Instant>,
+    /// Rings from the secondary that wait to be written after all other keys.
+    rings: BTreeMap<Arc<str>, Value>,
     found: BTreeSet<Arc<str>>,
     joined: usize,
     left_out: BTreeMap<String, String>,
@@ -56,13 +66,27 @@ struct Run {
     last_error: Option<String>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Checking whether the primary has any live data.
+    CheckingKeys,
+    /// The primary has data. Checking whether it has this node's rings and instances.
+    CheckingRings {
+        /// Whether the primary has at least one of the rings.
+        found: bool,
+    },
+    /// Copying from the secondary.
+    Copying,
+}
+
 impl Run {
-    const fn new(since: Instant, asked: bool, takes: bool) -> Self {
+    const fn new(since: Instant, asked: bool, stage: Stage) -> Self {
         Self {
             since,
             asked,
-            takes,
+            stage,
             until: None,
+            rings: BTreeMap::new(),
             found: BTreeSet::new(),
             joined: 0,
             left_out: BTreeMap::new(),
@@ -74,6 +98,70 @@ impl Run {
     /// Returns the last store error, for messages.
     fn trouble(&self) -> String {
         self.last_error.clone().unwrap_or_else(|| "no response".to_owned())
+    }
+
+    /// Returns when the rings stop waiting for slow keys, so that they are in place before operations are released.
+    /// They do not wait at all in a restore that holds no operations.
+    fn rings_due(&self, shared: &Shared) -> Option<Instant> {
+        let early = |until: Instant| until.checked_sub(shared.config.restore_patience / 2);
+        (!self.rings.is_empty()).then(|| self.until.and_then(early).unwrap_or(self.since))
+    }
+
+    /// Returns whether all instances in the waiting rings registered around this node's start. Such rings were not lost
+    /// in a crash: their first writes have yet to arrive by gossip.
+    fn rings_are_new(&self, shared: &Shared, now: Now) -> bool {
+        let age = now.mono.saturating_duration_since(self.since) + shared.config.patience();
+        let rings = self.rings.values().filter_map(|value| value.downcast_ref::<Desc>());
+        rings.flat_map(Desc::live).all(|(_, one)| one.registered_timestamp.abs_diff(now.unix_secs()) <= age.as_secs())
+    }
+
+    fn write_rings(&mut self, shared: &mut Shared) {
+        for (key, value) in std::mem::take(&mut self.rings) {
+            self.found.insert(key.clone());
+            write(shared, key, value);
+        }
+    }
+
+    /// Handles the primary's value of a ring, and reads the secondary if the ring or the local instance is missing.
+    fn check_ring(&mut self, shared: &mut Shared, key: Arc<str>, value: Option<&Value>, now: Now) {
+        let job = match value {
+            None => RestoreJob::Ring(key.clone()),
+            Some(value) => {
+                self.stage = Stage::CheckingRings { found: true };
+                let own = shared.config.own.as_str();
+                let lacks = value.downcast_ref::<Desc>().is_some_and(|ring| !ring.instances.contains_key(own));
+                if !(lacks && shared.config.joins.contains(&*key)) {
+                    return;
+                }
+                RestoreJob::Instance(key.clone())
+            }
+        };
+        self.until.get_or_insert(now.mono + shared.config.restore_patience);
+        shared.requests.ask(Job::Restore(job), shared.other(), Task::Get { key });
+    }
+}
+
+/// Returns a ring with only this node's instance, if the node joins the ring and `value` has that instance.
+fn own_instance(shared: &Shared, key: &str, value: &Value) -> Option<Value> {
+    let ring = value.downcast_ref::<Desc>().filter(|_| shared.config.joins.contains(key))?;
+    let (id, instance) = ring.live().find(|(id, _)| ***id == *shared.config.own)?;
+    Some(Value::new(Desc { instances: [(id.clone(), instance.clone())].into_iter().collect(), ..Desc::default() }))
+}
+
+/// Returns whether a ring that only the secondary has is still in use: it has this node's instance, or a heartbeat so
+/// recent that gossip would still have the tombstone if that instance had left.
+fn in_use(shared: &Shared, key: &str, value: &Value, now: Now) -> bool {
+    let ttl = shared.config.tombstone_ttl.as_secs();
+    let recent = |timestamp: i64| ttl == 0 || timestamp.abs_diff(now.unix_secs()) < ttl;
+    own_instance(shared, key, value).is_some()
+        || value.downcast_ref::<Desc>().is_some_and(|ring| ring.live().any(|(_, one)| recent(one.timestamp)))
+}
+
+/// Merges a value from the secondary into the primary.
+fn write(shared: &mut Shared, key: Arc<str>, value: Value) {
+    if !shared.durable.outbox.iter().any(|outbox| outbox.deletes(&key)) {
+        let job = Job::Restore(RestoreJob::Write(key.clone()));
+        shared.requests.ask(job, shared.durable.primary, Task::Restore { key, value });
     }
 }
 
@@ -101,7 +189,7 @@ impl Restore {
         }
         shared.durable.restores = RestoreStage::Looks;
         shared.restoring = true;
-        self.0 = Some(Run::new(now.mono, false, false));
+        self.0 = Some(Run::new(now.mono, false, Stage::CheckingKeys));
         for prefix in shared.config.prefixes.clone() {
             list(shared, true, prefix, now.mono);
         }
@@ -126,11 +214,11 @@ impl Restore {
 
     /// Merges the secondary into the primary without holding operations.
     fn take_over(&mut self, shared: &mut Shared, asked: bool, now: Now) {
-        self.0 = Some(Run::new(now.mono, asked, true));
+        self.0 = Some(Run::new(now.mono, asked, Stage::Copying));
         take(shared, now);
     }
 
-    /// Stops the restore after a flip, when mirroring is turned off, when the primary has data, or at shutdown.
+    /// Stops the restore after a flip, when mirroring is turned off, when nothing is missing, or at shutdown.
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
         self.0 = None;
         shared.requests.withdraw_all(Asker::Restore);
@@ -139,7 +227,9 @@ impl Restore {
     }
 
     pub(super) fn next_deadline(&self, shared: &Shared, now: Instant) -> Option<Instant> {
-        self.0.as_ref()?.until.filter(|until| shared.restoring && *until > now)
+        let run = self.0.as_ref()?;
+        let release = run.until.filter(|_| shared.restoring);
+        [release, run.rings_due(shared)].into_iter().flatten().filter(|at| *at > now).min()
     }
 
     /// Advances the restore, and releases held operations when it finishes or times out.
@@ -149,15 +239,23 @@ impl Restore {
             shared.event(MigrationEvent::RestoreDelayed { from: shared.other_kind(), reason: run.trouble() });
             release(shared);
         }
-        if !shared.requests.all_answered(Asker::Restore) {
-            return;
-        }
-        if !run.takes {
-            // The primary has no live data.
-            run.takes = true;
-            run.until.get_or_insert(now.mono + shared.config.restore_patience);
-            take(shared, now);
+        if run.stage != Stage::Copying && shared.requests.all_answered(Asker::Restore) {
+            let complete = run.found.is_empty() && run.rings.is_empty();
+            match std::mem::replace(&mut run.stage, Stage::Copying) {
+                Stage::CheckingRings { .. } if complete => return self.cancel(shared),
+                // The other keys were restored before the ring that the primary has.
+                Stage::CheckingRings { found: true } => {}
+                Stage::CheckingRings { .. } if run.rings_are_new(shared, now) => {}
+                _ => {
+                    run.until.get_or_insert(now.mono + shared.config.restore_patience);
+                    run.found.extend(run.rings.keys().cloned());
+                    take(shared, now);
+                }
+            }
             shared.event(MigrationEvent::RestoreStarted { from: shared.other_kind() });
+        }
+        if shared.requests.all_answered(Asker::Restore) || run.rings_due(shared).is_some_and(|due| due <= now.mono) {
+            run.write_rings(shared);
         }
         if shared.requests.all_answered(Asker::Restore) {
             self.end(shared);
@@ -171,9 +269,9 @@ impl Restore {
         ask: RestoreJob,
         result: Result<TaskResult, StoreError>,
     ) {
-        let deleted_here = |key: &str| shared.durable.outbox.iter().any(|outbox| outbox.deletes(key));
         let Some(run) = self.0.as_mut() else { return };
         match (ask, result) {
+            (ask @ RestoreJob::Instance(_), Err(_)) => shared.requests.withdraw(&Job::Restore(ask)),
             // `requests` retries this automatically.
             (_, Err(error)) if is_outage(&error) => run.last_error = Some(error.to_string()),
             (RestoreJob::OwnKeys(_), Ok(TaskResult::Keys(keys))) => {
@@ -183,26 +281,54 @@ impl Restore {
                     shared.requests.ask(job, shared.durable.primary, Task::Get { key });
                 }
             }
-            // The gossip cluster has state, so nothing is restored.
-            (RestoreJob::Own(_), Ok(TaskResult::Value(value))) if lives(value.as_ref()) => self.cancel(shared),
+            (RestoreJob::Own(_), Ok(TaskResult::Value(value))) if lives(value.as_ref()) => {
+                shared.requests.withdraw_all(Asker::Restore);
+                run.stage = Stage::CheckingRings { found: false };
+                for key in shared.config.rings.keys().map(|key| Arc::<str>::from(key.as_str())) {
+                    let job = Job::Restore(RestoreJob::OwnRing(key.clone()));
+                    shared.requests.ask(job, shared.durable.primary, Task::Get { key });
+                }
+            }
+            (RestoreJob::OwnRing(key), Ok(TaskResult::Value(value))) => {
+                run.check_ring(shared, key, value.as_ref(), now)
+            }
             (RestoreJob::Keys(_), Ok(TaskResult::Keys(keys))) => {
                 for key in keys {
+                    let job = if shared.config.rings.contains_key(&key) { RestoreJob::Ring } else { RestoreJob::Read };
                     let key: Arc<str> = key.into();
                     if run.found.insert(key.clone()) {
-                        let job = Job::Restore(RestoreJob::Read(key.clone()));
-                        shared.requests.ask(job, shared.other(), Task::Get { key });
+                        shared.requests.ask(Job::Restore(job(key.clone())), shared.other(), Task::Get { key });
                     }
                 }
             }
-            (RestoreJob::Read(key), Ok(TaskResult::Value(Some(value)))) if !deleted_here(&key) => {
-                let job = Job::Restore(RestoreJob::Write(key.clone()));
-                shared.requests.ask(job, shared.durable.primary, Task::Restore { key, value });
+            (RestoreJob::Ring(key), Ok(TaskResult::Value(Some(value)))) => {
+                if run.stage == Stage::Copying || in_use(shared, &key, &value, now) {
+                    run.rings.insert(key, value);
+                }
             }
+            (RestoreJob::Instance(key), Ok(TaskResult::Value(Some(value)))) => {
+                run.rings.extend(own_instance(shared, &key, &value).map(|value| (key, value)));
+            }
+            (RestoreJob::Read(key), Ok(TaskResult::Value(Some(value)))) => write(shared, key, value),
             (RestoreJob::Write(_), Ok(_)) => run.joined += 1,
             // The key was deleted from either store meanwhile, or has no live entries.
             (RestoreJob::Write(_), Err(StoreError::Absent { .. }))
-            | (RestoreJob::Read(_) | RestoreJob::Own(_), Ok(_)) => {}
-            (RestoreJob::Read(key) | RestoreJob::Write(key) | RestoreJob::Own(key), Err(error)) => {
+            | (
+                RestoreJob::Read(_)
+                | RestoreJob::Ring(_)
+                | RestoreJob::Instance(_)
+                | RestoreJob::Own(_)
+                | RestoreJob::OwnRing(_),
+                Ok(_),
+            ) => {}
+            (
+                RestoreJob::Read(key)
+                | RestoreJob::Ring(key)
+                | RestoreJob::Write(key)
+                | RestoreJob::Own(key)
+                | RestoreJob::OwnRing(key),
+                Err(error),
+            ) => {
                 run.last_error = Some(error.to_string());
                 run.left_out.insert(key.to_string(), error.to_string());
             }

@@ -58,6 +58,7 @@ pub(super) fn start_mirror(
         // A guided migration selects the primary, just as the runtime file does.
         wait_for_runtime: !config.runtime_config.file.is_empty() || config.migration.enabled,
         own: config.node.id.clone(),
+        joins: config.rings.iter().filter(|ring| ring.join).map(|ring| config.kv.full_key(&ring.key)).collect(),
         restore_patience: defaults.restore_patience.min(heartbeat_timeout),
         seed: events.env().rng().random(),
         sizer: sizer(&sides),

@@ -1,12 +1,13 @@
 //! A node that starts on gossip: when it restores values from the other store, and which operations wait for that.
 
 use super::super::*;
-use super::answers::{Stores, task};
+use super::answers::{Stores, ring, task};
 use super::map::Map;
 use super::rules::Bench;
 use super::world::secs;
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind};
+use crate::kv::{StoreError, StoreKind, Value};
+use crate::ring::{Desc, RingOptions};
 
 const FLIPPED: RuntimeMulti = RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(true) };
 
@@ -112,4 +113,120 @@ fn nothing_is_taken_without_the_mirror_nor_out_of_gossip() {
             "the backfill"
         );
     }
+}
+
+/// Starts a flipped node with the instance `own` in two rings, and holds one operation. Consul has both rings and two
+/// other keys.
+fn with_rings(own: &str) -> (Bench, Stores) {
+    let keys = ["ring", "ring2"].map(str::to_owned);
+    let config = MultiConfig {
+        wait_for_runtime: true,
+        rings: keys.clone().map(|key| (key, RingOptions::default())).into(),
+        joins: keys.clone().into(),
+        own: own.to_owned(),
+        ..MultiConfig::default()
+    };
+    let (mut bench, mut stores) = (Bench::comparing(config, Now::read()), Stores::default());
+    for key in keys {
+        stores.put(Side::A, &key, &ring(&["a", "b", "c"], bench.now));
+    }
+    for key in ["once", "zone"] {
+        stores.put(Side::A, key, &Map::one("n", 1, Some(1)).value());
+    }
+    bench.op(OpKind::Cas);
+    bench.runtime(FLIPPED);
+    (bench, stores)
+}
+
+/// Returns the restore's writes before the held operation ran, in order.
+fn restored(outputs: &[Output]) -> Vec<(String, Value)> {
+    let tasks = outputs[..runs(outputs).unwrap()].iter().filter_map(task);
+    let write =
+        |(_, _, task)| if let Task::Restore { key, value } = task { Some((key.to_string(), value)) } else { None };
+    tasks.filter_map(write).collect()
+}
+
+fn instances(stores: &Stores, key: &str) -> Vec<String> {
+    stores.0[Side::B.index()][key].downcast_ref::<Desc>().unwrap().live().map(|(id, _)| id.to_string()).collect()
+}
+
+#[test]
+fn a_restore_interrupted_after_any_write_is_completed_by_the_next_node() {
+    let (mut first, mut stores) = with_rings("a");
+    let writes = restored(&stores.work(&mut first));
+    assert_eq!(writes.len(), 4);
+    for done in 0..=writes.len() {
+        let (mut second, mut stores) = with_rings("b");
+        for (key, value) in &writes[..done] {
+            stores.put(Side::B, key, value);
+        }
+        assert_eq!(restored(&stores.work(&mut second)).is_empty(), done == writes.len());
+        assert_eq!(stores.0[Side::B.index()].len(), 4, "after {done} writes");
+        assert_eq!([instances(&stores, "ring"), instances(&stores, "ring2")], [["a", "b", "c"]; 2]);
+    }
+}
+
+#[test]
+fn only_the_local_instance_is_restored_into_an_existing_ring() {
+    let (mut bench, mut stores) = with_rings("b");
+    stores.put(Side::B, "ring", &ring(&["a"], bench.now));
+    stores.put(Side::B, "ring2", &ring(&["a", "b"], bench.now));
+    assert_eq!(restored(&stores.work(&mut bench)).len(), 1);
+    assert_eq!(instances(&stores, "ring"), ["a", "b"], "c may have left");
+    assert_eq!(stores.0[Side::B.index()].len(), 2, "the other keys may have been deleted");
+}
+
+#[test]
+fn abandoned_rings_are_not_restored_into_a_running_cluster() {
+    let (mut bench, mut stores) = with_rings("new");
+    stores.put(Side::B, "theirs", &Map::one("n", 1, Some(1)).value());
+    bench.now = bench.now + secs(3600);
+    assert!(restored(&stores.work(&mut bench)).is_empty());
+}
+
+#[test]
+fn a_ring_that_was_just_created_does_not_bring_back_other_keys() {
+    let (mut bench, mut stores) = with_rings("b");
+    let mut young = ring(&["a"], bench.now).downcast_ref::<Desc>().unwrap().clone();
+    let mut instance = young.instances.get("a").unwrap().clone();
+    instance.registered_timestamp = bench.now.unix_secs();
+    young.instances.insert("a".into(), instance);
+    stores.put(Side::A, "ring", &Value::new(young));
+    stores.0[Side::A.index()].remove("ring2");
+    stores.put(Side::B, "theirs", &Map::one("n", 1, Some(1)).value());
+    let keys: Vec<_> = restored(&stores.work(&mut bench)).into_iter().map(|(key, _)| key).collect();
+    assert_eq!(keys, ["ring"]);
+}
+
+#[test]
+fn a_new_instance_does_not_wait_for_an_unreachable_secondary() {
+    let (mut bench, mut stores) = with_rings("new");
+    for key in ["ring", "ring2"] {
+        stores.put(Side::B, key, &ring(&["a"], bench.now));
+    }
+    let mut outputs = work_without_consul(&mut bench, &mut stores);
+    assert!(runs(&outputs).is_some());
+    bench.wait(secs(20));
+    outputs = work_without_consul(&mut bench, &mut stores);
+    assert!(bench.core.status(bench.now).restore.is_none(), "{outputs:?}");
+}
+
+#[test]
+fn a_slow_key_does_not_keep_the_rings_from_being_restored_in_time() {
+    let (mut bench, mut stores) = with_rings("a");
+    let mut outputs = Vec::new();
+    for _ in 0..11 {
+        let mut tasks: Vec<_> = bench.out.iter().filter_map(task).collect();
+        outputs.append(&mut bench.out);
+        while let Some((id, side, request)) = tasks.pop() {
+            if !matches!(&request, Task::Get { key } if &**key == "once") {
+                bench.task_done(id, Ok(stores.answer(side, &request, bench.now)));
+                tasks.extend(bench.out.iter().filter_map(task));
+                outputs.append(&mut bench.out);
+            }
+        }
+        bench.wait(secs(1));
+    }
+    let keys: Vec<_> = restored(&outputs).into_iter().map(|(key, _)| key).collect();
+    assert_eq!(keys, ["zone", "ring", "ring2"]);
 }
