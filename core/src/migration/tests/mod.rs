@@ -1,5 +1,5 @@
 //! Tests of the migration core: individual rules (`rules`, `reading`, `parity`), and fleets in virtual time (`world`,
-//! `fleet`, and the fault scenarios in `scenarios`).
+//! `fleet`, the fault scenarios in `scenarios`, and fleets with other kinds of nodes in `mixed`).
 #![allow(clippy::unwrap_used)]
 
 mod answers;
@@ -12,6 +12,7 @@ mod fleet;
 #[path = "../../../../testkit/src/growth.rs"]
 mod growth;
 pub(crate) mod map;
+mod mixed;
 mod parity;
 mod reading;
 mod restore;

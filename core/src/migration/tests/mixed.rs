@@ -1,0 +1,250 @@
+//! Simulates mixed fleets on a real ring: wired nodes, plain Consul or etcd nodes, Go nodes and readers.
+//!
+//! Unlike `world`, which checks that no write is lost, this simulation runs the real [`Lifecycle`] of each instance and
+//! checks the ring that each node shows.
+//!
+//! - this module: the fleet, virtual time and events
+//! - `process`: starting and stopping nodes, and their instances
+//! - `writes`: ring writes of each kind of node
+//! - `wired`: the actors around a [`MultiCore`]
+//! - `stores`: the central store and gossip
+//! - `churn`: random rollouts, scaling and faults
+//! - `agreement`, `soundness`, `crash`: the properties
+//!
+//! [`Lifecycle`]: crate::ring::Lifecycle
+//! [`MultiCore`]: crate::migration::MultiCore
+
+mod agreement;
+mod churn;
+mod crash;
+mod process;
+mod soundness;
+mod stores;
+mod wired;
+mod writes;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use self::process::{Kind, Node, Process, Spec};
+use self::stores::Central;
+use super::world::{RING, Tally, millis, secs};
+use crate::clock::Now;
+use crate::kv::StoreKind;
+use crate::migration::{RuntimeMulti, Side};
+use crate::ring::{Desc, InstanceState};
+
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(4);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(20);
+
+type Event = Box<dyn FnOnce(&mut Fleet)>;
+
+/// The state and tokens of each instance that a reader sees, by ID.
+type Instances = BTreeMap<Arc<str>, (InstanceState, Arc<[u32]>)>;
+
+struct Fleet {
+    seed: u64,
+    rng: SmallRng,
+    start: Now,
+    at: Duration,
+    queue: BTreeMap<(Duration, u64), Event>,
+    /// A counter for event order and for IDs.
+    serial: u64,
+    nodes: Vec<Node>,
+    central: Central,
+    /// The runtime file that starting nodes read.
+    file: RuntimeMulti,
+    /// Whether wired nodes write tombstones to the central store.
+    keep_tombstones: bool,
+    /// Whether planned faults, scaling and restarts are cancelled.
+    frozen: bool,
+    tally: Tally,
+    /// If the run is traced, the last printed content of each store and reader.
+    trace: Option<BTreeMap<String, String>>,
+}
+
+/// Returns the seeds of a property: `short` in a normal test run, and 5,000 in a soak. `ANNULUS_SEED` selects a range
+/// such as `100..200`, or one seed to trace.
+fn seeds(short: u64) -> Range<u64> {
+    let Ok(seeds) = std::env::var("ANNULUS_SEED") else {
+        return 0..if std::env::var_os("ANNULUS_SOAK").is_some() { 5000 } else { short };
+    };
+    match seeds.split_once("..") {
+        Some((first, end)) => first.parse().unwrap()..end.parse().unwrap(),
+        None => seeds.parse().map(|seed| seed..seed + 1).unwrap(),
+    }
+}
+
+/// Checks a property on each seed, prints the totals and returns them. Fails if any seed has a violation.
+fn check(name: &str, seeds: Range<u64>, property: impl Fn(u64, &mut Tally) -> Result<(), String>) -> Tally {
+    let (mut tally, count) = (Tally::default(), seeds.end - seeds.start);
+    let failed: Vec<_> =
+        seeds.filter_map(|seed| property(seed, &mut tally).err().map(|why| format!("seed {seed}: {why}"))).collect();
+    println!("{name}: {} of {count} seeds failed; {:#?}", failed.len(), tally.faults);
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    tally
+}
+
+fn instances(ring: Option<&Desc>) -> Instances {
+    ring.into_iter().flat_map(Desc::live).map(|(id, one)| (id.clone(), (one.state, one.tokens.clone()))).collect()
+}
+
+/// Describes the entries in which two maps differ.
+fn differences<T: PartialEq + std::fmt::Debug>(
+    left: &BTreeMap<Arc<str>, T>,
+    right: &BTreeMap<Arc<str>, T>,
+) -> Vec<String> {
+    let ids = left.keys().chain(right.keys().filter(|id| !left.contains_key(*id)));
+    let differing = ids.filter(|id| left.get(*id) != right.get(*id));
+    differing.map(|id| format!("{id}: {:?} and {:?}", left.get(id), right.get(id))).collect()
+}
+
+impl Fleet {
+    fn new(seed: u64) -> Self {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let kind = if rng.random_bool(0.5) { StoreKind::Consul } else { StoreKind::Etcd };
+        Self {
+            seed,
+            keep_tombstones: rng.random_bool(0.7),
+            rng,
+            start: Now { unix: secs(1_700_000_000), ..Now::read() },
+            at: Duration::ZERO,
+            queue: BTreeMap::new(),
+            serial: 0,
+            nodes: Vec::new(),
+            central: Central::new(kind),
+            file: RuntimeMulti::default(),
+            frozen: false,
+            tally: Tally::default(),
+            trace: std::env::var("ANNULUS_SEED").is_ok_and(|seeds| !seeds.contains("..")).then(BTreeMap::new),
+        }
+    }
+
+    /// Returns the time on node `n`'s clock.
+    fn now(&self, n: usize) -> Now {
+        let now = self.start + self.at;
+        Now { unix: now.unix + self.nodes[n].clock_ahead, ..now }
+    }
+
+    /// Returns a random duration in a range of milliseconds.
+    fn delay(&mut self, ms: Range<u64>) -> Duration {
+        millis(self.rng.random_range(ms))
+    }
+
+    fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    fn after(&mut self, delay: Duration, event: impl FnOnce(&mut Self) + 'static) {
+        let serial = self.next_serial();
+        self.queue.insert((self.at + delay, serial), Box::new(event));
+    }
+
+    /// Schedules an event that is dropped if node `n`'s current process has ended by then.
+    fn in_process(&mut self, n: usize, delay: Duration, event: impl FnOnce(&mut Self) + 'static) {
+        let starts = self.nodes[n].starts;
+        self.after(delay, move |fleet| {
+            if fleet.nodes[n].starts == starts && fleet.nodes[n].process.is_some() {
+                event(fleet);
+            }
+        });
+    }
+
+    /// Schedules a fault or a membership change, which is dropped if the fleet is frozen by then.
+    fn plan(&mut self, delay: Duration, event: impl FnOnce(&mut Self) + 'static) {
+        self.after(delay, |fleet| {
+            if !fleet.frozen {
+                event(fleet);
+            }
+        });
+    }
+
+    fn run(&mut self, duration: Duration) {
+        let end = self.at + duration;
+        while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) {
+            let ((at, _), event) = entry.remove_entry();
+            self.at = at;
+            event(self);
+            self.trace_rings();
+        }
+        self.at = end;
+    }
+
+    /// Prints the entries that have changed in any store or reader, if the run is traced.
+    fn trace_rings(&mut self) {
+        let Some(mut printed) = self.trace.take() else { return };
+        let mut rings = vec![("central".to_owned(), self.central.ring.as_ref())];
+        for (n, process) in self.running() {
+            rings.push((format!("gossip of {n}"), process.replica.as_ref()));
+            let name = format!("watch of {n}");
+            rings.extend(process.wired.as_ref().map(|wired| (name, wired.shown.as_ref())));
+        }
+        for ((name, ring), node) in rings.iter().flat_map(|ring| self.nodes.iter().map(move |node| (ring, node))) {
+            let entry = ring.and_then(|ring| ring.instances.get(&node.id)).map_or_else(String::new, |one| {
+                format!("{} at {} {:?}", one.state, one.timestamp - self.start.unix_secs(), one.tokens)
+            });
+            let place = format!("{} in {name}", node.id);
+            if printed.insert(place.clone(), entry.clone()).unwrap_or_default() != entry {
+                println!("{:>8.3}   {place}: {entry}", self.at.as_secs_f64());
+            }
+        }
+        self.trace = Some(printed);
+    }
+
+    /// Counts an action of the scenario, and prints it if the run is traced.
+    fn note(&mut self, action: &'static str, n: Option<usize>) {
+        self.tally.fault(action);
+        if self.trace.is_some() {
+            let node = n.map(|n| (&self.nodes[n].id, self.nodes[n].spec));
+            println!("{:>8.3} {action} {node:?}", self.at.as_secs_f64());
+        }
+    }
+
+    fn process(&mut self, n: usize) -> &mut Process {
+        self.nodes[n].process.as_mut().unwrap()
+    }
+
+    fn running(&self) -> impl Iterator<Item = (usize, &Process)> {
+        self.nodes.iter().enumerate().filter_map(|(n, node)| Some((n, node.process.as_ref()?)))
+    }
+
+    /// Returns the ring that node `n` would read from `side`.
+    fn stored(&self, n: usize, side: Side) -> Option<&Desc> {
+        match side {
+            Side::A => self.central.ring.as_ref(),
+            Side::B => self.nodes[n].process.as_ref()?.replica.as_ref(),
+        }
+    }
+
+    /// Returns the ring that node `n` uses for lookups.
+    fn shown(&self, n: usize) -> Option<&Desc> {
+        let process = self.nodes[n].process.as_ref()?;
+        match &process.wired {
+            Some(wired) => wired.shown.as_ref(),
+            None => self.stored(n, process.primary),
+        }
+    }
+
+    /// Changes the runtime file. Each running node reloads it within `skew` milliseconds.
+    fn set_file(&mut self, primary: Side, mirror: bool, skew: u64) {
+        let kind = if primary == Side::A { self.central.kind } else { StoreKind::Memberlist };
+        self.file = RuntimeMulti { primary: Some(kind), mirror_enabled: Some(mirror) };
+        let action = match (primary, mirror) {
+            (Side::A, false) => "runtime file: central store",
+            (Side::A, true) => "runtime file: central store, mirrored",
+            (Side::B, true) => "runtime file: gossip, mirrored",
+            (Side::B, false) => "runtime file: gossip",
+        };
+        self.note(action, None);
+        for n in 0..self.nodes.len() {
+            let delay = self.delay(0..skew);
+            self.in_process(n, delay, move |fleet| fleet.reload(n));
+        }
+    }
+}

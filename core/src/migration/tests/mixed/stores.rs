@@ -1,0 +1,145 @@
+//! The central store (Consul or etcd) and gossip, each holding one ring.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use rand::RngExt as _;
+
+use super::{Fleet, Kind, Side, secs};
+use crate::kv::{Mergeable as _, StoreError, StoreKind};
+use crate::ring::{Desc, merge_dskit};
+
+/// The number of past versions that stale reads and snapshot restores choose from.
+const HISTORY: usize = 12;
+
+pub(super) struct Central {
+    pub(super) kind: StoreKind,
+    pub(super) up: bool,
+    /// Whether some responses are late or stale.
+    pub(super) slow: bool,
+    pub(super) ring: Option<Desc>,
+    /// Changes with every write, wipe and restore.
+    pub(super) version: u64,
+    /// The number of wipes and restores.
+    pub(super) resets: u64,
+    /// Past versions, oldest first.
+    pub(super) history: VecDeque<Desc>,
+    /// The instances that a wipe or restore removed, changed or brought back.
+    pub(super) set_back: BTreeSet<Arc<str>>,
+}
+
+impl Central {
+    pub(super) fn new(kind: StoreKind) -> Self {
+        let (history, set_back) = (VecDeque::new(), BTreeSet::new());
+        Self { kind, up: true, slow: false, ring: None, version: 0, resets: 0, history, set_back }
+    }
+}
+
+impl Fleet {
+    pub(super) fn reachable(&mut self, n: usize, side: Side) -> Result<(), StoreError> {
+        let (up, store) = match side {
+            Side::A => (self.central.up, self.central.kind),
+            Side::B => (!self.process(n).gossip_down, StoreKind::Memberlist),
+        };
+        if up { Ok(()) } else { Err(StoreError::Unavailable { store, reason: "down".into() }) }
+    }
+
+    pub(super) fn answers_late(&mut self, side: Side) -> bool {
+        side == Side::A && self.central.slow && self.rng.random_bool(0.05)
+    }
+
+    /// Returns the ring that Annulus node `n` would write to the central store to apply `delta`.
+    pub(super) fn central_with(&self, n: usize, delta: &Desc) -> Desc {
+        let (mut ring, now) = (self.central.ring.clone().unwrap_or_default(), self.now(n));
+        ring.join(delta, now);
+        let keeps = self.nodes[n].spec.kind == Kind::Wired && self.keep_tombstones;
+        ring.remove_tombstones(keeps.then(|| now.unix_secs() - 300));
+        ring
+    }
+
+    pub(super) fn put_central(&mut self, ring: Desc) {
+        let central = &mut self.central;
+        central.history.extend(central.ring.replace(ring));
+        if central.history.len() > HISTORY {
+            central.history.pop_front();
+        }
+        central.version += 1;
+        self.notify_central();
+    }
+
+    /// Wipes the central store, or restores a snapshot of it.
+    pub(super) fn reset_central(&mut self, wipe: bool) {
+        let central = &mut self.central;
+        let snapshot = std::mem::take(&mut central.history).pop_front().filter(|_| !wipe);
+        let before = std::mem::replace(&mut central.ring, snapshot);
+        let [before, after] = [before, central.ring.clone()].map(Option::unwrap_or_default);
+        let changed = |id: &&Arc<str>| before.instances.get(*id) != after.instances.get(*id);
+        central.set_back.extend(before.instances.keys().chain(after.instances.keys()).filter(changed).cloned());
+        (central.version, central.resets) = (central.version + 1, central.resets + 1);
+        self.notify_central();
+    }
+
+    /// Returns whether a wipe or restore changed the entry of an instance that is not running to rewrite it.
+    pub(super) fn is_kept_over_reset(&self, id: &str) -> bool {
+        self.central.set_back.contains(id) && self.running().all(|(n, _)| *self.nodes[n].id != *id)
+    }
+
+    pub(super) fn notify_central(&mut self) {
+        for n in 0..self.nodes.len() {
+            self.notify(n, Side::A);
+        }
+    }
+
+    /// Returns the gossip members that node `n` can reach, excluding itself.
+    pub(super) fn peers(&self, n: usize) -> Vec<usize> {
+        let here = &self.nodes[n];
+        let reaches = |peer: &usize| {
+            let there = &self.nodes[*peer];
+            *peer != n && here.spec.kind.gossips() && there.spec.kind.gossips() && here.partition == there.partition
+        };
+        self.running().map(|(peer, _)| peer).filter(reaches).collect()
+    }
+
+    /// Merges `delta` into node `n`'s gossip store and passes the change on.
+    pub(super) fn merge_gossip(&mut self, n: usize, delta: &Desc) {
+        let (now, go) = (self.now(n), self.nodes[n].spec.kind.is_go());
+        let replica = self.process(n).replica.get_or_insert_default();
+        let change = if go { merge_dskit(replica, delta, false, now.unix_secs()) } else { replica.join(delta, now) };
+        if let Some(change) = change {
+            self.notify(n, Side::B);
+            self.broadcast(n, &change);
+        }
+    }
+
+    /// Sends a change to the peers of node `n`, with 20 % packet loss.
+    pub(super) fn broadcast(&mut self, n: usize, change: &Desc) {
+        for peer in self.peers(n) {
+            if self.rng.random_bool(0.8) {
+                let (delay, change) = (self.delay(5..400), change.clone());
+                self.in_process(peer, delay, move |fleet| fleet.merge_gossip(peer, &change));
+            }
+        }
+    }
+
+    /// Exchanges the whole state with a peer, now and periodically.
+    pub(super) fn push_pull(&mut self, n: usize) {
+        self.exchange_with_peer(n);
+        self.process(n).joined = true;
+        self.notify(n, Side::B);
+        self.in_process(n, secs(5), move |fleet| fleet.push_pull(n));
+    }
+
+    pub(super) fn exchange_with_peer(&mut self, n: usize) {
+        let mut peers = self.peers(n);
+        peers.retain(|peer| self.process(*peer).joined);
+        if peers.is_empty() {
+            return;
+        }
+        let peer = peers[self.rng.random_range(0..peers.len())];
+        for (from, to) in [(n, peer), (peer, n)] {
+            if let Some(ring) = self.process(from).replica.clone() {
+                self.merge_gossip(to, &ring);
+            }
+        }
+    }
+}
