@@ -35,6 +35,7 @@ mod interop_alertmanager;
 mod interop_batch;
 mod interop_churn;
 mod interop_dskit;
+mod interop_dskit_fleet;
 mod interop_matrix;
 mod interop_memberlist;
 mod interop_node;

@@ -153,10 +153,15 @@ func (f *fleet) count() map[string]any {
 	}
 }
 
+// stopLast takes the last member out of the ring.
+func (f *fleet) stopLast() error {
+	return services.StopAndAwaitTerminated(context.Background(), f.members[len(f.members)-1].lifecycler)
+}
+
 // leave takes the last member out of the ring; the observers must see that.
 func (f *fleet) leave() error {
 	last := f.members[len(f.members)-1]
-	if err := services.StopAndAwaitTerminated(context.Background(), last.lifecycler); err != nil {
+	if err := f.stopLast(); err != nil {
 		return err
 	}
 	return until("the observers see a member leave", func(context.Context) bool {

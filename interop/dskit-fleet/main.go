@@ -31,7 +31,7 @@ func main() {
 
 	fleet, err := start(*nodes, *observers, *isolated, *consul, *heartbeat)
 	check(err)
-	answer(map[string]any{"program": "dskit"})
+	answer(map[string]any{"program": "dskit", "seed": fleet.seeds()[0]})
 	commands := bufio.NewScanner(os.Stdin)
 	for commands.Scan() {
 		begin := time.Now()
@@ -50,6 +50,9 @@ func main() {
 			answer(map[string]any{"flip_ms": time.Since(begin).Milliseconds()})
 		case "count":
 			answer(fleet.count())
+		case "stop":
+			check(fleet.stopLast())
+			answer(map[string]any{})
 		case "leave":
 			check(fleet.leave())
 			answer(map[string]any{"leave_ms": time.Since(begin).Milliseconds()})
