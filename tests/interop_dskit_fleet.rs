@@ -8,7 +8,7 @@ use annulus::migration::{Blocker, GateState};
 use annulus::node::Preflight;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::dskit_peer::gossip_like_grafana;
-use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, PATIENCE, RuntimeFile, ring_ids, two_stores, until_seen};
+use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, PATIENCE, RING, RuntimeFile, ring_ids, two_stores, until_seen};
 use annulus_testkit::{go, skip_or_fail};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -88,7 +88,9 @@ async fn the_verdict_names_each_unready_member_and_the_flip_brings_nobody_back()
     runtime.write(FLIPPED);
     dskit.tell("flip").await;
     fleet.primary(StoreKind::Memberlist).await;
-    fleet.heartbeats_go_on().await;
+    let heartbeat = || node.ring(RING).unwrap().desc().instances["dskit-1"].timestamp;
+    let flipped_at = heartbeat();
+    until_seen("heartbeats arrive by gossip", heartbeat, async || heartbeat() >= flipped_at + 2).await;
     assert_eq!(ring_ids(&node), ["dskit-1"]);
     fleet.stop().await;
 }

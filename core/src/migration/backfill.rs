@@ -184,7 +184,8 @@ impl Backfill {
                 // Nothing to copy. A key is never removed from one store just because the other lacks it.
                 let heard = run.heard_since(&key, id.0);
                 run.done(requests, &key);
-                if !heard && shared.forget(&key) {
+                // A ring is forgotten when its watch reports the deletion, and not when the store was wiped.
+                if !heard && !shared.config.rings.contains_key(&*key) && shared.forget(&key) {
                     shared.signal(Signal::CompareNow);
                 }
             }

@@ -210,7 +210,9 @@ impl Pending {
     fn survey(&mut self, shared: &mut Shared, now: Now) {
         let prefixes = shared.config.prefixes.clone();
         let listed = |key: &&Arc<str>| prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()));
-        let doubtful: BTreeSet<_> = shared.durable.known.keys().filter(listed).cloned().collect();
+        // Rings are watched, and only the watch can tell a deletion from a wiped store.
+        let unwatched = |key: &&Arc<str>| !shared.config.rings.contains_key(&***key);
+        let doubtful: BTreeSet<_> = shared.durable.known.keys().filter(listed).filter(unwatched).cloned().collect();
         if !shared.durable.mirror || doubtful.is_empty() {
             return self.carry_over(shared, now);
         }

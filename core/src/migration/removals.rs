@@ -67,8 +67,8 @@ struct Check {
     reading: Option<Reading>,
     /// The earliest time for the next read, after one failed.
     retry_at: Option<Instant>,
-    /// Entries that the last read showed to have gone back. Readers keep the newer version, so they need no further read.
-    accepted: BTreeMap<Id, Entry>,
+    /// Entries that the last read showed to have gone back. They need no further read while the known one is recent.
+    reverted: BTreeMap<Id, Entry>,
 }
 
 /// The state when a confirming read was requested.
@@ -232,7 +232,7 @@ impl Check {
         self.retry_at = None;
         let Some(known) = known_ring(shared, key) else { return };
         let side = shared.durable.primary;
-        let mut doubtful = false;
+        let (mut doubtful, timing) = (false, timing(&shared.config, key));
         for (id, absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side == side) {
             match delivered.get(&id).filter(Entry::is_live) {
                 Some(entry) if entry.timestamp() > absence.last.timestamp() => {
@@ -247,9 +247,10 @@ impl Check {
         });
         let queued = shared.on_its_way(key, side, now).as_ref().and_then(Ring::of);
         for (id, ours, theirs) in known.differences(&delivered) {
-            if is_explained(shared, key, &id, queued.as_ref())
-                || theirs.is_some() && self.accepted.get(&id) == theirs.as_ref()
-            {
+            let waits = theirs.is_some()
+                && self.reverted.get(&id) == theirs.as_ref()
+                && ours.as_ref().is_some_and(|ours| is_recent(ours, timing, now));
+            if waits || is_explained(shared, key, &id, queued.as_ref()) {
                 continue;
             }
             match (ours, theirs) {
@@ -285,8 +286,10 @@ impl Check {
         let went_back = differences.iter().any(|(_, ours, theirs)| {
             let Some((ours, theirs)) = ours.as_ref().zip(theirs.as_ref()) else { return false };
             // Only a recent heartbeat counts. A dead instance stays behind forever after a restore.
-            let recent = ours.timestamp().abs_diff(now.unix_secs()) <= timing.heartbeat_timeout.as_secs();
-            recent && ours.is_live() && theirs.timestamp() < ours.timestamp() && !theirs.is_restart_of(ours)
+            is_recent(ours, timing, now)
+                && ours.is_live()
+                && theirs.timestamp() < ours.timestamp()
+                && !theirs.is_restart_of(ours)
         });
         for (id, absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side == reading.side) {
             if let Some(entry) = found.get(&id).filter(Entry::is_live) {
@@ -294,7 +297,7 @@ impl Check {
                 correct(shared, key, &id, absence.last.timestamp().max(entry.timestamp()), Some(entry));
             }
         }
-        self.accepted.clear();
+        self.reverted.clear();
         // An entry that changed during the read is examined with the delivery that changed it.
         for (id, ours, theirs) in differences.into_iter().filter(|(id, ours, _)| known.get(id) == *ours) {
             let corrected = shared.durable.corrections.get(key, &id).map(|correction| correction.up_to);
@@ -309,10 +312,12 @@ impl Check {
                     if ours.same_content(&theirs) {
                         continue;
                     }
-                    if theirs.timestamp() == ours.timestamp() || theirs.is_restart_of(&ours) {
+                    // An older version wins once the newer one has had a heartbeat timeout to come back.
+                    let lasts = !is_recent(&ours, timing, now) && reading.delivered.get(&id).as_ref() == Some(&theirs);
+                    if lasts || theirs.timestamp() == ours.timestamp() || theirs.is_restart_of(&ours) {
                         correct(shared, key, &id, ours.timestamp(), Some(theirs));
                     } else {
-                        self.accepted.insert(id, theirs);
+                        self.reverted.insert(id, theirs);
                     }
                 }
                 (_, Some(theirs)) => {
@@ -381,6 +386,10 @@ fn remove_correction(shared: &mut Shared, key: &str, id: &Id) {
 fn is_explained(shared: &Shared, key: &Arc<str>, id: &Id, queued: Option<&Ring>) -> bool {
     queued.is_some_and(|ring| ring.get(id).is_some())
         || shared.durable.absences.0.contains_key(&(key.clone(), id.clone()))
+}
+
+fn is_recent(entry: &Entry, timing: Timing, now: Now) -> bool {
+    entry.timestamp().abs_diff(now.unix_secs()) <= timing.heartbeat_timeout.as_secs()
 }
 
 fn known_ring(shared: &Shared, key: &str) -> Option<Ring> {

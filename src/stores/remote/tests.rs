@@ -144,6 +144,15 @@ fn after_the_index_went_back_nothing_older_is_shown_until_the_store_has_caught_u
 }
 
 #[test]
+fn an_entry_that_the_store_has_caught_up_with_can_be_removed_while_others_are_retained() {
+    let (mut view, now) = (one_key(), Now::read());
+    view.found(vec![pair("key", "a=5,b=5,c=5", 100)], false, now);
+    view.index_went_back(now);
+    assert_eq!(shown(view.found(vec![pair("key", "a=6,b=6", 1)], false, now)), ["key a=6,b=6,c=5@101"]);
+    assert_eq!(shown(view.found(vec![pair("key", "a=7", 2)], false, now)), ["key a=7,c=5@102"]);
+}
+
+#[test]
 fn a_store_that_lost_a_key_takes_it_from_its_reader_only_after_the_left_timeout() {
     let (mut view, now) = (one_key(), Now::read());
     view.found(vec![pair("key", "a=5", 100)], false, now);

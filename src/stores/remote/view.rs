@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
-use annulus_core::kv::{Codecs, Entry, KeyChange, StoreKind, Value};
+use annulus_core::kv::{Codecs, Entry, Joined, KeyChange, StoreKind, Value};
 
 use super::Pair;
 use crate::stores::target::Target;
@@ -201,10 +201,14 @@ impl Shown {
 
     /// Returns the stored value merged with the retained one.
     fn above_floor(&mut self, now: Now) -> Option<Value> {
-        let Some((floor, _)) = &self.floor else { return self.found.clone() };
+        let Some((floor, _)) = &mut self.floor else { return self.found.clone() };
         let Some(found) = &self.found else { return Some(floor.clone()) };
         match found.join(floor, now) {
-            Ok(joined) if joined.change.is_some() => Some(joined.value),
+            Ok(Joined { value, change: Some(lacking) }) => {
+                // Retain only what the store still lacks. An entry that it has caught up with can be removed again.
+                *floor = lacking;
+                Some(value)
+            }
             // The store has caught up, or now holds an incompatible value.
             _ => {
                 self.floor = None;

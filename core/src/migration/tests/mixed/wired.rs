@@ -212,7 +212,8 @@ impl Fleet {
         if std::mem::replace(&mut watch.resets, resets) != resets {
             watch.floor = watch.last.clone().flatten().map(|last| (last, at + RETENTION));
         }
-        watch.floor.take_if(|(floor, until)| at >= *until || found.get_or_insert_default().join(floor, now).is_none());
+        let floor = watch.floor.take().filter(|(_, until)| at < *until);
+        watch.floor = floor.and_then(|(floor, until)| Some((found.get_or_insert_default().join(&floor, now)?, until)));
         if watch.last.replace(found.clone()).as_ref() == Some(&found) {
             return;
         }
