@@ -122,6 +122,7 @@ pub mod stores;
 mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod text_file;
 #[cfg(feature = "_tls")]
 mod tls;
 pub mod transport;

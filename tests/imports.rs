@@ -30,6 +30,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
             ("rate", &[]),
             ("prefetch", &[]),
             ("shared_map", &[]),
+            ("text", &[]),
             ("wire", &["clock"]),
             ("swim", &["wire", "clock", "hash"]),
             ("kv", &["wire", "clock"]),
@@ -61,6 +62,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
             ("env", &["clock"]),
             ("histogram", &[]),
             ("task", &[]),
+            ("text_file", &[]),
             // Plain data, which other modules convert to their own types.
             ("config", &[CORE]),
             ("tls", &["env"]),
@@ -76,7 +78,7 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
 ];
 
 /// Utilities that every module may import.
-const TOOLS: &[&str] = &["backoff", "hash", "names", "prefetch", "rate", "shared_map", "task"];
+const TOOLS: &[&str] = &["backoff", "hash", "names", "prefetch", "rate", "shared_map", "task", "text", "text_file"];
 
 /// All of `annulus-core`.
 const CORE: &str = "core";

@@ -40,6 +40,7 @@ mod deploy;
 mod dev;
 mod guide;
 mod http;
+mod input;
 mod keys;
 mod kv;
 mod label;

@@ -14,6 +14,7 @@
 //! | [`clock`] | the time input of the state machines |
 //! | [`shared_map`] | an ordered map with structural sharing |
 //! | [`backoff`], [`rate`] | retry delays and rate limits |
+//! | [`text`] | bounded reading and decoding of text that people supply |
 //! | [`names`] | the error for an unknown name |
 
 #![forbid(unsafe_code)]
@@ -31,4 +32,5 @@ pub mod rate;
 pub mod ring;
 pub mod shared_map;
 pub mod swim;
+pub mod text;
 pub mod wire;

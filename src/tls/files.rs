@@ -90,6 +90,5 @@ impl<T> FromFiles<T> {
 }
 
 fn read(paths: &[PathBuf]) -> Result<Contents, String> {
-    let read = |path: &PathBuf| std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
-    paths.iter().map(read).collect()
+    paths.iter().map(|path| crate::text_file::read_pem(path)).collect()
 }

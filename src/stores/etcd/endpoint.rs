@@ -42,9 +42,7 @@ pub(super) fn endpoint(address: &str, config: &EtcdOptions) -> Result<Endpoint, 
 fn with_tls(endpoint: Endpoint, config: &EtcdOptions) -> Result<Endpoint, StoreError> {
     use tonic::transport::{Certificate, ClientTlsConfig, Identity};
     let Some(tls) = &config.tls else { return Ok(endpoint) };
-    let read = |path: &std::path::Path| {
-        std::fs::read(path).map_err(|error| unavailable(format!("cannot read {}: {error}", path.display())))
-    };
+    let read = |path: &std::path::Path| crate::text_file::read_pem(path).map_err(unavailable);
     let mut settings = ClientTlsConfig::new();
     settings = match &tls.ca_path {
         Some(path) => settings.ca_certificate(Certificate::from_pem(read(path)?)),
