@@ -168,3 +168,23 @@ fn a_packet_in_order_makes_its_message_and_nothing_else() {
         assert_eq!(count, expected, "{name}");
     }
 }
+
+#[test]
+fn json_values_stay_encoded_from_the_request_to_the_response() {
+    use annulus_core::kv::{Codec as _, LwwMap, Mergeable as _, Value, lww::JsonEdit};
+    let (now, codec) = (annulus_core::clock::Now::read(), LwwMap::<serde_json::Value>::codec());
+    let text = format!(r#"{{"rows":[{}]}}"#, vec![r#"{"id":1000}"#; 20_000].join(","));
+    let mut bytes = Vec::new();
+    let (write, _) = measured(|| {
+        let mut map = LwwMap::new();
+        JsonEdit::parse(&text).unwrap().apply(&mut map, now);
+        bytes = codec.encode(&Value::new(map)).unwrap();
+    });
+    let (read, _) = measured(|| {
+        let value = codec.decode(&bytes).unwrap();
+        let map = value.downcast_ref::<LwwMap<serde_json::Value>>().unwrap();
+        assert!(map.len() == 1 && map.changed_since(&LwwMap::new()) == ["rows"] && map.digest() != 0);
+        serde_json::to_writer(std::io::sink(), map).unwrap();
+    });
+    assert!(write.max(read) < 5 * bytes.len() as u64, "{write} and {read} for {} bytes", bytes.len());
+}

@@ -1,14 +1,14 @@
 //! `annulus kv`: reads and writes the store through a node.
 
-use std::io::Read;
-
+use annulus::http::MAX_BODY;
 use annulus::http::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written};
-use anyhow::Context;
+use annulus_core::kv::json;
+use anyhow::anyhow;
 use clap::Subcommand;
 use hyper::Method;
-use serde_json::Value;
 
 use crate::client::{Answer, NodeArgs, encode, segment};
+use crate::input;
 use crate::output::{Format, cell, escape, optional, pretty, shown};
 
 #[derive(Debug, Subcommand)]
@@ -107,13 +107,7 @@ fn path(key: &str) -> anyhow::Result<String> {
 }
 
 fn json_argument(value: String) -> anyhow::Result<String> {
-    let text = if value == "-" {
-        let mut text = String::new();
-        std::io::stdin().read_to_string(&mut text).context("cannot read the value from standard input")?;
-        text
-    } else {
-        value
-    };
-    let parsed: Value = serde_json::from_str(&text).context("VALUE is not JSON")?;
-    Ok(parsed.to_string())
+    let text = if value == "-" { input::text(None, MAX_BODY as u64)? } else { value };
+    json::check(&text).map_err(|error| anyhow!("VALUE {error}"))?;
+    Ok(text)
 }

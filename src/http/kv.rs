@@ -6,23 +6,43 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
-use annulus_core::kv::lww::LWW_MAP_CODEC;
+use annulus_core::kv::json::{self as json_text, JsonError};
+use annulus_core::kv::lww::{JsonEdit, LWW_MAP_CODEC};
 use annulus_core::kv::pair::{MAX_VALUE_LEN, check_key};
 use annulus_core::kv::{CasAction, CasOutcome, Codec, Codecs, KeyChange, LwwMap, Store, StoreError, Value, Watch};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use serde_json::{Map, Value as Json};
+use serde::Serialize;
+use serde_json::Value as Json;
 
 use super::call::Call;
 use super::error::ApiError;
+use super::json_form::JsonForm;
 use super::response::{Response, json};
-use super::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written};
+use super::types::{Deleted, StoreKeys, Written};
 use crate::node::{Concern, Node};
 
 /// Maximum wait for peers to confirm a write, in milliseconds.
 const MOST_PATIENT: u64 = 8000;
 
 type JsonMap = LwwMap<Json>;
+
+/// A [`StoreEntry`](super::types::StoreEntry) whose value need not be a tree.
+#[derive(Serialize)]
+pub(super) struct StoreEntry {
+    key: String,
+    pub(super) version: u64,
+    pub(super) codec: String,
+    pub(super) value: JsonForm,
+}
+
+/// A [`StoreChange`](super::types::StoreChange) whose value need not be a tree.
+#[derive(Serialize)]
+struct StoreChange {
+    key: String,
+    version: Option<u64>,
+    value: Option<JsonForm>,
+}
 
 pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["prefix", "watch", "application"])?;
@@ -65,7 +85,7 @@ pub(super) async fn get(call: Call) -> Result<Response, ApiError> {
 pub(super) async fn read(node: &Node, key: &str) -> Result<StoreEntry, ApiError> {
     let (codec, entry) = (codec(node, key)?, node.store().get(key).await?);
     let entry = entry.ok_or_else(|| ApiError::not_found(format!("there is no key {key:?}")))?;
-    let value = codec.to_json(&entry.value)?;
+    let value = JsonForm::of(&*codec, &entry.value)?;
     Ok(StoreEntry { key: key.to_owned(), version: entry.version, codec: codec.id().to_owned(), value })
 }
 
@@ -82,11 +102,11 @@ fn show(codecs: &Codecs, change: &KeyChange) -> Option<StoreChange> {
     }
     let value = match &change.entry {
         // A value without a JSON form is sent as null with a version. A deleted key has no version.
-        Some(entry) => codecs.for_key(&change.key).and_then(|codec| codec.to_json(&entry.value).ok()),
+        Some(entry) => codecs.for_key(&change.key).and_then(|codec| JsonForm::of(&*codec, &entry.value).ok()),
         None => None,
     };
     let version = change.entry.as_ref().map(|entry| entry.version);
-    Some(StoreChange { key: change.key.to_string(), version, value: value.unwrap_or_default() })
+    Some(StoreChange { key: change.key.to_string(), version, value })
 }
 
 pub(super) async fn delete(call: Call) -> Result<Response, ApiError> {
@@ -103,9 +123,9 @@ pub(super) async fn put(call: Call) -> Result<Response, ApiError> {
     let (key, condition) = (call.name("key"), call.number::<u64>("version")?);
     let (concern, within) = (concern(&call)?, call.number("within_ms")?.unwrap_or(2000).min(MOST_PATIENT));
     codec(call.node(), key)?;
-    let body = serde_json::from_slice(&call.body)
+    let body = annulus_core::text::decode(&call.body)
         .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;
-    let outcome = write(call.node(), key, body, condition).await?;
+    let outcome = write(call.node(), key, &body, condition).await?;
     let mut written = written(call.node(), key, &outcome).await?;
     if let Some(concern) = concern {
         let confirmed = call.node().confirm(key, &outcome, concern, Duration::from_millis(within)).await;
@@ -144,9 +164,9 @@ pub(super) async fn written(node: &Node, key: &str, outcome: &CasOutcome) -> Res
 }
 
 /// Writes JSON to a key. If `condition` is given, the key must have that version.
-pub(super) async fn write(node: &Node, key: &str, body: Json, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
+pub(super) async fn write(node: &Node, key: &str, body: &str, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
     let codec = codec(node, key)?;
-    let edit = Edit::parse(&*codec, key, body, node.env().now())?;
+    let edit = Edit::parse(&*codec, key, body)?;
     let store = node.store();
     let base = match condition {
         None => None,
@@ -198,26 +218,19 @@ fn codec(node: &Node, key: &str) -> Result<Arc<dyn Codec>, ApiError> {
 /// The change that a PUT makes to the current value.
 enum Edit {
     /// Entries of a JSON map. Null removes an entry, and entries that are not listed are kept.
-    Entries(Map<String, Json>),
+    Entries(JsonEdit),
     /// A whole value, merged into the current one.
     Join(Value),
 }
 
 impl Edit {
-    fn parse(codec: &dyn Codec, key: &str, json: Json, now: Now) -> Result<Self, ApiError> {
+    fn parse(codec: &dyn Codec, key: &str, text: &str) -> Result<Self, ApiError> {
+        json_text::check(text).map_err(unusable)?;
         // An application may use the same codec with its own value type. The body is then in the codec's JSON form.
-        let plain = codec.id() == LWW_MAP_CODEC && codec.encode(&Value::new(JsonMap::new())).is_ok();
-        let (edit, value) = if plain {
-            let Json::Object(entries) = json else {
-                return Err(ApiError::unprocessable("the body must be an object: {\"entry\": value, …}"));
-            };
-            let map = JsonMap::from_plain_json(now, entries.clone())
-                .map_err(|error| ApiError::unprocessable(error.to_string()))?;
-            (Self::Entries(entries), Value::new(map))
-        } else {
-            let value = codec.parse_json(json)?;
-            (Self::Join(value.clone()), value)
-        };
+        if codec.id() == LWW_MAP_CODEC && codec.encode(&Value::new(JsonMap::new())).is_ok() {
+            return JsonEdit::parse(text).map(Self::Entries).map_err(unusable);
+        }
+        let value = codec.parse_json(serde_json::from_str(text).map_err(JsonError::Syntax).map_err(unusable)?)?;
         // Reject values that peers could not decode because they are too large or too deeply nested.
         let bytes = codec.encode(&value)?;
         if bytes.len() > MAX_VALUE_LEN {
@@ -225,7 +238,7 @@ impl Edit {
             return Err(ApiError::too_large(message));
         }
         codec.decode(&bytes)?;
-        Ok(edit)
+        Ok(Self::Join(value))
     }
 
     fn apply(&self, current: Option<&Value>, now: Now) -> Result<Value, ApiError> {
@@ -235,12 +248,7 @@ impl Edit {
                     None => JsonMap::new(),
                     Some(value) => value.downcast_ref::<JsonMap>().cloned().ok_or_else(mismatch)?,
                 };
-                for (entry, value) in entries {
-                    match value {
-                        Json::Null => drop(map.remove(now, entry)),
-                        value => map.insert(now, entry.as_str(), value.clone()),
-                    }
-                }
+                entries.apply(&mut map, now);
                 Ok(Value::new(map))
             }
             Self::Join(value) => match current {
@@ -248,6 +256,15 @@ impl Edit {
                 Some(current) => Ok(current.join(value, now).map_err(|_| mismatch())?.value),
             },
         }
+    }
+}
+
+fn unusable(error: JsonError) -> ApiError {
+    let message = format!("the body {error}");
+    match error {
+        JsonError::Syntax(_) => ApiError::bad_request(message),
+        JsonError::TooLarge => ApiError::too_large(message),
+        JsonError::Inexact(_) | JsonError::NotAnObject | JsonError::TooDeep => ApiError::unprocessable(message),
     }
 }
 
@@ -263,7 +280,7 @@ mod tests {
     use super::*;
 
     fn parse(codec: &dyn Codec, json: Json) -> Result<Edit, ApiError> {
-        Edit::parse(codec, "k", json, Now::read())
+        Edit::parse(codec, "k", &json.to_string())
     }
 
     fn applied(edit: &Edit, current: Option<&Value>) -> Value {

@@ -1,9 +1,11 @@
 //! Handlers for the gossip message history (`memberlist.message_history_buffer_bytes`).
 
 use annulus_core::kv::gossip::{Contents, PastMessage};
+use serde::Serialize;
 
 use super::call::Call;
 use super::error::ApiError;
+use super::json_form::JsonForm;
 use super::response::{Response, json};
 use super::types::{GossipedMessage, Messages, MessagesForgotten};
 use crate::node::Node;
@@ -39,6 +41,15 @@ fn shown(message: &PastMessage) -> GossipedMessage {
     }
 }
 
+/// A message whose value need not be a tree.
+#[derive(Serialize)]
+struct WithValue {
+    #[serde(flatten)]
+    message: GossipedMessage,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<JsonForm>,
+}
+
 pub(super) async fn show(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
     let id = call.name("id").parse().map_err(|_| ApiError::bad_request("the message ID must be a number"))?;
@@ -49,9 +60,9 @@ pub(super) async fn show(call: Call) -> Result<Response, ApiError> {
     // Omit the value for heartbeats, which have none, and for messages that cannot be decoded.
     let value = codec.filter(|_| !pair.value.is_empty()).and_then(|codec| {
         let value = codec.decode(&pair.value).ok()?;
-        codec.to_json(&value).ok()
+        JsonForm::of(&*codec, &value).ok()
     });
-    Ok(json(&GossipedMessage { value, ..shown(&message) }))
+    Ok(json(&WithValue { message: shown(&message), value }))
 }
 
 pub(super) async fn forget(call: Call) -> Result<Response, ApiError> {

@@ -56,6 +56,7 @@ mod events;
 mod fleet;
 mod health;
 mod hosts;
+mod json_form;
 mod keys;
 mod kv;
 mod labels;

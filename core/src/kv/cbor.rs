@@ -1,11 +1,13 @@
 //! A codec for any mergeable value that serde can serialise. Uses CBOR on the wire and JSON for display.
 
+use std::any::TypeId;
 use std::marker::PhantomData;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{Codec, CodecError};
+use super::lww::{LwwMap, json_map};
 use super::pair::MAX_VALUE_LEN;
 use super::value::{Mergeable, Value};
 
@@ -66,6 +68,9 @@ impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
             return Err(
                 self.error(format!("the value has {} bytes, more than the limit of {MAX_VALUE_LEN}", bytes.len()))
             );
+        }
+        if TypeId::of::<T>() == TypeId::of::<LwwMap<serde_json::Value>>() {
+            return json_map::decode(bytes).map(Value::new).map_err(|error| self.error(error));
         }
         // The decoder limits nesting to 128 levels, and serde caps allocations based on a declared length.
         serde_cbor::from_slice::<T>(bytes).map(Value::new).map_err(|error| self.error(error))

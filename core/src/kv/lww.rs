@@ -1,5 +1,8 @@
 //! A mergeable last-writer-wins map.
 
+mod held;
+pub(super) mod json_map;
+
 use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
@@ -7,6 +10,8 @@ use std::sync::Arc;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer};
 use serde::ser::Serialize;
 
+use self::held::Held;
+pub use self::json_map::JsonEdit;
 use super::cbor::CborCodec;
 use super::digest_map::{DigestMap, MapEntry, digest_of};
 use super::value::Mergeable;
@@ -29,6 +34,9 @@ const LATEST_MICROS: i64 = 16_725_225_600_000_000;
 ///
 /// A removed entry remains as a tombstone until the store expires it. Stamps in the future are accepted, so that a
 /// wrong clock does not lose a write. Only stamps beyond the year 2500 are rejected.
+///
+/// Values of type `serde_json::Value` that arrive from a store or the HTTP API stay encoded until they are read, for
+/// example with [`LwwMap::get`]. The entry then keeps the decoded value, which can be 100 times as large.
 ///
 /// In a compare-and-swap, modify the map that the callback receives. [`LwwMap::insert`] then stamps the entry later
 /// than the write that it replaces, even if that write came from a faster clock.
@@ -61,7 +69,7 @@ pub struct LwwMap<V> {
 struct Slot<V> {
     /// Omitted for a tombstone. A value may serialise as null, so only the field's absence marks a tombstone.
     #[serde(default = "Option::default", skip_serializing_if = "Option::is_none", deserialize_with = "present")]
-    value: Option<V>,
+    value: Option<Held<V>>,
     /// Microseconds since the Unix epoch.
     stamp: i64,
 }
@@ -89,15 +97,10 @@ impl<V: LwwValue> Slot<V> {
             (None, None) => Ordering::Equal,
             (None, Some(_)) => Ordering::Greater,
             (Some(_), None) => Ordering::Less,
-            (Some(mine), Some(theirs)) if mine == theirs => Ordering::Equal,
-            (Some(mine), Some(theirs)) => encoding(mine).cmp(&encoding(theirs)),
+            (Some(Held::Plain(mine)), Some(Held::Plain(theirs))) if mine == theirs => Ordering::Equal,
+            (Some(mine), Some(theirs)) => mine.encoding().cmp(&theirs.encoding()),
         })
     }
-}
-
-/// A value that does not encode sorts first; it cannot be sent either, so only one replica can hold it.
-fn encoding<V: Serialize>(value: &V) -> Option<Vec<u8>> {
-    serde_cbor::to_vec(value).ok()
 }
 
 impl<V> LwwMap<V> {
@@ -110,24 +113,28 @@ impl<V> LwwMap<V> {
     /// Returns the value for a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&V> {
-        self.entries.get(key).and_then(|slot| slot.value.as_ref())
+        self.held(key).map(Held::get)
+    }
+
+    fn held(&self, key: &str) -> Option<&Held<V>> {
+        self.entries.get(key)?.value.as_ref()
     }
 
     /// Iterates over the entries in key order, skipping tombstones.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
-        self.entries.iter().filter_map(|(key, slot)| Some((&**key, slot.value.as_ref()?)))
+        self.entries.iter().filter_map(|(key, slot)| Some((&**key, slot.value.as_ref()?.get())))
     }
 
     /// Returns the number of entries, excluding tombstones. Takes linear time.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.iter().count()
+        self.entries.values().filter(|slot| slot.value.is_some()).count()
     }
 
     /// Returns `true` if the map has no entries. Unlike [`Mergeable::is_empty`], this ignores tombstones.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.iter().next().is_none()
+        self.entries.values().all(|slot| slot.value.is_none())
     }
 
     /// Returns when an entry was last written or removed, in microseconds since the Unix epoch.
@@ -140,7 +147,7 @@ impl<V> LwwMap<V> {
 impl<V: LwwValue> LwwMap<V> {
     /// Writes an entry. Its stamp is `now`, or just after the write that it replaces if that is later.
     pub fn insert(&mut self, now: Now, key: impl AsRef<str>, value: V) {
-        self.write(now, key.as_ref().into(), Some(value));
+        self.write(now, key.as_ref().into(), Some(Held::Plain(value)));
     }
 
     /// Removes an entry and returns its value. Leaves a tombstone if the entry existed.
@@ -150,7 +157,7 @@ impl<V: LwwValue> LwwMap<V> {
         Some(value)
     }
 
-    fn write(&mut self, now: Now, key: Arc<str>, value: Option<V>) {
+    fn write(&mut self, now: Now, key: Arc<str>, value: Option<Held<V>>) {
         let earliest = self.entries.get(&key).map_or(i64::MIN, |slot| slot.stamp.saturating_add(1));
         self.entries.insert(key, Slot { value, stamp: micros(now).max(earliest) });
     }
@@ -172,6 +179,14 @@ impl<V: LwwValue> LwwMap<V> {
         &'a self,
         earlier: &'a Self,
     ) -> impl Iterator<Item = (&'a str, Option<&'a V>, Option<&'a V>)> {
+        self.held_changes(earlier).map(|(key, old, new)| (key, old.map(Held::get), new.map(Held::get)))
+    }
+
+    /// Like [`LwwMap::changes_since`], but keeps the values encoded.
+    fn held_changes<'a>(
+        &'a self,
+        earlier: &'a Self,
+    ) -> impl Iterator<Item = (&'a str, Option<&'a Held<V>>, Option<&'a Held<V>>)> {
         let value = |slot: Option<&'a Arc<Slot<V>>>| slot.and_then(|slot| slot.value.as_ref());
         let changes = self.entries.changes_since(&earlier.entries);
         changes.map(move |one| (&**one.key, value(one.before), value(one.after))).filter(|(_, old, new)| old != new)
@@ -200,21 +215,22 @@ impl<V: LwwValue> LwwMap<V> {
     /// Returns an error if a value does not deserialise as `V`.
     pub fn from_plain_json(now: Now, json: serde_json::Map<String, serde_json::Value>) -> serde_json::Result<Self> {
         let stamp = micros(now);
-        let slot =
-            |(key, json): (String, _)| Ok((Arc::from(key), Slot { value: Some(serde_json::from_value(json)?), stamp }));
+        let slot = |(key, json): (String, _)| {
+            Ok((Arc::from(key), Slot { value: Some(Held::Plain(serde_json::from_value(json)?)), stamp }))
+        };
         Ok(Self { entries: json.into_iter().map(slot).collect::<serde_json::Result<_>>()? })
     }
 }
 
 impl<V: LwwValue> MapEntry for Slot<V> {
     fn digest(&self, key: &str) -> u128 {
-        let value = self.value.as_ref().and_then(encoding);
+        let value = self.value.as_ref().and_then(Held::encoding);
         let parts = [Some(key.as_bytes()), Some(&self.stamp.to_le_bytes()), value.as_deref()];
         digest_of(parts.into_iter().flatten())
     }
 
     fn same_digest(&self, other: &Self) -> bool {
-        self == other
+        self.order(other).is_eq()
     }
 
     fn is_tombstone(&self) -> bool {
@@ -260,7 +276,7 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
     }
 
     fn changed_since(&self, earlier: &Self) -> Vec<String> {
-        self.changes_since(earlier).map(|(name, ..)| name.to_owned()).collect()
+        self.held_changes(earlier).map(|(name, ..)| name.to_owned()).collect()
     }
 
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {

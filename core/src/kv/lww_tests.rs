@@ -14,9 +14,13 @@ fn at(secs: u64) -> Now {
     Now { unix: Duration::from_secs(secs), ..Now::read() }
 }
 
+fn slot_of(value: Option<u8>, stamp: i64) -> Slot<u8> {
+    Slot { value: value.map(Held::Plain), stamp }
+}
+
 /// Few names and stamps, so that writes meet and tie.
 fn map() -> impl Strategy<Value = Map> {
-    let slot = (prop::option::of(0_u8..3), 0_i64..4).prop_map(|(value, stamp)| Slot { value, stamp });
+    let slot = (prop::option::of(0_u8..3), 0_i64..4).prop_map(|(value, stamp)| slot_of(value, stamp));
     let entries = prop::collection::btree_map("[a-d]", slot, 0..5);
     entries.prop_map(|entries| LwwMap { entries: entries.into_iter().map(|(key, slot)| (key.into(), slot)).collect() })
 }
@@ -39,7 +43,7 @@ proptest! {
         kept.remove(at(20), "a");
         let same = LwwMap { entries: kept.entries.iter().map(|(key, slot)| (key.clone(), slot.clone())).collect() };
         prop_assert_eq!(kept.digest(), same.digest());
-        for slot in [Slot { value: Some(1), stamp }, Slot { value: Some(2), stamp }, Slot { value: None, stamp }] {
+        for slot in [slot_of(Some(1), stamp), slot_of(Some(2), stamp), slot_of(None, stamp)] {
             let mut other = a.clone();
             other.entries.insert("a".into(), slot);
             prop_assert_eq!(other.digest() == a.digest(), other == a);
@@ -138,7 +142,7 @@ fn what_is_left_out_is_removed_even_when_it_came_from_a_faster_clock() {
 
 #[test]
 fn on_equal_stamps_a_removal_wins_and_then_the_greater_value() {
-    let slot = |value| LwwMap { entries: [("a".into(), Slot { value, stamp: 5 })].into() };
+    let slot = |value| LwwMap { entries: [("a".into(), slot_of(value, 5))].into() };
     assert_eq!(joined(&slot(Some(1)), &slot(Some(2))).get("a"), Some(&2));
     assert_eq!(joined(&slot(Some(2)), &slot(Some(1))).get("a"), Some(&2));
     assert_eq!(joined(&slot(None), &slot(Some(2))).get("a"), None);
@@ -148,7 +152,7 @@ fn on_equal_stamps_a_removal_wins_and_then_the_greater_value() {
 #[test]
 fn an_entry_from_the_future_is_taken_unless_no_clock_can_be_that_wrong() {
     let now = at(1_000_000);
-    let stamped = |stamp| LwwMap { entries: [("a".into(), Slot { value: Some(1_u8), stamp })].into() };
+    let stamped = |stamp| LwwMap { entries: [("a".into(), slot_of(Some(1), stamp))].into() };
     assert!(Map::new().join(&stamped(i64::MAX), now).is_none());
     assert!(stamped(i64::MAX).delta(None, now).is_none());
     assert!(Map::new().join(&stamped(LATEST_MICROS), now).is_none());

@@ -5,6 +5,7 @@
 //! - [`LwwMap`], [`LwwSet`], [`LwwRegister`], [`Counter`], [`MergeMap`]: ready-made mergeable values.
 //! - `fault`: catches panics in application codecs and types, and reports them as [`Panicked`].
 //! - [`beacons`]: measures gossip propagation delay.
+//! - [`json`]: keeps JSON values encoded in memory, and checks JSON input.
 //! - [`laws`]: checks the merge laws for application types.
 //! - [`typed`]: the client for applications.
 //! - [`gossip`], [`pair`]: the gossip store and its wire format.
@@ -19,6 +20,7 @@ pub mod digest_map;
 mod exchange;
 mod fault;
 pub mod gossip;
+pub mod json;
 pub mod laws;
 pub mod lww;
 mod lww_register;

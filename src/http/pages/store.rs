@@ -1,15 +1,17 @@
 //! The store pages: the key list, and a key's value with an edit form.
 
 use std::collections::BTreeMap;
+use std::io;
 
-use annulus_core::kv::CasOutcome;
 use annulus_core::kv::lww::LWW_MAP_CODEC;
+use annulus_core::kv::{CasOutcome, Mergeable as _, json};
 use maud::{Markup, html};
 
 use super::layout::{mark, may_change, page, see};
 use super::words::{bytes, count, name, visible};
 use crate::http::call::{Call, encode, encode_path};
 use crate::http::error::ApiError;
+use crate::http::json_form::JsonForm;
 use crate::http::kv;
 use crate::http::response::Response;
 
@@ -71,7 +73,9 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     }
     let (key, root) = (call.name("key"), call.root.as_str());
     let entry = kv::read(call.node(), key).await?;
-    let text = serde_json::to_string_pretty(&entry.value).map_err(|error| ApiError::internal(error.to_string()))?;
+    let mut excerpt = Excerpt::default();
+    serde_json::to_writer_pretty(&mut excerpt, &entry.value).map_err(|error| ApiError::internal(error.to_string()))?;
+    let text = String::from_utf8_lossy(&excerpt.start);
     let stored = call.node().store().get(key).await?;
     let stored = stored.and_then(|stored| call.node().store().size_of(key, &stored.value));
     let cut = text.char_indices().nth(VALUE).map(|(end, _)| end);
@@ -82,7 +86,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
             dt { "Version" } dd { (entry.version) }
             dt { "Codec" } dd { (name(&entry.codec)) }
             dt { "Size" } dd {
-                (bytes(text.len())) " as JSON"
+                (bytes(excerpt.size)) " as JSON"
                 @if let Some(stored) = stored {
                     "; " (bytes(stored.size)) " in the store, where the limit is " (bytes(stored.limit))
                 }
@@ -98,10 +102,34 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     Ok(page(&call, "store", &visible(key), &body))
 }
 
+/// A writer that counts all bytes, and keeps enough of them for one character more than a page shows.
+#[derive(Default)]
+struct Excerpt {
+    start: Vec<u8>,
+    size: usize,
+}
+
+impl io::Write for Excerpt {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.start.extend(bytes.iter().take(4 * (VALUE + 1) - self.start.len()));
+        self.size += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Describes the number of entries in a map. Removed entries remain as tombstones, so that peers cannot restore them.
-fn entries(map: &serde_json::Value) -> String {
-    let all = map.as_object().map_or(0, serde_json::Map::len);
-    let removed = map.as_object().map_or(0, |map| map.values().filter(|slot| slot.get("value").is_none()).count());
+fn entries(map: &JsonForm) -> String {
+    let (all, present) = match map {
+        JsonForm::Map(map) => (map.content().len(), map.len()),
+        JsonForm::Tree(map) => map
+            .as_object()
+            .map_or((0, 0), |map| (map.len(), map.values().filter(|slot| slot.get("value").is_some()).count())),
+    };
+    let removed = all - present;
     match removed {
         0 => all.to_string(),
         _ => format!("{}, plus {removed} removed (kept temporarily as tombstones)", all - removed),
@@ -135,12 +163,11 @@ pub(in crate::http) async fn write(call: Call) -> Result<Response, ApiError> {
     let entry = form.field("entry").filter(|entry| !entry.is_empty());
     let entry = entry.ok_or_else(|| ApiError::bad_request("the form has no entry name"))?;
     let text = form.field("value").map(str::trim).filter(|text| !text.is_empty()).unwrap_or("null");
-    let value: serde_json::Value =
-        serde_json::from_str(text).map_err(|error| ApiError::bad_request(format!("the value is not JSON: {error}")))?;
+    json::check(text).map_err(|error| ApiError::bad_request(format!("the value {error}")))?;
     let version = form.field("version").and_then(|version| version.parse().ok());
     let version = version.ok_or_else(|| ApiError::bad_request("the form has no version"))?;
-    let change = serde_json::json!({ entry: value });
-    let written = kv::write(call.node(), call.name("key"), change, Some(version)).await?;
+    let change = format!("{{{}:{text}}}", serde_json::Value::from(entry));
+    let written = kv::write(call.node(), call.name("key"), &change, Some(version)).await?;
     let said = if matches!(written, CasOutcome::Written { .. }) {
         "The entry was written."
     } else {

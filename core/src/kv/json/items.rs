@@ -1,0 +1,59 @@
+//! Serialises canonical CBOR with the same calls as its [`serde_json::Value`] would make.
+//!
+//! A general transcoder would pass on a double that CBOR stores in 32 bits as an `f32`, which prints with fewer digits.
+
+use std::cell::Cell;
+use std::iter::repeat_n;
+
+use serde::ser::{Error as _, Serialize, Serializer};
+
+/// CBOR's major types.
+const UNSIGNED: u8 = 0;
+const NEGATIVE: u8 = 1;
+pub(super) const TEXT: u8 = 3;
+pub(super) const ARRAY: u8 = 4;
+pub(super) const MAP: u8 = 5;
+
+/// Splits off the head of an item. Returns the major type, the head's argument and the remaining bytes.
+pub(super) fn split_head(bytes: &[u8]) -> Option<(u8, u64, &[u8])> {
+    let (first, rest) = bytes.split_first()?;
+    let (major, info) = (first >> 5, first & 31);
+    if info < 24 {
+        return Some((major, info.into(), rest));
+    }
+    let (argument, rest) = rest.split_at_checked(1 << (info - 24))?;
+    Some((major, argument.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)), rest))
+}
+
+/// A cursor. Each call of `serialize` consumes one item.
+pub(super) struct Items<'a>(Cell<&'a [u8]>);
+
+impl<'a> Items<'a> {
+    pub(super) const fn new(bytes: &'a [u8]) -> Self {
+        Self(Cell::new(bytes))
+    }
+}
+
+impl Serialize for Items<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let cut = || S::Error::custom("an encoded JSON value is incomplete");
+        let bytes = self.0.get();
+        let (major, argument, rest) = split_head(bytes).ok_or_else(cut)?;
+        self.0.set(rest);
+        match (major, &bytes[..bytes.len() - rest.len()]) {
+            (UNSIGNED, _) => serializer.serialize_u64(argument),
+            (NEGATIVE, _) => serializer.serialize_i64(!argument as i64),
+            (TEXT, _) => {
+                let (text, rest) = rest.split_at_checked(argument as usize).ok_or_else(cut)?;
+                self.0.set(rest);
+                serializer.serialize_str(std::str::from_utf8(text).map_err(S::Error::custom)?)
+            }
+            (ARRAY, _) => serializer.collect_seq(repeat_n(self, argument as usize)),
+            (MAP, _) => serializer.collect_map(repeat_n((self, self), argument as usize)),
+            (_, [0xf4]) => serializer.serialize_bool(false),
+            (_, [0xf5]) => serializer.serialize_bool(true),
+            (_, [0xf6]) => serializer.serialize_unit(),
+            (_, float) => serializer.serialize_f64(serde_cbor::from_slice(float).map_err(S::Error::custom)?),
+        }
+    }
+}
