@@ -1,17 +1,20 @@
 //! `annulus decode`: decodes captured gossip traffic with the same decoders that a node uses.
 
-use std::io::Read;
+mod hex;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use annulus_core::kv::pair::{KeyValuePair, read_state};
+use annulus_core::text::{self, TextError};
 use annulus_core::wire::inspect::{self, Inspected, Inspection};
 use annulus_core::wire::{Key, Keyring, Label, Message, PacketOptions, StreamMessage, StreamSide};
-use anyhow::{Context, bail};
+use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
+use crate::input;
 use crate::log::complain;
 use crate::output::{Format, escape, pretty};
 
@@ -49,7 +52,8 @@ pub(crate) struct Decode {
     #[arg(long)]
     raw: bool,
 
-    /// File with the bytes in hex. Spaces, line breaks, commas and 0x prefixes are ignored. Default: standard input.
+    /// File with the bytes in hex, or with a hex dump that has offsets. Spaces, line breaks, commas and 0x prefixes are
+    /// ignored. Default: standard input.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -97,47 +101,26 @@ impl Decode {
     }
 
     fn read(&self) -> anyhow::Result<Bytes> {
-        let mut input = Vec::new();
-        let (mut source, name): (Box<dyn Read>, _) = match &self.file {
-            Some(path) => {
-                let name = escape(&path.display().to_string());
-                let file = std::fs::File::open(path);
-                (Box::new(file.with_context(|| format!("cannot read {name}"))?), name)
+        let input = input::bytes(self.file.as_deref(), MAX_INPUT)?;
+        let name =
+            self.file.as_ref().map_or_else(|| "standard input".to_owned(), |path| escape(&path.display().to_string()));
+        let is_binary = |symbol: char| symbol.is_control() && !symbol.is_whitespace();
+        let parsed = match (!self.raw).then(|| text::decode(&input)) {
+            Some(Ok(text)) if !text.contains(is_binary) => Some(hex::parse(&text)),
+            // Hex in an unsupported encoding must not be mistaken for a damaged packet.
+            Some(Err(error @ TextError::Encoding(_))) if input.iter().skip(4).all(is_wide_hex) => {
+                Some(Err(error.into()))
             }
-            None => (Box::new(std::io::stdin()), "standard input".to_owned()),
+            _ => None,
         };
-        let read = source.by_ref().take(MAX_INPUT + 1).read_to_end(&mut input);
-        if read.with_context(|| format!("cannot read {name}"))? as u64 > MAX_INPUT {
-            bail!("{name} is longer than any packet or stream");
-        }
-        let text = match std::str::from_utf8(&input) {
-            Ok(text) if !self.raw && !text.contains(|symbol: char| symbol.is_control() && !symbol.is_whitespace()) => {
-                text
-            }
-            _ => return Ok(input.into()),
-        };
-        unhex(text).with_context(|| format!("{name} is not hex; use --raw for raw bytes"))
+        let parsed = parsed.transpose().with_context(|| format!("{name} is not hex; use --raw for raw bytes"))?;
+        Ok(parsed.unwrap_or(input).into())
     }
 }
 
-/// Parses pairs of hex digits, ignoring separators and `0x` prefixes.
-fn unhex(text: &str) -> anyhow::Result<Bytes> {
-    let mut bytes = Vec::with_capacity(text.len() / 2);
-    let words = text.split(|symbol: char| symbol.is_whitespace() || matches!(symbol, ',' | ':' | ';'));
-    for word in words {
-        let digits = word.strip_prefix("0x").or_else(|| word.strip_prefix("0X")).unwrap_or(word);
-        let values = digits.chars().map(|symbol| match symbol.to_digit(16) {
-            Some(digit) => Ok(digit as u8),
-            None => bail!("{symbol:?} is not a hex digit"),
-        });
-        let values = values.collect::<anyhow::Result<Vec<u8>>>()?;
-        let (pairs, rest) = values.as_chunks::<2>();
-        if !rest.is_empty() {
-            bail!("{:?} has an odd number of digits", digits.get(..20).unwrap_or(digits));
-        }
-        bytes.extend(pairs.iter().map(|[high, low]| high << 4 | low));
-    }
-    Ok(bytes.into())
+/// Returns `true` for the bytes that hex consists of in UTF-16 or UTF-32.
+fn is_wide_hex(byte: &u8) -> bool {
+    *byte == 0 || byte.is_ascii_hexdigit() || byte.is_ascii_whitespace()
 }
 
 /// Returns the inspection as JSON, adding a `kv` field to each message that carries store data.
@@ -172,23 +155,4 @@ fn pair(pair: &KeyValuePair) -> Value {
         "key": pair.key, "codec": pair.codec, "value_bytes": pair.value.len(), "deleted": pair.deleted,
         "update_time_millis": pair.update_time_millis,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn hex_is_read_as_tools_print_it() {
-        for text in
-            ["08686921", "08 68 69 21\n", "0x08686921", "0x08, 0x68, 0x69, 0x21", "08:68:69:21", "0868\n6921\r\n"]
-        {
-            assert_eq!(unhex(text).unwrap(), b"\x08hi!"[..], "{text}");
-        }
-        assert_eq!(unhex(" \n").unwrap(), b""[..]);
-        assert_eq!(unhex("08 6g").unwrap_err().to_string(), "'g' is not a hex digit");
-        assert_eq!(unhex("08 686").unwrap_err().to_string(), "\"686\" has an odd number of digits");
-        assert!(unhex("ä").is_err());
-    }
 }

@@ -5,7 +5,6 @@
 //! member is missing from `--node`.
 
 use std::collections::BTreeSet;
-use std::io::Read;
 use std::process::ExitCode;
 
 use annulus::http::types::{self, InstallKey, KeyStatus};
@@ -120,15 +119,7 @@ impl KeysCommand {
             Self::List => {}
             Self::Install { key_file, scope } => {
                 all_named(&nodes, scope)?;
-                let text = match key_file {
-                    Some(file) => std::fs::read_to_string(file)
-                        .with_context(|| format!("cannot read the key file {}", file.display()))?,
-                    None => {
-                        let mut text = String::new();
-                        std::io::stdin().lock().take(1024).read_to_string(&mut text).context("standard input")?;
-                        text
-                    }
-                };
+                let text = crate::input::text(key_file.as_deref(), annulus_core::text::MAX_SECRET_BYTES)?;
                 Key::from_base64(&text).context("invalid key")?;
                 let body = serde_json::to_string(&InstallKey { key: text.trim().to_owned() })?;
                 change(&mut nodes, Method::POST, "/api/v1/keys", Some(&body)).await?;

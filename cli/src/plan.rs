@@ -1,5 +1,6 @@
 //! `annulus ring plan`: estimates how much data a ring change would move, without applying it.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -8,9 +9,10 @@ use annulus::ring::{Balance, Desc, Instance, InstanceState, Plan, PlannedChange,
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Deserialize;
-use serde_json::Value;
+use serde::de::IgnoredAny;
 
 use crate::client::{Answer, Client, segment};
+use crate::input;
 use crate::output::{Format, cell, escape};
 use crate::table::Table;
 
@@ -19,6 +21,9 @@ const SHOWN: usize = 20;
 
 /// Maximum token count per instance that `--tokens` accepts.
 const MOST_TOKENS: usize = 1 << 16;
+
+/// Maximum size of `--file`, enough for the largest stored ring as indented JSON.
+const MAX_FILE: u64 = 128 << 20;
 
 /// The changes to simulate. They are applied in this order: remove, add, zone, tokens, factor, zone awareness.
 #[derive(Debug, Args)]
@@ -98,7 +103,7 @@ impl PlanArgs {
         let changes = self.changes()?;
         let (ring, mut options) = match (&self.file, &self.name) {
             (Some(file), _) => {
-                let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+                let text = input::text(Some(file), MAX_FILE)?;
                 read(&text).with_context(|| format!("{} does not contain a valid ring", file.display()))?
             }
             (None, name) => {
@@ -162,11 +167,11 @@ struct Shard {
 
 /// Parses a saved ring in Annulus's or Grafana's format.
 fn read(text: &str) -> anyhow::Result<(Desc, RingOptions)> {
-    let json: Value = serde_json::from_str(text).context("invalid JSON")?;
-    if json.get("shards").is_none() {
-        return ours(&RingStatus::deserialize(&json)?);
+    let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(text).context("invalid JSON")?;
+    if !fields.contains_key("shards") {
+        return ours(&serde_json::from_str(text)?);
     }
-    let instances = Page::deserialize(&json)?.shards.into_iter().map(|one| {
+    let instances = serde_json::from_str::<Page>(text)?.shards.into_iter().map(|one| {
         // The page shows UNHEALTHY instead of the state if an instance's heartbeat is late.
         let state = (0..5).map(InstanceState::from_number).find(|state| state.to_string() == one.state);
         (one.id, one.zone, state.unwrap_or_default(), one.tokens.unwrap_or_default())
@@ -235,7 +240,7 @@ fn show(plan: &Plan) -> String {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 

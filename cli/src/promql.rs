@@ -94,7 +94,7 @@ impl Query {
 }
 
 fn headers(file: &Path) -> anyhow::Result<HeaderMap> {
-    let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let text = crate::input::text(Some(file), annulus_core::text::MAX_SECRET_BYTES)?;
     let header = |line: &str| -> Option<(HeaderName, HeaderValue)> {
         let (name, value) = line.split_once(':')?;
         Some((name.trim().parse().ok()?, value.trim().parse().ok()?))

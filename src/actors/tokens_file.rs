@@ -3,9 +3,11 @@
 use std::io;
 use std::path::Path;
 
+use annulus_core::text::TextError;
 use serde::{Deserialize, Serialize};
 
 use crate::config::durable;
+use crate::text_file;
 
 /// Maximum file size, far above that of 4,096 decimal tokens.
 const MAX_SIZE: u64 = 1 << 20;
@@ -15,8 +17,9 @@ struct TokensFile {
     tokens: Vec<u32>,
 }
 
-/// Returns the sorted tokens, or no tokens if the file does not exist. Fails if the file is corrupt or was [moved
-/// aside](durable::set_aside); the caller then reports the error and generates new tokens.
+/// Returns the sorted tokens, or no tokens if the file does not exist. Fails if the file is unreadable or was [moved
+/// aside](durable::set_aside); the caller then reports the error and generates new tokens. An unreadable file is renamed,
+/// so that the new tokens do not overwrite it.
 pub(crate) fn load(path: &Path) -> Result<Vec<u32>, String> {
     match read(path) {
         Ok(tokens) => Ok(tokens),
@@ -25,16 +28,19 @@ pub(crate) fn load(path: &Path) -> Result<Vec<u32>, String> {
             durable::aside(path).display()
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(match durable::keep_unreadable(path) {
+            Ok(Some(kept)) => format!("{error}; it is kept as {}", kept.display()),
+            Ok(None) | Err(_) => error.to_string(),
+        }),
     }
 }
 
 fn read(path: &Path) -> io::Result<Vec<u32>> {
-    let size = std::fs::metadata(path)?.len();
-    if size > MAX_SIZE {
-        return Err(io::Error::other(format!("{size} bytes is too large for a tokens file")));
-    }
-    let mut file: TokensFile = serde_json::from_slice(&std::fs::read(path)?)?;
+    let text = text_file::read(path, MAX_SIZE).map_err(|error| match error {
+        TextError::Io(error) => error,
+        error => io::Error::other(error),
+    })?;
+    let mut file: TokensFile = serde_json::from_str(&text)?;
     file.tokens.sort_unstable();
     file.tokens.dedup();
     Ok(file.tokens)
@@ -44,6 +50,9 @@ fn read(path: &Path) -> io::Result<Vec<u32>> {
 /// moved aside, because another instance may own them by now. A file that only lacks some tokens is kept.
 pub(crate) fn save(path: &Path, tokens: &[u32]) -> io::Result<()> {
     let bytes = serde_json::to_vec(&TokensFile { tokens: tokens.to_vec() })?;
+    if read(path).is_err() {
+        durable::keep_unreadable(path)?;
+    }
     let Err(error) = durable::replace(path, &bytes) else { return Ok(()) };
     let outdated = read(path).is_ok_and(|old| old.iter().any(|token| !tokens.contains(token)));
     if outdated && durable::set_aside(path).is_err() {
@@ -69,6 +78,21 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&path).unwrap(), r#"{"tokens":[9,5,1]}"#);
         std::fs::write(&path, "{\"tokens\":[1,").unwrap();
         assert!(load(&path).is_err());
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_skipped_and_no_unreadable_file_is_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, content) =
+            (directory.path().join("tokens"), |name| std::fs::read(directory.path().join(name)).unwrap());
+        std::fs::write(&path, "\u{feff}{\"tokens\":[7]}\r\n").unwrap();
+        assert_eq!(load(&path), Ok(vec![7]));
+        std::fs::write(&path, "first").unwrap();
+        assert!(load(&path).unwrap_err().ends_with("tokens.unreadable"));
+        std::fs::write(&path, "second").unwrap();
+        save(&path, &[1]).unwrap();
+        assert_eq!([content("tokens.unreadable"), content("tokens.unreadable.2")], [&b"first"[..], b"second"]);
+        assert_eq!(load(&path), Ok(vec![1]));
     }
 
     #[test]

@@ -55,6 +55,23 @@ pub(crate) fn set_aside(file: &Path) -> io::Result<()> {
     }
 }
 
+/// Renames a file that cannot be read, so that its content can still be repaired, and returns the new path. Never
+/// replaces a file that was kept earlier. Returns `None` if there is no regular file with content.
+///
+/// # Errors
+/// Returns the I/O error if the file cannot be renamed.
+pub(crate) fn keep_unreadable(file: &Path) -> io::Result<Option<PathBuf>> {
+    if !fs::metadata(file).is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
+        return Ok(None);
+    }
+    let (mut kept, mut number) = (beside(file, ".unreadable"), 1);
+    while kept.exists() {
+        number += 1;
+        kept = beside(file, &format!(".unreadable.{number}"));
+    }
+    fs::rename(file, &kept).map(|()| Some(kept))
+}
+
 /// Returns `true` if the file is missing because it was set aside.
 pub(crate) fn was_set_aside(file: &Path) -> bool {
     !file.exists() && aside(file).exists()

@@ -1,12 +1,12 @@
 //! Reads the admin token file.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use annulus_core::text::{self, MAX_SECRET_BYTES, TextError};
 use sha2::{Digest as _, Sha256};
 
-/// Maximum size of the token file.
-const MAX_FILE: u64 = 64 << 10;
+use crate::text_file;
 
 /// A token's digest, which is stored and compared instead of the token.
 pub(super) type Digest = [u8; 32];
@@ -93,18 +93,15 @@ pub(super) struct TokenFile {
 pub(super) fn read(file: &Path) -> Result<TokenFile, AdminError> {
     let unreadable = |source| AdminError::Unreadable { file: file.to_owned(), source };
     let unusable = |reason| AdminError::Unusable { file: file.to_owned(), reason };
+    let bytes = text_file::read_bytes(file, MAX_SECRET_BYTES).map_err(|error| match error {
+        TextError::Io(source) => unreadable(source),
+        TextError::TooLarge(_) => unusable(TokenError::TooLarge),
+        _ => unusable(TokenError::NoFile),
+    })?;
     let metadata = std::fs::metadata(file).map_err(unreadable)?;
-    // Opening a pipe or device could block forever.
-    if !metadata.is_file() {
-        return Err(unusable(TokenError::NoFile));
-    }
-    let mut bytes = Vec::new();
-    let opened = std::fs::File::open(file).map_err(unreadable)?;
-    opened.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() as u64 > MAX_FILE {
-        return Err(unusable(TokenError::TooLarge));
-    }
-    match token_of(&bytes).map_err(unusable)? {
+    // `token_of` explains why bytes that cannot be decoded are unusable.
+    let text = text::decode(&bytes);
+    match token_of(text.as_deref().map_or(&bytes[..], str::as_bytes)).map_err(unusable)? {
         "" => Err(AdminError::Empty { file: file.to_owned() }),
         token => Ok(TokenFile { digest: digest(token), open: open_to_others(&metadata) }),
     }

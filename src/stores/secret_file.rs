@@ -4,23 +4,22 @@
 //! stays in use while the file is missing, empty or unreadable, as it may be during a replacement, and while its file
 //! system hangs.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::text::MAX_SECRET_BYTES;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::Secret;
 use crate::env::Reread;
+use crate::text_file;
 
 /// Minimum interval between reads of the file.
 const READ_EVERY: Duration = Duration::from_secs(1);
 /// Minimum interval between warnings about an unusable file.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// Size limit for the file, far above any real secret.
-const MAX_BYTES: u64 = 64 * 1024;
 
 /// A secret file and its last valid content.
 pub(super) struct SecretFile {
@@ -102,17 +101,7 @@ impl File {
 }
 
 fn read(path: &Path, check: fn(&str) -> Result<(), String>) -> Result<Secret, String> {
-    // Opening a pipe would wait for a writer.
-    if !std::fs::metadata(path).map_err(|error| error.to_string())?.is_file() {
-        return Err("it is not a regular file".to_owned());
-    }
-    let mut text = String::new();
-    let file = std::fs::File::open(path).map_err(|error| error.to_string())?;
-    file.take(MAX_BYTES + 1).read_to_string(&mut text).map_err(|error| error.to_string())?;
-    if text.len() as u64 > MAX_BYTES {
-        return Err(format!("it has more than {MAX_BYTES} bytes"));
-    }
-    match text.trim_start_matches('\u{feff}').trim() {
+    match text_file::read(path, MAX_SECRET_BYTES).map_err(|error| error.to_string())?.trim() {
         "" => Err("it is empty".to_owned()),
         secret => check(secret).map(|()| Secret::new(secret)),
     }

@@ -105,9 +105,9 @@ impl GuideShared {
     /// Loads the decision saved by an earlier run.
     pub(crate) fn remembered(data_dir: Option<&Path>, events: &EventHub) -> Follower {
         let Some(file) = data_dir.map(|directory| directory.join(FILE)) else { return Follower::default() };
-        let read = match std::fs::read(&file) {
-            Ok(bytes) => serde_json::from_slice::<Memory>(&bytes).map_err(|error| error.to_string()),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Follower::default(),
+        let read = match crate::text_file::read(&file, annulus_core::kv::pair::MAX_VALUE_LEN as u64) {
+            Ok(text) => serde_json::from_str::<Memory>(&text).map_err(|error| error.to_string()),
+            Err(error) if error.is_not_found() => return Follower::default(),
             Err(error) => Err(error.to_string()),
         };
         match read {
