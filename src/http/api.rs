@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ::http::header::CONTENT_LENGTH;
 use ::http::request::Parts;
 use ::http::{Method, Request, StatusCode};
 use bytes::Bytes;
@@ -135,14 +136,14 @@ impl Api {
         B: hyper::body::Body,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
-        let Err(refused) = self.shared.admin.check_change(head) else { return read(body, MAX_BODY).await };
+        let Err(refused) = self.shared.admin.check_change(head) else { return read(head, body, MAX_BODY).await };
         if route.is_login() {
-            return read(body, MAX_LOGIN).await;
+            return read(head, body, MAX_LOGIN).await;
         }
         let Some(mark) = self.shared.admin.session(&head.headers, self.shared.node.env().now()) else {
             return Err(refused);
         };
-        let body = read(body, MAX_BODY).await?;
+        let body = read(head, body, MAX_BODY).await?;
         let form = Form::parse(&body)?;
         if form.field("mark").is_some_and(|given| same(given, &mark)) {
             return Ok(body);
@@ -152,15 +153,21 @@ impl Api {
 }
 
 /// Reads a request body of at most `most` bytes.
-async fn read<B>(body: B, most: usize) -> Result<Bytes, ApiError>
+async fn read<B>(head: &Parts, body: B, most: usize) -> Result<Bytes, ApiError>
 where
     B: hyper::body::Body,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
+    let too_large = || ApiError::too_large(format!("the body has more than {most} bytes"));
+    // Refuse before reading, because the first read invites the client to send the body (`100 Continue`).
+    let announced = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+    if announced.is_some_and(|length| length > most as u64) {
+        return Err(too_large());
+    }
     let late = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time");
     let body = timeout(BODY, Limited::new(body, most).collect()).await.map_err(late)?;
     let body = body.map_err(|error| match error.downcast_ref::<LengthLimitError>() {
-        Some(_) => ApiError::too_large(format!("the body has more than {most} bytes")),
+        Some(_) => too_large(),
         None => ApiError::bad_request(format!("the body cannot be read: {error}")),
     });
     Ok(body?.to_bytes())

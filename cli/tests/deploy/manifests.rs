@@ -196,7 +196,7 @@ fn what_the_manifests_say_is_true_of_the_agent() {
             let leaving = config.memberlist.leave_timeout.as_secs() * 4 + longest.as_secs() + 5;
             let grace = spec["terminationGracePeriodSeconds"].as_u64().unwrap();
             assert!((leaving..leaving + 30).contains(&grace), "{folder}: leaving takes {leaving} s, and has {grace} s");
-            let limit = config.memberlist.max_bytes.0 + (256 << 20);
+            let limit = 26 * config.memberlist.max_bytes.0 + (256 << 20);
             assert!(limit < 1 << 30 && spec["containers"][0]["resources"]["limits"]["memory"] == "1Gi", "{folder}");
         }
         let container = &spec["containers"][0];

@@ -21,6 +21,9 @@ mod tests;
 /// Token count for a new instance when no existing instance has tokens.
 const TOKENS: usize = 128;
 
+/// Maximum number of tokens that a plan generates. A stored ring, at most 16 MiB, holds fewer.
+const MAX_NEW_TOKENS: usize = 1 << 22;
+
 /// A hypothetical change to a ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -75,6 +78,13 @@ pub enum PlanError {
     Taken {
         /// The id.
         id: String,
+    },
+    /// The changes would generate too many tokens.
+    #[error("the changes need more than the limit of {limit} new tokens; use fewer tokens or instances")]
+    #[non_exhaustive]
+    TooManyTokens {
+        /// The maximum number of tokens that a plan generates.
+        limit: usize,
     },
 }
 
@@ -151,8 +161,12 @@ impl Plan {
     /// were joining or leaving.
     ///
     /// # Errors
-    /// Returns [`PlanError`] if a change names an unknown instance or adds an existing one.
+    /// Returns [`PlanError`] if a change names an unknown instance or adds an existing one, or if the changes need more
+    /// than 4,194,304 new tokens.
     pub fn of(ring: &Desc, options: &RingOptions, changes: &[PlannedChange]) -> Result<Self, PlanError> {
+        if new_tokens(ring, changes) > MAX_NEW_TOKENS {
+            return Err(PlanError::TooManyTokens { limit: MAX_NEW_TOKENS });
+        }
         let (seed, options_now) = (ring.digest() as u64, options.clone());
         let mut draft = Draft { ring: ring.clone(), options: options_now, taken: None, seed };
         for change in changes {
@@ -296,6 +310,25 @@ impl Draft {
         tokens.sort_unstable();
         tokens.into()
     }
+}
+
+/// Returns an upper bound on the number of tokens that the changes generate.
+fn new_tokens(ring: &Desc, changes: &[PlannedChange]) -> usize {
+    let mut instances = ring.live().count();
+    let mut largest = ring.live().map(|(_, one)| one.tokens.len()).fold(TOKENS, usize::max);
+    let needs = changes.iter().map(|change| {
+        let (times, count) = match change {
+            PlannedChange::Add { tokens, .. } => {
+                instances += 1;
+                (1, tokens.unwrap_or(largest))
+            }
+            PlannedChange::Tokens { id, count } => (if id.is_some() { 1 } else { instances }, *count),
+            _ => (0, 0),
+        };
+        largest = largest.max(count);
+        count.saturating_mul(times)
+    });
+    needs.fold(0, usize::saturating_add)
 }
 
 /// Returns the median token count.

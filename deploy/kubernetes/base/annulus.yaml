@@ -10,6 +10,10 @@ rings:
     zone_awareness_enabled: true
     tokens_file_path: /var/lib/annulus/ingester.tokens
 
+memberlist:
+  # Fits the memory limit in ../zone/nodes.yaml. Change both together; see docs/reference/limits.md.
+  max_bytes: 24MiB
+
 http:
   listen: "0.0.0.0:8080"
   admin_token_file: /etc/annulus/admin.token

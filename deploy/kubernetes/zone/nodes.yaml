@@ -107,7 +107,7 @@ spec:
           resources:
             # No CPU limit: a throttled node answers gossip probes late, and its peers declare it dead.
             requests: { cpu: 100m, memory: 128Mi }
-            # Above the most that peers can make it hold: `memberlist.max_bytes` (512 MiB) plus 256 MiB for streams.
+            # Above 26 times `memberlist.max_bytes` (../base/annulus.yaml) plus 256 MiB for streams.
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false
