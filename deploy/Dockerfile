@@ -13,7 +13,10 @@ WORKDIR /src
 COPY . .
 # The program says it, too: `annulus --version`, `annulus_build_info`.
 ARG REVISION=unknown
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
+# All checkouts share the cached `target`, and Cargo compares modification times, which COPY preserves. Without `touch`,
+# Cargo would reuse code that it compiled from a newer checkout. The lock keeps concurrent builds apart.
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target,sharing=locked \
+    find . -path ./target -prune -o -type f -exec touch {} + && \
     ANNULUS_COMMIT="$REVISION" deploy/rootfs /rootfs
 
 FROM scratch

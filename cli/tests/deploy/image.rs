@@ -48,6 +48,10 @@ fn the_image_is_what_the_manifests_start() {
         |stage: &[(String, String)]| stage.iter().any(|(name, rest)| name == "ARG" && rest.starts_with("REVISION="));
     assert!(asked(&all[..last]) && asked(&all[last..]), "a stage does not know its REVISION");
     assert!(all.iter().any(|(name, rest)| name == "RUN" && rest.contains("ANNULUS_COMMIT=\"$REVISION\"")));
+    // A cached `target` may hold code from a checkout with newer files.
+    for (_, run) in all.iter().filter(|(_, rest)| rest.contains("target=/src/target")) {
+        assert!(run.contains("sharing=locked") && run.contains("-exec touch {} + &&"), "{run}");
+    }
     let version = env!("CARGO_PKG_VERSION");
     assert!(of("LABEL").contains(&format!("image.version=\"{version}\"")), "{}", of("LABEL"));
 
