@@ -442,6 +442,24 @@ async fn partitions_are_shown_and_their_states_changed() {
     let page = served.client.post(served.url("/partition-ring/ingest")).body(form).header("accept", "text/html").send();
     let page = page.await.unwrap().text().await.unwrap();
     assert!(page.contains("Partition 3 is ACTIVE") && page.contains("make INACTIVE"), "{page}");
+
+    // Add an owner that is not in the instance ring, and remove it with the page's form.
+    let add = Box::new(|stored: Option<&annulus::kv::Value>| {
+        use annulus::ring::partition::{PartitionOwner, PartitionRingDesc};
+        let mut ring = stored.unwrap().downcast_ref::<PartitionRingDesc>().unwrap().clone();
+        ring.owners.insert("gone".into(), PartitionOwner { partition: 3, updated_timestamp: 1, ..Default::default() });
+        annulus::kv::CasAction::Write(annulus::kv::Value::new(ring))
+    });
+    served.node.store().cas("collectors/ingester-partitions", add).await.unwrap();
+    tokio::time::timeout(DEADLINE, ring.wait_until(|ring| ring.owners(3).len() == 2)).await.unwrap().unwrap();
+    let shown = served.ok("/api/v1/partition-rings/ingest").await;
+    assert_eq!(shown["owner_health"], json!({ "gone": "missing", "n1": "healthy" }));
+    let url = served.url("/partition-ring/ingest");
+    let page = served.client.get(&url).header("accept", "text/html").send().await.unwrap().text().await.unwrap();
+    assert!(page.contains("▲ missing") && page.contains(r#"name="forget" value="gone""#), "{page}");
+    let page = served.client.post(&url).body("forget=gone").header("accept", "text/html").send();
+    let page = page.await.unwrap().text().await.unwrap();
+    assert!(page.contains("gone was forgotten") && !page.contains("▲ missing"), "{page}");
     served.end().await;
 }
 
@@ -923,11 +941,24 @@ async fn without_an_admin_token_nothing_counts_as_local_that_a_proxy_may_have_ha
 }
 
 #[tokio::test]
-async fn wrong_methods_and_unknown_paths_are_told_so() {
+async fn trailing_slashes_work_and_streams_disable_proxy_buffering() {
     let served = served(config()).await;
     for path in
-        ["/nope", "/api/v1/nope", "/api", "/ready/", "/api/v1/rings/ingester/nope", "/api/v1/kv/", "//", "/ring/a/b"]
+        ["/live/", "/metrics/", "/ring/", "/ring/ingester/", "/store/", "/api/v1/kv/", "/api/v1/rings/ingester/"]
     {
+        assert_eq!(served.client.get(served.url(path)).send().await.unwrap().status(), 200, "{path}");
+    }
+    for path in ["/api/v1/events", "/api/v1/kv/?watch", &format!("{KEY}?watch")] {
+        let head = served.raw(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes()).await;
+        assert!(head.contains("x-accel-buffering: no"), "{path}: {head}");
+    }
+    served.end().await;
+}
+
+#[tokio::test]
+async fn wrong_methods_and_unknown_paths_are_told_so() {
+    let served = served(config()).await;
+    for path in ["/nope", "/api/v1/nope", "/api", "/ready//", "/api/v1/rings/ingester/nope", "//", "/ring/a/b"] {
         assert_eq!(served.get(path).await.0, 404, "{path}");
     }
     for path in ["/", "/ready", "/metrics", "/api/v1/rings/ingester", "/api/v1/events", "/api/v1/kv", "/config"] {

@@ -49,7 +49,10 @@ pub(super) fn whole(content_type: &'static str, body: impl Into<Bytes>) -> Respo
 }
 
 pub(super) fn stream(content_type: &'static str, parts: impl Stream<Item = Bytes> + Send + 'static) -> Response {
-    response(content_type, StreamBody::new(parts.map(|part| Ok(Frame::data(part)))).boxed_unsync())
+    let mut response = response(content_type, StreamBody::new(parts.map(|part| Ok(Frame::data(part)))).boxed_unsync());
+    // Without this header, nginx holds events back until its buffer is full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
 }
 
 fn response(content_type: &'static str, body: Body) -> Response {

@@ -103,6 +103,7 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/partition-rings" "all partition rings" { GET partitions::list }
     "/api/v1/partition-rings/{name}" "one partition ring" { GET partitions::show }
     "/api/v1/partition-rings/{name}/{partition}" "change or lock the state of a partition" { PUT partitions::change }
+    "/api/v1/partition-rings/{name}/forget/{id*}" "remove an owner that will not come back" { POST partitions::forget }
     "/api/v1/kv" "list or watch the store's keys" { GET kv::list }
     "/api/v1/kv/{key*}" "read, watch, write or delete a key" { GET kv::get, PUT kv::put, DELETE kv::delete }
     "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list }
@@ -170,9 +171,10 @@ pub(super) struct RouteMatch {
 }
 
 impl RouteMatch {
-    /// Matches a percent-encoded path. An encoded slash is part of a parameter, not a separator.
+    /// Matches a percent-encoded path. An encoded slash is part of a parameter, not a separator. A trailing slash is
+    /// ignored, unless it ends a parameter that may contain slashes.
     pub(super) fn at(path: &str) -> Option<Self> {
-        let found = ROUTER.at(path).ok()?;
+        let found = ROUTER.at(path).or_else(|_| ROUTER.at(without_trailing_slash(path))).ok()?;
         let names = found.params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Some(Self { route: found.value, names })
     }
@@ -185,7 +187,11 @@ impl RouteMatch {
 
 /// Returns `true` if the path is a probe route.
 pub(super) fn is_probe(path: &str) -> bool {
-    ROUTES.iter().any(|route| route.is_probe() && route.path == path)
+    ROUTES.iter().any(|route| route.is_probe() && route.path == without_trailing_slash(path))
+}
+
+fn without_trailing_slash(path: &str) -> &str {
+    path.strip_suffix('/').filter(|rest| !rest.is_empty() && !rest.ends_with('/')).unwrap_or(path)
 }
 
 impl Route {
@@ -241,6 +247,10 @@ mod tests {
         let all = [
             ("/api/v1/rings/a%2Fb", "/api/v1/rings/{name}", &["a/b"][..]),
             ("/api/v1/rings/a%2Flookup", "/api/v1/rings/{name}", &["a/lookup"]),
+            ("/ring/", "/ring", &[]),
+            ("/ring/a/", "/ring/{name}", &["a"]),
+            ("/api/v1/kv/", "/api/v1/kv", &[]),
+            ("/api/v1/kv/a/", "/api/v1/kv/{key*}", &["a/"]),
             ("/api/v1/rings/a/lookup", "/api/v1/rings/{name}/lookup", &["a"]),
             ("/api/v1/rings/r/forget/x/y", "/api/v1/rings/{name}/forget/{id*}", &["r", "x/y"]),
             ("/api/v1/kv/a/b%2F/../c", "/api/v1/kv/{key*}", &["a/b//../c"]),
@@ -253,8 +263,7 @@ mod tests {
 
     #[test]
     fn other_paths_lead_nowhere() {
-        for path in ["", "x", "*", "//", "/ready/", "/api", "/api/v1", "/api/v1/", "/api/v1/kv/", "/ring/", "/ring/a/b"]
-        {
+        for path in ["", "x", "*", "//", "/ready//", "/api", "/api/v1", "/api/v1/", "/ring//", "/ring/a/b"] {
             assert_eq!(found(path), None, "{path}");
         }
         for path in ["/api/v1/rings//lookup", "/api/v1/rings/r/forget/", "/api/v1/rings/r/forget", "/api/v1/rings/r/x"]
@@ -268,6 +277,6 @@ mod tests {
     fn probes_are_those_that_orchestrators_and_scrapers_ask() {
         let probes: Vec<_> = ROUTES.iter().filter(|route| route.is_probe()).map(|route| route.path).collect();
         assert_eq!(probes, ["/live", "/ready", "/metrics"]);
-        assert!(is_probe("/ready") && !is_probe("/config"));
+        assert!(is_probe("/ready") && is_probe("/ready/") && !is_probe("/config"));
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn panel(call: &Call, status: &GuideStatus) -> Markup {
             p { (now(status.epoch.as_ref(), stage, is_decided)) }
             @if !status.waits.is_empty() { ul { @for one in status.waits.iter().take(20) { li { (visible(one)) } } } }
             (nodes(status))
-            @if !may_change(call) { p { "To change the stage, " a href="login" { "log in" } "." } }
+            @if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
             @else { @for (goal, about) in orders { (order(call, *goal, about)) } }
             @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }

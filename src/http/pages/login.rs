@@ -15,7 +15,7 @@ pub(in crate::http) async fn ask(call: Call) -> Result<Response, ApiError> {
             "To make changes, enter this node's admin token. It is in the file named by "
             code { "http.admin_token_file" } "."
         }
-        form method="post" action="login" {
+        form method="post" action={ (call.root) "login" } {
             // Password managers need a user name.
             input type="text" name="user" value="admin" autocomplete="username" hidden;
             label { "Token " input type="password" name="token" required autocomplete="current-password" autofocus; } " "
@@ -29,16 +29,16 @@ pub(in crate::http) async fn log_in(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let (token, now) = (form.field("token").unwrap_or_default(), call.node().env().now());
     let cookie = call.admin.log_in(token, now, call.over_tls)?;
-    with_cookie(&cookie)
+    with_cookie(&call, &cookie)
 }
 
-pub(in crate::http) async fn log_out(_: Call) -> Result<Response, ApiError> {
-    with_cookie(&session::end())
+pub(in crate::http) async fn log_out(call: Call) -> Result<Response, ApiError> {
+    with_cookie(&call, &session::end())
 }
 
-fn with_cookie(cookie: &str) -> Result<Response, ApiError> {
+fn with_cookie(call: &Call, cookie: &str) -> Result<Response, ApiError> {
     let cookie = HeaderValue::try_from(cookie).map_err(|error| ApiError::internal(error.to_string()))?;
-    let mut response = see("./")?;
+    let mut response = see(&call.root)?;
     response.headers_mut().insert(SET_COOKIE, cookie);
     Ok(response)
 }
