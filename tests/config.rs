@@ -349,7 +349,7 @@ fn a_value_of_the_wrong_kind_is_refused_with_what_was_expected() {
         ("kv: {store: redis}", "kv.store", "the string \"redis\""),
         ("kv: {consul: localhost}", "kv.consul", "the string \"localhost\""),
         ("kv: {consul: {acl_token: 12345}}", "kv.consul.acl_token", "a value of another type"),
-        ("kv: {consul: {watch_rate_limit: .nan}}", "kv.consul.watch_rate_limit", ""),
+        ("kv: {consul: {watch_rate_limit: .nan}}", "kv.consul.watch_rate_limit", "the number NaN"),
         ("node: {id: 12}", "node.id", "the number 12"),
         ("rings: {name: x}", "rings", "a section"),
         ("rings: [x]", "rings[0]", "the string \"x\""),
@@ -358,8 +358,6 @@ fn a_value_of_the_wrong_kind_is_refused_with_what_was_expected() {
             Err(ConfigError::WrongType { key: k, got: g, origin: Origin::File(_), .. }) => {
                 assert_eq!((k.as_str(), g.as_str()), (key, got));
             }
-            // The YAML parser does not accept special numbers. The value is rejected either way.
-            Err(ConfigError::Syntax { .. }) if got.is_empty() => {}
             other => panic!("{text}: {other:?}"),
         }
     }
@@ -390,7 +388,7 @@ fn combinations_that_cannot_work_are_refused() {
         (vec!["kv.store=consul", "kv.consul.host=http://c:1", "kv.consul.tls_enabled=true"], "kv.consul.host"),
         (vec!["kv.store=consul", "kv.consul.tls_ca_path=x"], "kv.consul.tls_enabled"),
         (vec!["kv.store=consul", "kv.consul.watch_rate_limit=-1"], "kv.consul.watch_rate_limit"),
-        (vec!["kv.prefix=/x"], "kv.prefix"),
+        (vec!["kv.store=consul", "kv.prefix=/x"], "kv.prefix"),
         (vec!["rings.0.name=a", "rings.0.replication_factor=0"], "rings[0].replication_factor"),
         (vec!["rings.0.name=a", "rings.0.heartbeat_timeout=15s"], "rings[0].heartbeat_timeout"),
         (vec!["rings.0.name=a", "rings.0.heartbeat_period=500ms"], "rings[0].heartbeat_period"),

@@ -92,7 +92,7 @@ impl ConfigWatcher {
         if !matches!(poll, Poll::Failed(_)) {
             self.shared.events.clear("runtime_config_refused", "");
             self.shared.events.clear("runtime_config_cached", "");
-            self.report_misnamed(&misnamed);
+            self.report_misnamed(misnamed);
         }
         let before = self.shared.view.load_full();
         let mut view = RuntimeView::clone(&before);
@@ -170,16 +170,11 @@ impl ConfigWatcher {
 
     /// Reports sections that look like a misspelled `multi_kv_config`. Unknown sections are allowed because other
     /// programs share the file, so a typo would otherwise prevent a flip silently.
-    fn report_misnamed(&self, places: &[String]) {
-        if places.is_empty() {
-            return self.shared.events.clear("runtime_section_misnamed", "");
+    fn report_misnamed(&self, warning: Option<String>) {
+        match warning {
+            Some(text) => self.shared.events.raise("runtime_section_misnamed", "", Severity::Warning, text),
+            None => self.shared.events.clear("runtime_section_misnamed", ""),
         }
-        let text = format!(
-            "{}: ignored, because unknown sections of the runtime file may belong to other programs. If this section \
-             is meant for this node, name it `multi_kv_config` and put it at the top level",
-            places.join(", ")
-        );
-        self.shared.events.raise("runtime_section_misnamed", "", Severity::Warning, text);
     }
 
     /// Returns the configuration cached by an earlier run, and raises a problem. This lets a node that starts with an
@@ -231,8 +226,8 @@ struct ConfigReading {
     kept: Option<Result<Kept, CacheError>>,
     /// The last named primary, as cached before this poll.
     named: Option<StoreKind>,
-    /// Ignored sections that look as if they were meant for this node.
-    misnamed: Vec<String>,
+    /// The warning about ignored keys that look as if they were meant for this node.
+    misnamed: Option<String>,
 }
 
 /// The last good configuration of an earlier run.
@@ -269,7 +264,7 @@ async fn look(shared: Arc<ConfigShared>) -> Option<ConfigReading> {
             save(&shared, loader.last_good());
         }
         let number = shared.readings.fetch_add(1, Ordering::Relaxed) + 1;
-        let (good, misnamed) = (loader.last_good().cloned(), loader.misnamed().to_vec());
+        let (good, misnamed) = (loader.last_good().cloned(), loader.misnamed_warning());
         ConfigReading { number, poll, good, hash: loader.hash(), kept, named, misnamed }
     });
     reading.await.ok()

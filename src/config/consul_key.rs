@@ -26,7 +26,7 @@ pub(crate) fn refusal(key: &str) -> Option<&'static str> {
 
 /// Approximates Consul's rule, which allows only letters, marks, numbers, punctuation, symbols and the plain space. The
 /// list is incomplete because Unicode grows every year. Other cases are detected from Consul's response.
-fn unprintable(c: char) -> bool {
+pub(super) fn unprintable(c: char) -> bool {
     c.is_control()
         || (c.is_whitespace() && c != ' ')
         || matches!(c,

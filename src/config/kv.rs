@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulus_core::kv::StoreKind;
 
 use super::schema::section;
+use super::store_address::is_https;
 use super::units::{self, ByteSize, Secret};
 
 section! {
@@ -14,7 +15,7 @@ section! {
     pub struct KvConfig {
         /// Store that holds the rings. multi uses two stores, for a migration. etcd needs the etcd feature.
         pub store: StoreKind = StoreKind::Memberlist,
-        /// Prefix added to every ring key.
+        /// Prefix added to every ring key. With Consul, it must not begin with a slash.
         pub prefix: String = "collectors/".to_owned(),
         /// Consul client settings.
         pub consul: ConsulConfig,
@@ -29,6 +30,11 @@ impl KvConfig {
     /// Returns a ring's key with the store prefix added.
     pub(crate) fn full_key(&self, key: &str) -> String {
         format!("{}{key}", self.prefix)
+    }
+
+    /// Returns the stores' credentials with their keys.
+    pub(super) fn secrets(&self) -> [(&'static str, &Secret); 2] {
+        [("kv.consul.acl_token", &self.consul.acl_token), ("kv.etcd.password", &self.etcd.password)]
     }
 
     /// Returns the configured stores: either one store, or the primary followed by the secondary.
@@ -50,8 +56,8 @@ impl KvConfig {
 section! {
     /// The `kv.consul` section: Consul client settings.
     pub struct ConsulConfig {
-        /// Address of Consul's HTTP API, as host:port. Prefix it with https:// to use TLS, or write unix:///PATH for a
-        /// Unix socket.
+        /// Address of Consul's HTTP API, as host:port or a URL. https:// enables TLS, and a URL's path is the prefix
+        /// of a reverse proxy. Write unix:///PATH for a Unix socket.
         pub host: String = "localhost:8500".to_owned(),
         /// ACL token sent to Consul.
         pub acl_token: Secret,
@@ -63,6 +69,9 @@ section! {
         pub namespace: String,
         /// Admin partition of the keys (Consul Enterprise). Empty uses the partition of the agent at host.
         pub partition: String,
+        /// Fill an empty token, namespace and partition from CONSUL_HTTP_TOKEN_FILE, CONSUL_HTTP_TOKEN,
+        /// CONSUL_NAMESPACE and CONSUL_PARTITION, as Mimir, Loki and Tempo do.
+        pub use_environment: bool,
         /// Use consistent reads. They are never stale, but are slower and put all read load on the Consul leader.
         pub consistent_reads: bool,
         /// Maximum watch requests per second. Higher values deliver changes sooner but add load on Consul. 0 means no
@@ -91,7 +100,7 @@ impl ConsulConfig {
     /// Returns `true` if connections to Consul use TLS.
     #[must_use]
     pub fn uses_tls(&self) -> bool {
-        self.tls_enabled || self.host.starts_with("https://")
+        self.tls_enabled || is_https(&self.host)
     }
 
     /// Returns the interval between watch requests that `watch_rate_limit` implies, or zero if there is no limit.
@@ -108,7 +117,8 @@ impl ConsulConfig {
 section! {
     /// The `kv.etcd` section: etcd client settings.
     pub struct EtcdConfig {
-        /// Addresses of the etcd servers, as host:port. The client uses one until it fails, then moves to the next.
+        /// Addresses of the etcd servers, as host:port or URLs. https:// enables TLS for all of them. The client uses
+        /// one until it fails, then moves to the next.
         #[serde(deserialize_with = "units::list")]
         pub endpoints: Vec<String>,
         /// User name for etcd authentication.
@@ -117,7 +127,7 @@ section! {
         pub password: Secret,
         /// File that contains the password, as an alternative to password. Reloaded when it changes.
         pub password_file: String,
-        /// Connect to etcd over TLS. Needs the etcd-tls feature.
+        /// Connect to etcd over TLS. Equivalent to https:// in endpoints. Needs the etcd-tls feature.
         pub tls_enabled: bool,
         /// PEM file with the client certificate, if etcd requires one.
         pub tls_cert_path: String,
@@ -136,6 +146,14 @@ section! {
         /// Largest request that the servers accept. Set it to their --max-request-bytes. Values must be slightly
         /// smaller than this.
         pub max_request_bytes: ByteSize = ByteSize(3 * 512 * 1024),
+    }
+}
+
+impl EtcdConfig {
+    /// Returns `true` if connections to etcd use TLS.
+    #[must_use]
+    pub fn uses_tls(&self) -> bool {
+        self.tls_enabled || self.endpoints.iter().any(|endpoint| is_https(endpoint))
     }
 }
 

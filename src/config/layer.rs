@@ -10,6 +10,7 @@ use ::config::{Map, Source, Value, ValueKind};
 use super::error::{ConfigError, Origin};
 use super::schema::{self, Kind};
 use super::text::TopLevel;
+use super::text::yaml::boolean_word;
 use super::units::{ByteSize, parse_duration, split_list, unit_hint};
 use super::{dskit, interfaces, unexpanded};
 
@@ -290,7 +291,11 @@ impl Walk<'_> {
     fn boolean(&self, value: &Value) -> Option<bool> {
         match (&value.kind, self.written) {
             (ValueKind::Boolean(value), _) => Some(*value),
-            (ValueKind::String(text), Written::Text) => text.trim().to_ascii_lowercase().parse().ok(),
+            (ValueKind::String(text), Written::Text) => {
+                let word = text.trim().to_ascii_lowercase();
+                word.parse().ok().or_else(|| boolean_word(&word))
+            }
+            (ValueKind::String(text), Written::Typed) => boolean_word(text),
             _ => None,
         }
     }

@@ -78,7 +78,8 @@ impl Loader {
         self
     }
 
-    /// Adds this process's `ANNULUS__SECTION__KEY` environment variables.
+    /// Adds this process's `ANNULUS__SECTION__KEY` environment variables, and Consul's variables if
+    /// [`use_environment`](super::ConsulConfig::use_environment) is set.
     pub fn environment(self) -> Self {
         self.environment_from(std::env::vars_os())
     }
@@ -125,22 +126,27 @@ impl Loader {
     ///
     /// Returns the first invalid file, key or value. If all are well formed, returns every validation problem.
     pub fn load(self) -> Result<Loaded, ConfigError> {
-        let mut sources = Sources::default();
+        let (mut sources, mut warnings) = (Sources::default(), Vec::new());
         for assignment in &self.presets {
             sources.assign(Origin::Default, assignment)?;
         }
         for path in &self.files {
-            let table = parse_file(path, self.expand.as_ref())?;
+            let table = parse_file(path, self.expand.as_ref(), &mut warnings)?;
             sources.add(Origin::File(path.clone()), |origin, mark| ConfigLayer::from_table(&table, origin, mark))?;
         }
-        for (name, key, value) in variables(self.environment)? {
+        for (name, key, value) in variables(&self.environment)? {
             sources
                 .add(Origin::Environment(name), |origin, mark| ConfigLayer::from_text(&key, &value, origin, mark))?;
         }
         for assignment in &self.sets {
             sources.assign(Origin::Set, assignment)?;
         }
-        let loaded = sources.merge()?;
+        let mut loaded = sources.merge()?;
+        loaded.config.source_warnings = warnings;
+        let lookup = |name: &str| self.environment.iter().rfind(|(set, _)| set == name).map(|(_, value)| value.clone());
+        for variable in super::consul_environment::apply(&mut loaded.config.kv, lookup)? {
+            loaded.origins.insert(variable.key.to_owned(), Origin::Environment(variable.name.to_owned()));
+        }
         loaded.config.validate()?;
         let own: Vec<ConfigProblem> =
             self.files.iter().flat_map(|file| distinct::with_own_file(&loaded.config, file)).collect();
@@ -238,7 +244,7 @@ impl Loaded {
 
 /// Loads and validates a YAML string as if it were the content of `file`.
 pub(super) fn check_text(text: &str, file: &Path, expand: Option<&Variables>) -> Result<Loaded, ConfigError> {
-    let table = parse_text(text.as_bytes(), FileFormat::Yaml, file, expand)?;
+    let table = parse_text(text.as_bytes(), FileFormat::Yaml, file, expand, &mut Vec::new())?;
     let mut sources = Sources::default();
     sources.add(Origin::File(file.to_owned()), |origin, mark| ConfigLayer::from_table(&table, origin, mark))?;
     let loaded = sources.merge()?;
@@ -253,7 +259,7 @@ fn invalid(key: &str, reason: String) -> ConfigError {
 /// Reads a configuration file.
 pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
     let file = path.to_owned();
-    text::read(path).map_err(|error| match error {
+    text::read(path, text::MAX_FILE_BYTES).map_err(|error| match error {
         FileError::NotFound => ConfigError::NotFound { file },
         FileError::Permission => ConfigError::Permission { file },
         FileError::TooLarge => ConfigError::TooLarge { file, limit: text::MAX_FILE_BYTES },
@@ -261,7 +267,11 @@ pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
     })
 }
 
-fn parse_file(path: &Path, expand: Option<&Variables>) -> Result<text::TopLevel, ConfigError> {
+fn parse_file(
+    path: &Path,
+    expand: Option<&Variables>,
+    warnings: &mut Vec<ConfigProblem>,
+) -> Result<text::TopLevel, ConfigError> {
     let file = path.to_owned();
     let extension = path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
     let format = match extension.as_str() {
@@ -270,7 +280,7 @@ fn parse_file(path: &Path, expand: Option<&Variables>) -> Result<text::TopLevel,
         "json" => FileFormat::Json,
         _ => return Err(ConfigError::Format { file }),
     };
-    parse_text(&read_file(path)?, format, path, expand)
+    parse_text(&read_file(path)?, format, path, expand, warnings)
 }
 
 /// Parses a file's content, first expanding variables if `expand` is given.
@@ -279,21 +289,22 @@ pub(super) fn parse_text(
     format: FileFormat,
     file: &Path,
     expand: Option<&Variables>,
+    warnings: &mut Vec<ConfigProblem>,
 ) -> Result<text::TopLevel, ConfigError> {
     let syntax = |reason| ConfigError::Syntax { file: file.to_owned(), reason };
-    let Some(variables) = expand else { return text::parse(bytes, format).map_err(syntax) };
-    let text = std::str::from_utf8(bytes).map_err(|error| syntax(format!("not UTF-8: {error}")))?;
-    let expanded = variables.expand(text).map_err(syntax)?;
+    let text = text::decode(bytes).map_err(syntax)?;
+    let Some(variables) = expand else { return text::parse(&text, format, warnings).map_err(syntax) };
+    let expanded = variables.expand(&text).map_err(syntax)?;
     if expanded.len() as u64 > text::MAX_FILE_BYTES {
         return Err(ConfigError::TooLarge { file: file.to_owned(), limit: text::MAX_FILE_BYTES });
     }
-    let parses = |text: &str| text::parse(text.as_bytes(), format).is_ok();
-    text::parse(expanded.as_bytes(), format)
-        .map_err(|reason| syntax(variables.at_fault(text, parses).unwrap_or(reason)))
+    let parses = |text: &str| text::parse(text, format, &mut Vec::new()).is_ok();
+    text::parse(&expanded, format, warnings)
+        .map_err(|reason| syntax(variables.at_fault(&text, parses).unwrap_or(reason)))
 }
 
 /// Returns the `ANNULUS__` variables as (name, dotted key, value), sorted by name.
-fn variables(environment: Vec<(OsString, OsString)>) -> Result<Vec<(String, String, String)>, ConfigError> {
+fn variables(environment: &[(OsString, OsString)]) -> Result<Vec<(String, String, String)>, ConfigError> {
     let mut found = BTreeMap::new();
     for (name, value) in environment {
         let Some(name) = name.to_str() else { continue };
@@ -323,6 +334,25 @@ fn check_ring_indexes(tree: &Value) -> Result<(), ConfigError> {
         }
     }
     Ok(())
+}
+
+/// Returns every string and item of a list of strings with its key, such as `rings[0].excluded_zones[1]`. Secrets are
+/// masked.
+pub(super) fn texts(config: &Config) -> Vec<(String, String)> {
+    let mut texts = Vec::new();
+    for (key, value) in leaves(config) {
+        match value {
+            serde_json::Value::String(text) => texts.push((key, text)),
+            serde_json::Value::Array(items) => {
+                let item = |(index, item): (usize, &serde_json::Value)| {
+                    Some((format!("{key}[{index}]"), item.as_str()?.to_owned()))
+                };
+                texts.extend(items.iter().enumerate().filter_map(item));
+            }
+            _ => {}
+        }
+    }
+    texts
 }
 
 /// Returns all keys of a configuration with their values, in the order of the table.

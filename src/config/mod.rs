@@ -33,10 +33,14 @@
 // | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
 // | `distinct.rs` | checks for keys, files and ports that are used twice |
 // | `expand.rs`, `unexpanded.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
+// | `stray.rs`, `oversized.rs` | checks for stray characters and for values that are too long |
+// | `report.rs` | the result of `Node::check` |
 // | `interfaces.rs` | addresses of local network interfaces |
 // | `outline.rs` | YAML output |
 // | `dskit/` | mapping and conversion of Mimir, Loki and Tempo settings |
 // | `consul_key.rs` | checks for keys that Consul cannot store |
+// | `consul_environment.rs` | the `CONSUL_*` environment variables |
+// | `store_address.rs` | parsing of Consul and etcd addresses |
 // | `dial.rs` | checks for unreachable addresses |
 // | `builder.rs` | building a `Config` in code |
 // | `runtime/` | the runtime files and the cache of the last good configuration |
@@ -53,6 +57,7 @@ pub use annulus_core::swim::{Networks, NotANetwork};
 pub use annulus_core::wire::Compression;
 
 mod builder;
+pub(crate) mod consul_environment;
 pub(crate) mod consul_key;
 pub(crate) mod dial;
 mod distinct;
@@ -66,13 +71,17 @@ mod layer;
 mod load;
 mod memberlist;
 mod outline;
+mod oversized;
 mod partitions;
 pub mod profile;
 pub mod reference;
+mod report;
 mod rings;
 pub mod runtime;
 mod schema;
 pub(crate) mod spread;
+pub(crate) mod store_address;
+mod stray;
 mod text;
 mod unexpanded;
 mod units;
@@ -88,6 +97,7 @@ pub use memberlist::{
 };
 pub use partitions::PartitionRingConfig;
 pub use profile::Profile;
+pub use report::ConfigReport;
 pub use rings::{RingConfig, TokenStrategy};
 pub use runtime::{MultiKvConfig, Poll, RuntimeConfig, RuntimeError, RuntimeLoader};
 use schema::section;
@@ -119,6 +129,10 @@ section! {
         pub migration: MigrationConfig,
         /// The node's status pages and HTTP API.
         pub http: HttpConfig,
+    }
+    not_settings {
+        /// Warnings about the files that were loaded, such as a repeated JSON key.
+        source_warnings: Vec<ConfigProblem>,
     }
 }
 
@@ -156,10 +170,19 @@ impl Config {
     /// port. A node reports them as problems with the code `configuration`, and `annulus config check` prints them.
     #[must_use]
     pub fn warnings(&self) -> Vec<ConfigProblem> {
-        let mut found = dial::warnings(self);
+        let mut found = self.source_warnings.clone();
+        found.extend(dial::warnings(self));
+        found.extend(oversized::problems(self));
+        found.extend(stray::warnings(self));
         found.extend(unexpanded::warnings(self));
         found.extend(unlikely::warnings(self));
+        found.extend(consul_environment::warning(&self.kv));
         found
+    }
+
+    /// Returns the stores that a runtime file may name as the primary. An empty list allows any store.
+    pub(crate) fn runtime_stores(&self) -> Vec<StoreKind> {
+        if self.kv.store == StoreKind::Multi { self.kv.stores() } else { Vec::new() }
     }
 
     /// Returns the configuration of the ring with the given name.
@@ -187,8 +210,8 @@ section! {
         pub instance_interface_names: Vec<String>,
         /// Prefer an IPv6 address when choosing from instance_interface_names.
         pub instance_enable_ipv6: bool,
-        /// Directory for state that survives a restart: the cached runtime config and migration decisions. Created if
-        /// missing. Empty saves nothing.
+        /// Directory for state that survives a restart: the cached runtime config, migration decisions and read-only
+        /// flags. Created if missing. Empty saves nothing.
         pub data_dir: String,
     }
 }

@@ -14,21 +14,28 @@ const HEAD: &str = "\
 
 A node reads one YAML, TOML or JSON file. The extension determines the format. The file must be a single document of at
 most 1 MiB. Environment variables override the file, and `--set section.key=value` overrides both.
-`annulus config check` validates a configuration. `annulus config print` shows the effective values and their sources.
+`annulus config check` [checks](#checking-a-configuration) a configuration. `annulus config print` shows the effective
+values and their sources.
 
 - **Environment variables** are `ANNULUS__` followed by the key in capitals, with `__` for each dot:
   `ANNULUS__MEMBERLIST__JOIN_MEMBERS=a:7946,b:7946`. Rings are addressed by index:
   `ANNULUS__RINGS__0__REPLICATION_FACTOR=2`. An empty variable for a number or duration is ignored.
 - **Durations** need a unit: `200ms`, `15s`, `1m30s`, `30d`, `0s`. Months and years are rejected.
+- **Booleans** are `true` and `false`. `yes`, `no`, `on`, `off`, `y` and `n` also work for boolean settings, and are
+  ordinary strings elsewhere.
 - **Sizes** are written as `1400B`, `64KiB` or `20MiB`.
 - **Lists** can also be written as a comma-separated string. A list replaces the list from an earlier source.
 - **Variables in files:** `--expand-env` expands `${NAME}` and `${NAME:-default}` before the file is parsed. An unset
   variable without a default is an error. Without the flag, placeholders such as `${NAME}` are rejected in names,
   addresses and paths. `ANNULUS__…` variables do not need the flag.
 - **YAML merge keys** (`<<: *name`) are supported. Keys that begin with `x-` are ignored, so they can hold anchors.
+  Anchors and aliases may copy 64 MiB in total, counting 64 bytes plus the text for each key and value.
 - **Validation** runs at startup. It rejects unknown keys, values of the wrong type, invalid combinations, addresses
   that cannot be dialled, and files, ports or ring keys that are used twice. Valid but suspicious settings cause a
   warning.
+- **Values are used as given.** Surrounding whitespace, quotes or brackets, invisible characters and trailing comments
+  are not removed from a name, address or path. They cause a warning, as do a repeated key in JSON (the last one counts)
+  and a YAML tag such as `!env` (it is ignored).
 - A default of *from profile* means that `memberlist.profile` supplies the value.
 - The **dskit** column gives the setting's flag in Mimir, Loki and Tempo, and its key there if the name differs.
   `annulus config convert` converts their files. Settings without a direct equivalent are listed
@@ -36,12 +43,27 @@ most 1 MiB. Environment variables override the file, and `--set section.key=valu
 ";
 
 const TAIL: &str = "
+## Checking a configuration
+
+`annulus config check` validates the settings, and loads the certificates, token files, password files and runtime files
+with the code that a node uses. It contacts no server. In a program, call `Node::check`, or `http::Server::check` to
+include the HTTP server's files.
+
+| result | JSON field | exit code | meaning |
+|---|---|---|---|
+| error | `problems` | 1 | The node would not start or not work, for example with an expired certificate. |
+| warning | `warnings` | 0 | A setting is probably unintended. |
+| not checked | `unchecked` | 0 | A file is absent or not readable, or the result depends on the node's address. |
+
+To check every file, run the command on the node's host, as the node's user.
+
 ## The runtime file
 
 The node reloads the files in `runtime_config.file` every `runtime_config.period` and applies changes without a restart.
 The format is that of the Mimir and Loki runtime file, in YAML or JSON. Annulus reads only the `multi_kv_config`
 section, which may appear once per file. It ignores other sections and documents (Mimir rejects a file with two
-documents). Later files override earlier ones, key by key.
+documents). Later files override earlier ones, key by key. A file may be compressed with gzip, and may have 64 MiB after
+decompression.
 
 | key | type | if omitted | description |
 |---|---|---|---|
@@ -49,7 +71,8 @@ documents). Later files override earlier ones, key by key.
 | `multi_kv_config.primary` | one of {stores} | no change | Store that the node reads. |
 
 If a file is missing or cannot be parsed, or the section has an unknown key or store, the node keeps the last good
-configuration. It logs and counts the failure until the file is fixed.
+configuration. It logs and counts the failure until the file is fixed. A misspelled section, or one of its keys outside
+the section, raises the problem `runtime_section_misnamed`.
 ";
 
 const WITHOUT_KEY: &str = "

@@ -20,7 +20,7 @@ use super::{
 ///
 /// The reference shows each field's doc comment verbatim, so write it for operators, without backticks or links, in
 /// under 200 bytes. Rustdoc appends the default. A field without an explicit default uses its type's default.
-/// `#[at_least(1)]` sets a minimum for an integer.
+/// `#[at_least(1)]` sets a minimum for an integer. `not_settings` adds a private field that has no key.
 macro_rules! section {
     (
         $(#[$meta:meta])*
@@ -32,6 +32,7 @@ macro_rules! section {
                 pub $field:ident: $type:ident $(<$inner:ident>)? $(= $default:expr)?,
             )+
         }
+        $(not_settings { $(#[$extra_meta:meta])* $extra:ident: $extra_type:ty, })?
     ) => {
         $(#[$meta])*
         #[derive(Clone, Debug, PartialEq, ::serde::Serialize, ::serde::Deserialize)]
@@ -44,6 +45,11 @@ macro_rules! section {
                 $(#[serde($($serde)+)])?
                 pub $field: $type $(<$inner>)?,
             )+
+            $(
+                $(#[$extra_meta])*
+                #[serde(skip)]
+                pub(crate) $extra: $extra_type,
+            )?
         }
 
         impl $name {
@@ -57,7 +63,7 @@ macro_rules! section {
 
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: $crate::config::schema::section!(@default $($default)?),)+ }
+                Self { $($field: $crate::config::schema::section!(@default $($default)?),)+ $($extra: Default::default(),)? }
             }
         }
 

@@ -2,7 +2,7 @@
 //!
 //! Annulus expands only `${NAME}`, and only on request. A literal placeholder appears to work on one node, but a second
 //! node with the same file gets the same name, and the two overwrite each other. Placeholders are therefore rejected.
-//! In tokens and passwords, which may contain anything, they cause a warning.
+//! In tokens and passwords, which may contain anything, and in all settings not listed here, they cause a warning.
 
 use super::Config;
 use super::error::ConfigProblem;
@@ -125,16 +125,20 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     for (index, ring) in config.partition_rings.iter().enumerate() {
         refuse(format!("partition_rings[{index}].name"), &ring.name, false);
         refuse(format!("partition_rings[{index}].key"), &ring.key, false);
+        refuse(format!("partition_rings[{index}].instance_ring"), &ring.instance_ring, false);
     }
     found
 }
 
-/// Returns a warning for each secret that consists of a placeholder. The warning does not show the value.
+/// Returns a warning for each placeholder that is not rejected. A secret must consist of one, and is not shown.
 pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
-    let secrets =
-        [("kv.consul.acl_token", &config.kv.consul.acl_token), ("kv.etcd.password", &config.kv.etcd.password)];
+    let refused = problems(config);
+    let others = super::load::texts(config).into_iter().filter(|(key, _)| refused.iter().all(|one| one.key != *key));
+    let others = others.filter_map(|(key, text)| Some(ConfigProblem { reason: refusal(&key, &text)?, key }));
     let whole = |text: &str| placeholder(text).is_some_and(|found| found.len() == text.len());
-    secrets
+    config
+        .kv
+        .secrets()
         .into_iter()
         .filter(|(_, secret)| whole(secret.expose().trim()))
         .map(|(key, _)| ConfigProblem {
@@ -144,6 +148,7 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
                 variable_for(key)
             ),
         })
+        .chain(others)
         .collect()
 }
 

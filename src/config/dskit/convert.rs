@@ -15,7 +15,7 @@ use super::work::Work;
 use crate::config::error::ConfigError;
 use crate::config::expand::Variables;
 use crate::config::load::{parse_text, read_file};
-use crate::config::text::TopLevel;
+use crate::config::text::{self, TopLevel};
 use crate::config::units::split_list;
 
 /// Converts a Mimir, Loki or Tempo configuration to an Annulus configuration.
@@ -46,11 +46,11 @@ impl Converter {
     /// Reads the input from a file that contains either YAML or command-line arguments, one per line.
     ///
     /// # Errors
-    /// Returns an error if the file cannot be read or is not UTF-8.
+    /// Returns an error if the file cannot be read or is not text.
     pub fn file(self, path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let (path, bytes) = (path.as_ref(), read_file(path.as_ref())?);
-        let not_text = |_| ConfigError::Syntax { file: path.to_owned(), reason: "it is not UTF-8".to_owned() };
-        Ok(Self { file: path.to_owned(), ..self.text(String::from_utf8(bytes).map_err(not_text)?) })
+        let text = text::decode(&bytes).map_err(|reason| ConfigError::Syntax { file: path.to_owned(), reason })?;
+        Ok(Self { file: path.to_owned(), ..self.text(text) })
     }
 
     /// Uses a string as the input instead of a file.
@@ -75,11 +75,14 @@ impl Converter {
     /// # Errors
     /// Returns [`ConfigError::Syntax`] if the input cannot be parsed.
     pub fn convert(self) -> Result<Converted, ConfigError> {
-        let text = self.text.unwrap_or_default();
+        let text = text::with_line_feeds(self.text.as_deref().unwrap_or_default());
         let (mut table, mut arguments) = (TopLevel::new(), self.flags);
         match flags::in_file(&text) {
             Some(in_file) => arguments.splice(..0, in_file).for_each(drop),
-            None => table = parse_text(text.as_bytes(), FileFormat::Yaml, &self.file, self.expand.as_ref())?,
+            None => {
+                table =
+                    parse_text(text.as_bytes(), FileFormat::Yaml, &self.file, self.expand.as_ref(), &mut Vec::new())?
+            }
         }
         let mut work = Work::new(self.program);
         flatten("", &table, &mut work.given);

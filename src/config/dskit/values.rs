@@ -5,6 +5,7 @@ use std::time::Duration;
 use ::config::{Value, ValueKind};
 
 use crate::config::schema::Kind;
+use crate::config::text::yaml::boolean_word;
 use crate::config::units::{format_duration, split_list};
 
 /// Formats the value as YAML for a key of this kind.
@@ -27,11 +28,7 @@ pub(super) fn written(kind: Kind, value: &Value) -> Result<String, String> {
         return Ok(if is_text { quoted(text) } else { text.to_owned() });
     }
     let made = match kind {
-        Kind::Bool => match text {
-            "true" | "True" | "TRUE" | "1" | "t" | "T" => Some("true".to_owned()),
-            "false" | "False" | "FALSE" | "0" | "f" | "F" => Some("false".to_owned()),
-            _ => None,
-        },
+        Kind::Bool => boolean(text).map(|on| on.to_string()),
         Kind::Integer(low, high) => {
             text.parse().ok().filter(|number: &u64| (low..=high).contains(number)).map(|number| number.to_string())
         }
@@ -42,6 +39,15 @@ pub(super) fn written(kind: Kind, value: &Value) -> Result<String, String> {
         _ => Some(quoted(text)),
     };
     made.map_or_else(refused, Ok)
+}
+
+/// Parses the value of a boolean flag or YAML key.
+pub(super) fn boolean(text: &str) -> Option<bool> {
+    match text {
+        "true" | "True" | "TRUE" | "1" | "t" | "T" => Some(true),
+        "false" | "False" | "FALSE" | "0" | "f" | "F" => Some(false),
+        _ => boolean_word(text),
+    }
 }
 
 /// Returns a scalar value as a string.

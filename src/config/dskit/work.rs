@@ -9,7 +9,7 @@ use super::converted::Converted;
 use super::draft::Draft;
 use super::rings::{Form, Program, Ring};
 use super::table::{Here, MEMBERLIST, MULTI_KV_CONFIG, RING, STORE, Theirs};
-use super::values::{items, plain, quoted, written};
+use super::values::{boolean, items, plain, quoted, written};
 use crate::config::error::{ConfigError, ConfigProblem};
 use crate::config::expand::Variables;
 use crate::config::load::check_text;
@@ -113,7 +113,7 @@ impl Work {
         let [enabled, algorithm] = ["memberlist.compression_enabled", "memberlist.compression_algorithm"];
         if self.given.contains_key(enabled) || self.given.contains_key(algorithm) {
             self.done.extend([enabled.to_owned(), algorithm.to_owned()]);
-            let enabled = self.text(enabled).map_or(self.program != Program::Tempo, |on| on != "false");
+            let enabled = self.text(enabled).map_or(self.program != Program::Tempo, |on| boolean(&on) != Some(false));
             let algorithm = self.text(algorithm).unwrap_or_else(|| "lzw".to_owned());
             self.draft.put("memberlist.compression", if enabled { algorithm } else { "none".to_owned() });
         }
@@ -161,6 +161,11 @@ impl Work {
             self.ring(&ring, &item);
         }
         self.keys(&stored);
+        // A store that is given by a variable may turn out to be Consul.
+        let may_be_consul = |key| self.draft.get(key).is_some_and(|store| store == "consul" || store.contains("${"));
+        if ["kv.store", "kv.multi.primary", "kv.multi.secondary"].into_iter().any(may_be_consul) {
+            self.draft.put("kv.consul.use_environment", "true");
+        }
         let gossips = |key| self.draft.get(key) == Some("memberlist");
         if gossips("kv.store") || gossips("kv.multi.primary") || gossips("kv.multi.secondary") {
             self.draft.put("memberlist.transport", "tcp");
@@ -192,12 +197,12 @@ impl Work {
         self.draft.put(&format!("{item}.name"), ring.name);
         if let Some(enabled) = self.text(&format!("{}.enabled", ring.path)) {
             self.done.insert(format!("{}.enabled", ring.path));
-            self.draft.put(&format!("{item}.join"), enabled);
+            self.draft.put(&format!("{item}.join"), boolean(&enabled).map_or(enabled, |on| on.to_string()));
         }
         if let Some(forgets) = self.text(&format!("{}.auto_forget_enabled", ring.path)) {
             self.done.insert(format!("{}.auto_forget_enabled", ring.path));
             // The programs' default is ten periods.
-            let periods = if forgets == "false" { "0" } else { "10" };
+            let periods = if boolean(&forgets) == Some(false) { "0" } else { "10" };
             self.draft.put(&format!("{item}.auto_forget_unhealthy_periods"), periods);
         }
         self.address_at(ring.path);
@@ -230,7 +235,7 @@ impl Work {
             self.key("common.instance_interface_names", &interfaces, "node.instance_interface_names", item, item, true);
         }
         if let Some(path) = self.text("common.path_prefix")
-            && self.text("common.persist_tokens").is_some_and(|on| on == "true")
+            && self.text("common.persist_tokens").is_some_and(|on| boolean(&on) == Some(true))
         {
             let file = quoted(&format!("{}/{}.tokens", path.trim_end_matches('/'), ring.name));
             self.draft.set(&format!("{item}.tokens_file_path"), file);

@@ -130,7 +130,7 @@ pub fn last_named_primary(dir: &Path) -> Result<Option<StoreKind>, CacheError> {
 fn load(file: &Path) -> Result<Option<Vec<u8>>, CacheError> {
     let io = |kind: io::Error| CacheError::Io { file: file.to_owned(), source: kind };
     let damaged = || CacheError::Damaged { file: file.to_owned() };
-    let bytes = match text::read(file) {
+    let bytes = match text::read(file, text::MAX_FILE_BYTES) {
         Ok(bytes) => bytes,
         Err(FileError::NotFound) if durable::was_set_aside(file) => {
             return Err(CacheError::Outdated { file: durable::aside(file) });

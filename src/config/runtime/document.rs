@@ -1,14 +1,19 @@
 //! Strict parsing of the `multi_kv_config` section of one runtime file, and merging of several files.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::path::Path;
 
+use annulus_core::text::{TextError, read_bytes};
+use flate2::read::MultiGzDecoder;
 use serde::de::{Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use strum::VariantNames as _;
 
-use super::events::{self, Found, MERGE, Scalar, YamlNode};
-use super::{MultiKvConfig, RuntimeConfig, RuntimeError};
-use crate::config::{StoreKind, text};
+use super::events::{self, Found, Scalar, YamlNode};
+use super::{MAX_RUNTIME_FILE_BYTES, MultiKvConfig, RuntimeConfig, RuntimeError};
+use crate::config::StoreKind;
+use crate::config::text;
+use crate::config::text::yaml::{MERGE, boolean_word};
 
 pub(super) const SECTION: &str = "multi_kv_config";
 
@@ -23,9 +28,24 @@ pub(super) struct Document {
 }
 
 impl Document {
-    pub(super) fn parse(bytes: &[u8], file: &Path) -> Result<Self, RuntimeError> {
+    pub(super) fn parse(text: &str, file: &Path) -> Result<Self, RuntimeError> {
+        let found = find(text).map_err(|reason| RuntimeError::Syntax { file: file.to_owned(), reason })?;
+        let section = match found.section.as_ref().map(|node| found.follow(node)) {
+            None => return Ok(Self::default()),
+            Some(YamlNode::Scalar(scalar)) if scalar.is_nothing() => return Ok(Self::default()),
+            Some(list @ YamlNode::List(_)) => return Self::of_map(&found, list, file),
+            Some(section) => section,
+        };
+        let mut document = Self::default();
+        for source in found.sources(std::slice::from_ref(section)).into_iter().rev() {
+            document.merge(Self::of_map(&found, source, file)?);
+        }
+        Ok(document)
+    }
+
+    /// Reads the keys of the section, or of a map that is merged into it.
+    fn of_map(found: &Found, node: &YamlNode, file: &Path) -> Result<Self, RuntimeError> {
         let syntax = |reason| RuntimeError::Syntax { file: file.to_owned(), reason };
-        let found = find(bytes).map_err(syntax)?;
         let wrong = |key: &str, expected: &'static str, got: &YamlNode| RuntimeError::WrongType {
             file: file.to_owned(),
             key: key.to_owned(),
@@ -33,16 +53,7 @@ impl Document {
             got: describe(got),
         };
         let unknown = |key: String| RuntimeError::UnknownKey { file: file.to_owned(), key };
-        // Reject a section that comes from a merge key, because a person reading the file could easily miss it.
-        if found.merged {
-            return Err(unknown(MERGE.to_owned()));
-        }
-        let entries = match found.section.as_ref().map(|node| found.follow(node)) {
-            None => return Ok(Self::default()),
-            Some(YamlNode::Scalar(scalar)) if scalar.is_nothing() => return Ok(Self::default()),
-            Some(YamlNode::Map(entries)) => entries,
-            Some(other) => return Err(wrong(SECTION, "a section with keys under it", other)),
-        };
+        let YamlNode::Map(entries) = node else { return Err(wrong(SECTION, "a section with keys under it", node)) };
         let mut document = Self::default();
         for (key, value) in entries {
             let Some(name) = found.name(key) else { return Err(unknown(format!("{SECTION}.{}", describe(key)))) };
@@ -52,12 +63,15 @@ impl Document {
             let scalar = if let YamlNode::Scalar(scalar) = value { Some(scalar) } else { None };
             let nothing = scalar.is_some_and(Scalar::is_nothing);
             match name {
+                MERGE => {}
                 "mirror_enabled" if document.mirror_enabled.is_some() => return Err(twice()),
                 "mirror_enabled" if nothing => document.mirror_enabled = Some(None),
-                "mirror_enabled" => match scalar.and_then(Scalar::boolean) {
-                    Some(on) => document.mirror_enabled = Some(Some(on)),
-                    None => return Err(wrong(&dotted, "true or false", value)),
-                },
+                "mirror_enabled" => {
+                    match scalar.and_then(|scalar| scalar.boolean().or_else(|| boolean_word(&scalar.text))) {
+                        Some(on) => document.mirror_enabled = Some(Some(on)),
+                        None => return Err(wrong(&dotted, "true or false", value)),
+                    }
+                }
                 "primary" if document.primary.is_some() => return Err(twice()),
                 "primary" if nothing => document.primary = Some(None),
                 "primary" => match scalar.filter(|scalar| scalar.boolean().is_none() && !scalar.is_number()) {
@@ -87,6 +101,19 @@ impl Document {
     }
 }
 
+/// Returns the text of a runtime file, which may be compressed with gzip.
+pub(super) fn decode<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, RuntimeError> {
+    let syntax = |reason| RuntimeError::Syntax { file: file.to_owned(), reason };
+    if !bytes.starts_with(&[0x1f, 0x8b]) {
+        return text::decode(bytes).map_err(syntax);
+    }
+    let bytes = read_bytes(MultiGzDecoder::new(bytes), MAX_RUNTIME_FILE_BYTES).map_err(|error| match error {
+        TextError::TooLarge(_) => RuntimeError::TooLarge { file: file.to_owned() },
+        error => syntax(format!("the gzip data is damaged or incomplete: {error}")),
+    })?;
+    Ok(Cow::Owned(text::decode(&bytes).map_err(syntax)?.into_owned()))
+}
+
 /// Parses the name of a store that can be the primary.
 fn store(name: &str, file: &Path) -> Result<StoreKind, RuntimeError> {
     name.parse().ok().filter(|store| *store != StoreKind::Multi).ok_or_else(|| RuntimeError::UnknownStore {
@@ -104,10 +131,7 @@ pub(in crate::config) fn primaries() -> String {
 
 /// Finds the section in a YAML file. As in dskit, text that begins with a brace is tried as JSON first, because JSON
 /// may be indented with tabs.
-fn find(bytes: &[u8]) -> Result<Found, String> {
-    let text = std::str::from_utf8(bytes).map_err(|e| format!("not UTF-8: {e}"))?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    text::check_no_nul(text)?;
+fn find(text: &str) -> Result<Found, String> {
     if text.trim_start().starts_with('{')
         && let Ok(section) = Json::read(text)
     {
@@ -115,9 +139,7 @@ fn find(bytes: &[u8]) -> Result<Found, String> {
         found.section = section;
         return Ok(found);
     }
-    // Turn a parser panic into an error, so that it does not kill the actor that reads the file.
-    let parsed = std::panic::catch_unwind(|| events::find(text, SECTION));
-    parsed.unwrap_or_else(|_| Err("the parser failed on this file".to_owned()))
+    events::find(text, SECTION)
 }
 
 /// Extracts the section from a JSON object and skips the rest without building it.

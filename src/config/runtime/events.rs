@@ -7,17 +7,16 @@
 
 use std::collections::{HashMap, HashSet};
 
-use yaml_rust2::parser::{Event, Parser, Tag};
+use yaml_rust2::parser::{Event, Tag};
 use yaml_rust2::scanner::TScalarStyle;
 
+use crate::config::text::yaml::{self, CORE_TAG, MERGE};
+
 /// Levels of nesting kept below the section or an anchor.
-const LEVELS: usize = 3;
+const LEVELS: usize = 6;
 
 /// Maximum length of an alias chain.
 const MOST_HOPS: usize = 16;
-
-/// YAML's merge key.
-pub(super) const MERGE: &str = "<<";
 
 /// A retained YAML node.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,8 +46,6 @@ pub(super) struct Scalar {
 pub(super) struct Found {
     /// The section, if present.
     pub(super) section: Option<YamlNode>,
-    /// Whether a top-level merge key supplies the section.
-    pub(super) merged: bool,
     anchors: HashMap<usize, YamlNode>,
 }
 
@@ -73,26 +70,25 @@ impl Found {
         }
     }
 
-    /// Returns `true` if a top-level merge supplies the section, or is nested too deeply to rule that out.
-    fn brings(&self, merged: &YamlNode, section: &str) -> bool {
-        let mut seen = HashSet::new();
-        let mut left = vec![merged];
+    /// Returns the nodes and everything that their merge keys refer to, in order of precedence. Lists are flattened,
+    /// and each anchor is visited once.
+    pub(super) fn sources<'a>(&'a self, nodes: &'a [YamlNode]) -> Vec<&'a YamlNode> {
+        let (mut sources, mut seen) = (Vec::new(), HashSet::new());
+        let mut left: Vec<&YamlNode> = nodes.iter().rev().collect();
         while let Some(node) = left.pop() {
             match node {
                 YamlNode::Alias(anchor) if seen.insert(*anchor) => left.extend(self.anchors.get(anchor)),
+                YamlNode::Alias(_) => {}
+                YamlNode::List(items) => left.extend(items.iter().rev()),
                 YamlNode::Map(entries) => {
-                    if entries.iter().any(|(key, _)| self.name(key) == Some(section)) {
-                        return true;
-                    }
-                    let merges = entries.iter().filter(|(key, _)| self.name(key) == Some(MERGE));
+                    sources.push(node);
+                    let merges = entries.iter().rev().filter(|(key, _)| self.name(key) == Some(MERGE));
                     left.extend(merges.map(|(_, value)| value));
                 }
-                YamlNode::List(items) => left.extend(items),
-                YamlNode::Foreign => return true,
-                YamlNode::Alias(_) | YamlNode::Scalar(_) => {}
+                YamlNode::Scalar(_) | YamlNode::Foreign => sources.push(node),
             }
         }
-        false
+        sources
     }
 }
 
@@ -117,14 +113,7 @@ struct Frame {
 /// Returns a message if the text is not YAML, the root is not a map, or the section appears twice.
 pub(super) fn find(text: &str, section: &str) -> Result<Found, String> {
     let mut reader = Reader { section, found: Found::default(), open: Vec::new(), top: None, merges: Vec::new() };
-    let mut parser = Parser::new_from_str(text);
-    loop {
-        let (event, mark) = parser.next_token().map_err(|error| error.to_string())?;
-        if event == Event::StreamEnd {
-            break;
-        }
-        reader.event(event).map_err(|reason| format!("line {}: {reason}", mark.line()))?;
-    }
+    yaml::read(text, |event| reader.event(event))?;
     reader.end()
 }
 
@@ -255,13 +244,33 @@ impl Reader<'_> {
         Ok(())
     }
 
+    /// Returns the section if a top-level merge key supplies it.
+    fn merged_section(&self) -> Result<Option<YamlNode>, String> {
+        for source in self.found.sources(&self.merges) {
+            match source {
+                YamlNode::Map(entries) => {
+                    if let Some((_, section)) =
+                        entries.iter().find(|(key, _)| self.found.name(key) == Some(self.section))
+                    {
+                        return Ok(Some(section.clone()));
+                    }
+                }
+                YamlNode::Foreign => {
+                    return Err("a top-level merge key (`<<`) has a YAML tag or is nested too deeply".to_owned());
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
     fn end(mut self) -> Result<Found, String> {
         if self.found.section.is_none() {
             // A file without the section must still be a map.
             if let Some(top) = self.top.filter(|top| !top.is_empty()) {
                 return Err(format!("the top level must be a map of sections, but it is {top}"));
             }
-            self.found.merged = self.merges.iter().any(|merged| self.found.brings(merged, self.section));
+            self.found.section = self.merged_section()?;
         }
         Ok(self.found)
     }
@@ -308,7 +317,7 @@ enum Tagged {
 fn core_tag(tag: Option<&Tag>, expected: &str) -> Tagged {
     match tag {
         None => Tagged::No,
-        Some(tag) if tag.handle == "tag:yaml.org,2002:" && tag.suffix == expected => Tagged::Expected,
+        Some(tag) if tag.handle == CORE_TAG && tag.suffix == expected => Tagged::Expected,
         Some(_) => Tagged::Foreign,
     }
 }

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
-use super::document::Document;
+use super::document::{self, Document};
 use super::misnamed;
-use super::{RuntimeConfig, RuntimeError};
+use super::{MAX_RUNTIME_FILE_BYTES, RuntimeConfig, RuntimeError};
 use crate::config::StoreKind;
 use crate::config::text::{self, FileError};
 
@@ -76,23 +76,22 @@ impl RuntimeLoader {
             return Poll::Unchanged;
         }
         match self.merge(&sources) {
-            Ok(config) => {
+            Ok((config, misnamed)) => {
                 self.good = Some((digests, config.clone()));
-                let places = |(file, bytes): (&PathBuf, &Vec<u8>)| {
-                    let places = misnamed::places(&String::from_utf8_lossy(bytes));
-                    places.into_iter().map(|place| format!("`{place}` in {}", file.display())).collect::<Vec<_>>()
-                };
-                self.misnamed = self.files.iter().zip(&sources).flat_map(places).collect();
+                self.misnamed = misnamed;
                 Poll::Changed(config)
             }
             Err(error) => Poll::Failed(error),
         }
     }
 
-    fn merge(&self, sources: &[Vec<u8>]) -> Result<RuntimeConfig, RuntimeError> {
-        let mut merged = Document::default();
+    /// Returns the merged configuration and the misnamed keys.
+    fn merge(&self, sources: &[Vec<u8>]) -> Result<(RuntimeConfig, Vec<String>), RuntimeError> {
+        let (mut merged, mut misnamed) = (Document::default(), Vec::new());
         for (file, bytes) in self.files.iter().zip(sources) {
-            merged.merge(Document::parse(bytes, file)?);
+            let text = document::decode(bytes, file)?;
+            merged.merge(Document::parse(&text, file)?);
+            misnamed.extend(misnamed::places(&text).iter().map(|place| format!("`{place}` in {}", file.display())));
         }
         let config = merged.into_config();
         if let Some(store) = config.multi_kv_config.primary
@@ -103,7 +102,7 @@ impl RuntimeLoader {
             let file = self.files.last().cloned().unwrap_or_default();
             return Err(RuntimeError::UnknownStore { file, name: store.to_string(), known });
         }
-        Ok(config)
+        Ok((config, misnamed))
     }
 
     /// Returns the last good configuration, or `None` before the first successful load.
@@ -117,6 +116,18 @@ impl RuntimeLoader {
     #[must_use]
     pub fn misnamed(&self) -> &[String] {
         &self.misnamed
+    }
+
+    /// Returns the warning about the [misnamed](Self::misnamed) keys, if there are any.
+    pub(crate) fn misnamed_warning(&self) -> Option<String> {
+        (!self.misnamed.is_empty()).then(|| {
+            format!(
+                "{}: ignored, because unknown keys of the runtime file may belong to other programs. If this is meant \
+                 for this node, write `multi_kv_config` at the top level, with `primary` and `mirror_enabled` once \
+                 each below it, indented with plain spaces",
+                self.misnamed.join(", ")
+            )
+        })
     }
 
     /// Returns `true` unless the last poll failed.
@@ -152,7 +163,7 @@ impl RuntimeLoader {
 
 fn read(file: &Path) -> Result<Vec<u8>, RuntimeError> {
     let file = file.to_owned();
-    text::read(&file).map_err(|error| match error {
+    text::read(&file, MAX_RUNTIME_FILE_BYTES).map_err(|error| match error {
         FileError::NotFound => RuntimeError::NotFound { file },
         FileError::Permission => RuntimeError::Permission { file },
         FileError::TooLarge => RuntimeError::TooLarge { file },

@@ -1,102 +1,156 @@
-//! Detects a misspelled or misplaced section, such as `Multi_kv_config`, or `multi_kv_config` under `overrides`.
+//! Detects a misspelled or misplaced section, such as `Multi_kv_config`, and its keys outside the section, such as a
+//! `primary` that has lost its indentation.
 //!
-//! Other programs share the file, so unknown sections are ignored and cannot be errors. A flip written under a mistyped
-//! name would then silently do nothing, so the node reports such keys.
+//! Other programs share the file, so unknown sections are ignored and cannot be errors. A flip written in the wrong
+//! place would then silently do nothing, so the node reports such keys.
 
-use yaml_rust2::parser::{Event, Parser};
+use std::collections::HashSet;
+
+use yaml_rust2::parser::Event;
 
 use super::document::SECTION;
+use crate::config::StoreKind;
 use crate::config::layer::edit_distance;
+use crate::config::text::json::{self, Entry};
+use crate::config::text::yaml::{self, MERGE};
 
 /// Maximum number of keys reported per file.
 const NAMED: usize = 8;
 
-/// Prefix of suspicious names, ignoring case and separators.
+/// Maximum number of suspicious keys kept until it is known which of them an alias uses.
+const CANDIDATES: usize = 1024;
+
+/// The section's name, and the prefix of suspicious names, ignoring case and separators.
+const PLAIN_SECTION: &str = "multikvconfig";
 const STEM: &str = "multikv";
 
-/// Returns the dotted keys that look like a misspelled or misplaced section. Returns none for unparsable text.
+/// Returns the dotted keys that look like a misspelled or misplaced setting. Returns none for unparsable text.
 pub(super) fn places(text: &str) -> Vec<String> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    if text.trim_start().starts_with('{')
-        && let Ok(json) = serde_json::from_str(text)
-    {
-        let mut found = Vec::new();
-        in_json(&json, &mut Vec::new(), &mut found);
-        return found;
+    let mut finder = Finder::default();
+    if text.trim_start().starts_with('{') && json::keys(text, &mut |entry| finder.visit(entry, 0)).is_ok() {
+        return finder.places(&HashSet::new());
     }
-    // A parser panic must not kill the caller.
-    std::panic::catch_unwind(|| in_yaml(text)).unwrap_or_default()
+    in_yaml(text).unwrap_or_default()
 }
 
-/// Returns `true` if the key `name` under the path `above` looks like a failed attempt to write the section.
-fn is_misnamed(above: &[String], name: &str) -> bool {
-    if above.is_empty() && name == SECTION {
-        return false;
-    }
-    // Keys inside the real section are already checked strictly.
-    if above.first().is_some_and(|top| top == SECTION) || name.len() > 4 * SECTION.len() {
-        return false;
-    }
-    let plain = |name: &str| name.chars().filter(|c| c.is_alphanumeric()).collect::<String>().to_lowercase();
-    let name = plain(name);
-    name.starts_with(STEM) || edit_distance(&name, &plain(SECTION)) <= 2
+#[derive(Default)]
+struct Finder {
+    /// Suspicious keys, each with the innermost anchor around it, or 0.
+    found: Vec<(String, usize)>,
+    /// The depth of the current key whose content is skipped, because it is the section or was already reported.
+    skipped: Option<usize>,
+    /// Whether the current top-level key is the section.
+    in_section: bool,
 }
 
-fn note(above: &[String], name: &str, found: &mut Vec<String>) {
-    if found.len() < NAMED && is_misnamed(above, name) {
-        found.push(above.iter().map(String::as_str).chain([name]).collect::<Vec<_>>().join("."));
-    }
-}
-
-fn in_json(value: &serde_json::Value, above: &mut Vec<String>, found: &mut Vec<String>) {
-    match value {
-        serde_json::Value::Object(entries) => {
-            for (name, value) in entries {
-                note(above, name, found);
-                above.push(name.clone());
-                in_json(value, above, found);
-                above.pop();
+impl Finder {
+    fn visit(&mut self, entry: &Entry<'_>, anchor: usize) {
+        let mut note = |suffix: &str| {
+            if self.found.len() < CANDIDATES {
+                let path: String = entry.path.chars().take(200).collect();
+                self.found.push((format!("{}{suffix}", path.escape_debug()), anchor));
             }
+        };
+        if self.skipped.is_some_and(|depth| entry.depth > depth) {
+            if self.in_section && entry.repeated {
+                note(" (all but the last)");
+            }
+            return;
         }
-        serde_json::Value::Array(items) => items.iter().for_each(|item| in_json(item, above, found)),
-        _ => {}
+        self.in_section = entry.depth == 0 && entry.name == SECTION;
+        let is_misnamed = !self.in_section && is_misnamed(entry);
+        if is_misnamed {
+            note("");
+        }
+        self.skipped = (self.in_section || is_misnamed).then_some(entry.depth);
     }
+
+    /// Returns the keys found, except those under an anchor in `used`. They take effect where the alias is.
+    fn places(self, used: &HashSet<usize>) -> Vec<String> {
+        self.found.into_iter().filter(|(_, anchor)| !used.contains(anchor)).map(|(path, _)| path).take(NAMED).collect()
+    }
+}
+
+/// Returns `true` if a key outside the section looks like a failed attempt to write the section or one of its keys.
+fn is_misnamed(entry: &Entry<'_>) -> bool {
+    // A whole file as a string, as in a ConfigMap manifest.
+    let opens_section = |line: &str| line.trim_start().strip_prefix(SECTION).is_some_and(|rest| rest.starts_with(':'));
+    if entry.text.is_some_and(|text| text.lines().any(opens_section)) {
+        return true;
+    }
+    if entry.name.len() > 4 * SECTION.len() {
+        return false;
+    }
+    let name: String = entry.name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect();
+    // The key alone, or at the end of a flag or variable such as `kv.multi.primary`.
+    let is_key = |key: &str| name.strip_suffix(key).is_some_and(|rest| rest.is_empty() || rest.ends_with("multi"));
+    // Further down, `primary` may be the name of a tenant.
+    let names_store = || entry.depth == 0 || entry.text.is_some_and(|text| text.parse::<StoreKind>().is_ok());
+    name.starts_with(STEM)
+        || is_key("mirrorenabled")
+        || (is_key("primary") && names_store())
+        || (name.len().abs_diff(PLAIN_SECTION.len()) <= 2 && edit_distance(&name, PLAIN_SECTION) <= 2)
 }
 
 /// An open list or map of a YAML file.
+#[derive(Default)]
 struct Open {
     map: bool,
-    /// Whether the next node is a value. If so, its key is the last element of the path.
-    has_key: bool,
+    /// The innermost anchor on or around the node, or 0.
+    anchor: usize,
+    /// The length of the node's path, and the number of keys in it.
+    path: usize,
+    depth: usize,
+    /// The key whose value comes next.
+    key: Option<String>,
 }
 
-fn in_yaml(text: &str) -> Vec<String> {
-    let (mut path, mut open, mut found) = (Vec::new(), Vec::<Open>::new(), Vec::new());
-    let mut parser = Parser::new_from_str(text);
-    while let Ok((event, _)) = parser.next_token() {
-        match event {
-            Event::StreamEnd => return found,
-            Event::MappingStart(..) | Event::SequenceStart(..) => {
-                let map = matches!(event, Event::MappingStart(..));
-                open.push(Open { map, has_key: false });
-                continue;
+fn in_yaml(text: &str) -> Result<Vec<String>, String> {
+    let (mut finder, mut used) = (Finder::default(), HashSet::new());
+    let (mut path, mut open) = (String::new(), Vec::<Open>::new());
+    yaml::read(text, |event| {
+        let (text, opened) = match event {
+            Event::Scalar(text, ..) => (Some(text), None),
+            Event::Alias(anchor) => {
+                used.insert(anchor);
+                (None, None)
             }
-            Event::MappingEnd | Event::SequenceEnd => drop(open.pop()),
-            Event::Scalar(..) | Event::Alias(_) => {}
-            _ => continue,
+            Event::MappingStart(anchor, _) => (None, Some((true, anchor))),
+            Event::SequenceStart(anchor, _) => (None, Some((false, anchor))),
+            Event::MappingEnd | Event::SequenceEnd => {
+                open.pop();
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        // A node begins. In a map, it is either a key or a key's value.
+        let mut root = Open::default();
+        let parent = open.last_mut().unwrap_or(&mut root);
+        let (mut depth, around) = (parent.depth, parent.anchor);
+        path.truncate(parent.path);
+        match parent.key.take() {
+            None if parent.map => parent.key = Some(text.unwrap_or_else(|| "?".to_owned())),
+            // Merged keys count as keys of the parent.
+            Some(name) if name != MERGE => {
+                path.extend([if path.is_empty() { "" } else { "." }, &name]);
+                finder
+                    .visit(&Entry { path: &path, name: &name, depth, text: text.as_deref(), repeated: false }, around);
+                depth += 1;
+            }
+            _ => {}
         }
-        // A node is complete. It is either a key or a key's value.
-        let Some(parent) = open.last_mut().filter(|parent| parent.map) else { continue };
-        if std::mem::replace(&mut parent.has_key, false) {
-            path.pop();
-            continue;
+        if let Some((map, anchor)) = opened {
+            open.push(Open {
+                map,
+                anchor: if anchor == 0 { around } else { anchor },
+                path: path.len(),
+                depth,
+                key: None,
+            });
         }
-        parent.has_key = true;
-        let name = if let Event::Scalar(name, ..) = event { name } else { "?".to_owned() };
-        note(&path, &name, &mut found);
-        path.push(name);
-    }
-    Vec::new()
+        Ok(())
+    })?;
+    Ok(finder.places(&used))
 }
 
 #[cfg(test)]

@@ -35,6 +35,9 @@ pub use cache::{CACHE_FILE, CacheError, last_named_primary, load_last_good, save
 pub(super) use document::primaries;
 pub use loader::{Poll, RuntimeLoader};
 
+/// Maximum size of a runtime file, before and after decompression: 64 MiB.
+pub const MAX_RUNTIME_FILE_BYTES: u64 = 64 << 20;
+
 /// The merged content of the runtime files. An omitted setting means "no change".
 ///
 /// Use [`RuntimeConfig::parse`] to read a file, because it gives detailed errors. The serde form is for status pages.
@@ -54,13 +57,13 @@ pub struct MultiKvConfig {
 }
 
 impl RuntimeConfig {
-    /// Parses the content of one runtime file.
+    /// Parses the content of one runtime file, which may be compressed with gzip.
     ///
     /// # Errors
     ///
     /// Returns a [`RuntimeError`] if the content is invalid. `file` is used only in the error.
     pub fn parse(bytes: &[u8], file: &Path) -> Result<Self, RuntimeError> {
-        Ok(document::Document::parse(bytes, file)?.into_config())
+        Ok(document::Document::parse(&document::decode(bytes, file)?, file)?.into_config())
     }
 
     /// Returns the configuration in the runtime file's format, omitting fields that are `None`.
@@ -105,8 +108,8 @@ pub enum RuntimeError {
         /// The cause, usually the operating system's error message.
         reason: String,
     },
-    /// The file is larger than 1 MiB.
-    #[error("{}: larger than {} bytes", file.display(), super::MAX_FILE_BYTES)]
+    /// The file, or its content after decompression, is larger than [`MAX_RUNTIME_FILE_BYTES`].
+    #[error("{}: larger than {} MiB, the limit for a runtime file after decompression", file.display(), MAX_RUNTIME_FILE_BYTES >> 20)]
     TooLarge {
         /// The path of the file.
         file: PathBuf,

@@ -149,7 +149,7 @@ fn a_missing_file_a_forbidden_one_and_a_huge_one_are_told_apart() {
     fs::create_dir(&path).unwrap();
     assert!(matches!(files.error(), RuntimeError::Unreadable { .. }));
     fs::remove_dir(&path).unwrap();
-    files.write(0, &"# x\n".repeat(300_000));
+    fs::File::create(&path).unwrap().set_len(MAX_RUNTIME_FILE_BYTES + 1).unwrap();
     assert_eq!(files.error(), RuntimeError::TooLarge { file: path.clone() });
     assert_eq!(files.loader.last_good(), Some(&config(None, Some("consul"))));
 }

@@ -2,9 +2,8 @@
 //!
 //! The parser resolves the alias but treats `<<` as an ordinary key.
 
+use super::yaml::MERGE;
 use super::{TopLevel, Value, ValueKind};
-
-const MERGE: &str = "<<";
 
 /// Applies merge keys recursively.
 pub(super) fn merged(table: TopLevel) -> Result<TopLevel, String> {

@@ -3,6 +3,10 @@
 
 use super::*;
 
+fn parse(bytes: &[u8], format: FileFormat) -> Result<TopLevel, String> {
+    super::parse(&decode(bytes)?, format, &mut Vec::new())
+}
+
 fn yaml(text: &str) -> Result<TopLevel, String> {
     parse(text.as_bytes(), FileFormat::Yaml)
 }
@@ -37,18 +41,9 @@ fn merge_keys_bring_sections_in_below_what_stands_there() {
 }
 
 #[test]
-fn an_alias_bomb_is_refused_before_the_parser_sees_it() {
+fn an_alias_bomb_is_refused() {
     let error = yaml(&bomb(30)).unwrap_err();
     assert!(error.contains("aliases"), "{error}");
-}
-
-#[test]
-fn a_bomb_is_seen_wherever_an_alias_may_stand() {
-    // Block lists, flow maps, merge keys, behind quotes that are not quotes, and without blanks.
-    for alias in ["- *a", "[*a,*a]", "{? *a : 1}", "{\"k\":*a}", "it's *a", "<<: *a", "\t*a"] {
-        let text = format!("&a x\n{alias}\n");
-        assert!(marks(&text).any(|mark| mark.alias && mark.name.starts_with('a')), "{alias}");
-    }
 }
 
 #[test]
@@ -89,7 +84,7 @@ fn two_documents_tabs_and_scalars_at_the_top_are_errors() {
     assert!(yaml("just text").is_err());
     assert!(yaml("a: 1\n\0").unwrap_err().contains("line 2"));
     assert!(yaml("- a\n- b\n").is_err());
-    assert!(parse(b"\xff\xfe", FileFormat::Yaml).unwrap_err().contains("UTF-8"));
+    assert!(parse(b"a: \xff", FileFormat::Yaml).unwrap_err().contains("UTF-8"));
 }
 
 #[test]

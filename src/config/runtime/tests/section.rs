@@ -31,8 +31,7 @@ fn a_mistake_in_the_section_is_an_error_that_names_the_key() {
     for (text, key) in [
         ("multi_kv_config: {mirror_enable: true}", "multi_kv_config.mirror_enable"),
         ("multi_kv_config: {secondary: consul}", "multi_kv_config.secondary"),
-        ("multi_kv_config: {<<: {primary: consul}}", "multi_kv_config.<<"),
-        ("<<: {multi_kv_config: {primary: consul}}", "<<"),
+        ("multi_kv_config: {<<: {primry: consul}}", "multi_kv_config.primry"),
     ] {
         assert!(matches!(parse(text), Err(RuntimeError::UnknownKey { key: k, .. }) if k == key), "{text}");
     }
@@ -40,7 +39,7 @@ fn a_mistake_in_the_section_is_an_error_that_names_the_key() {
         ("multi_kv_config: 5", "multi_kv_config"),
         ("multi_kv_config: [mirror_enabled]", "multi_kv_config"),
         ("multi_kv_config: {mirror_enabled: 'true'}", "multi_kv_config.mirror_enabled"),
-        ("multi_kv_config: {mirror_enabled: yes}", "multi_kv_config.mirror_enabled"),
+        ("multi_kv_config: {mirror_enabled: maybe}", "multi_kv_config.mirror_enabled"),
         ("multi_kv_config: {mirror_enabled: 1}", "multi_kv_config.mirror_enabled"),
         ("multi_kv_config: {primary: [consul]}", "multi_kv_config.primary"),
         ("multi_kv_config: {primary: 1}", "multi_kv_config.primary"),
@@ -161,9 +160,6 @@ fn our_section_may_refer_to_anchors_and_is_strict_about_the_rest() {
         "{\"multi_kv_config\": {}, \"multi_kv_config\": {}}",
     ] {
         assert!(matches!(parse(text), Err(RuntimeError::Syntax { .. })), "{text}: {:?}", parse(text));
-    }
-    for text in ["m: &m {multi_kv_config: {primary: consul}}\n<<: *m\n", "<<: [{a: 1}, {<<: {multi_kv_config: }}]\n"] {
-        assert!(matches!(parse(text), Err(RuntimeError::UnknownKey { key, .. }) if key == "<<"), "{text}");
     }
     let error = parse("multi_kv_config: {primary: '${PRIMARY}'}\n").unwrap_err().to_string();
     assert!(error.contains("variables are not expanded"), "{error}");
