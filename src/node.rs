@@ -119,6 +119,14 @@ impl Node {
         NodeBuilder::new(config)
     }
 
+    /// Checks a configuration without starting a node or contacting a server. Unlike [`Config::validate`], this also
+    /// loads the secrets, certificates and runtime files, so it may block. `http::Server::check` includes the files of
+    /// the HTTP server.
+    #[must_use]
+    pub fn check(config: &Config) -> crate::config::ConfigReport {
+        crate::actors::system::check::check(config)
+    }
+
     /// Returns the node's id (`node.id`).
     #[must_use]
     pub fn id(&self) -> &str {
@@ -226,7 +234,7 @@ impl Node {
     /// Returns [`JoinError`] if no other member responded or the node does not use gossip.
     pub async fn join(&self, seeds: Vec<SocketAddr>) -> Result<usize, JoinError> {
         let Some(membership) = &self.system.membership else { return Err(JoinError::NoGossip) };
-        match ask_once(membership.clone(), JoinSeeds(seeds)).await {
+        match ask_once(membership.clone(), JoinSeeds { seeds, enough: None }).await {
             Ok(outcome) if outcome.joined > 0 => Ok(outcome.joined),
             Ok(outcome) if outcome.errors.is_empty() => Err(JoinError::OnlyItself),
             Ok(outcome) => Err(JoinError::NobodyAnswered(outcome.errors)),
@@ -283,6 +291,12 @@ impl Node {
     pub fn ready(&self) -> Result<(), Vec<NotReady>> {
         let reasons = readiness::missing(&self.system);
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+    }
+
+    /// Monitors certificate files that the HTTP layer has loaded, until the node ends.
+    #[cfg(feature = "http")]
+    pub(crate) async fn monitor_certificates(&self, monitor: crate::actors::certificates::Monitor) {
+        monitor.run(self.hub(), self.system.certificate_expiries.clone(), self.system.tree.exit()).await;
     }
 
     /// Returns the event hub, so that the HTTP layer can report problems.
@@ -355,8 +369,9 @@ impl Node {
 
     /// Waits until the initial join attempts have finished, and returns the [status of each seed](Node::seeds).
     ///
-    /// `Ok` does not mean that a seed responded: a node that found no peer keeps trying. Returns immediately if there
-    /// are no seeds or the node does not use gossip.
+    /// `Ok` does not mean that a seed responded: a node that found no peer keeps trying. Once a seed has responded,
+    /// slow seeds are not awaited, and are listed as `not_tried`. Returns immediately if there are no seeds or the node
+    /// does not use gossip.
     ///
     /// # Errors
     /// Returns the node's [`Exit`] if the node shuts down first.

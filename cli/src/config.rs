@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use annulus::config::dskit::{Converted, Converter, Program};
 use annulus::config::{Config as Settings, ConfigError, ConfigProblem, Loaded, reference};
+use annulus::http::Server;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
@@ -126,14 +127,17 @@ impl Theirs {
 }
 
 fn check(source: &ConfigSource, output: Format) -> anyhow::Result<ExitCode> {
-    let (warnings, problems) = match source.load() {
-        Ok(loaded) => (loaded.config.warnings(), Vec::new()),
-        Err(error) => (Vec::new(), problems(&error)),
+    let (problems, warnings, unchecked) = match source.load().map(|loaded| Server::check(&loaded.config)) {
+        Ok(found) => (problems(&ConfigError::Invalid(found.problems)), found.warnings, found.unchecked),
+        Err(error) => (problems(&error), Vec::new(), Vec::new()),
     };
-    let report = Report { file: source.files(), ok: problems.is_empty(), problems, warnings };
+    let report = Report { file: source.files(), ok: problems.is_empty(), problems, warnings, unchecked };
     // Warnings go to standard error, so that a script can look for `ok` on standard output.
     for warning in &report.warnings {
         eprintln!("warning: {}: {}", escape(&warning.key), escape(&warning.reason));
+    }
+    for skipped in &report.unchecked {
+        eprintln!("not checked: {}: {}", escape(&skipped.key), escape(&skipped.reason));
     }
     if report.ok {
         output.print(&report, || format!("{}: ok", escape(&report.file)))?;
@@ -158,6 +162,8 @@ struct Report {
     ok: bool,
     problems: Vec<Refused>,
     warnings: Vec<ConfigProblem>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unchecked: Vec<ConfigProblem>,
 }
 
 /// A configuration error, with the offending key if there is one.

@@ -1,21 +1,30 @@
-//! Reloads this node's TLS certificate files and warns before a certificate expires.
+//! Reloads this node's TLS certificate files and warns before a certificate expires. Gossip, the HTTPS server, Consul and
+//! etcd each have a [`Monitor`].
 //!
 //! Unusable files are reported, and the last good ones stay in use. Peers reject a node with an expired certificate,
 //! but its ring and lookups keep working, and all certificates of a fleet may expire at once. Expiry is therefore a
 //! warning and does not affect readiness.
 
+#![cfg_attr(
+    not(all(feature = "tls", feature = "http", feature = "consul", feature = "etcd")),
+    allow(dead_code, reason = "each feature creates its own monitor")
+)]
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::events::EventHub;
 use super::exit::Exit;
-use super::handshakes::Handshakes;
 use super::problems::Severity;
-use crate::config::{MemberlistConfig, format_duration};
-use crate::env::Reread;
-use crate::tls::{MemberTls, Span};
+use crate::config::{
+    ConfigProblem, ConfigReport, ConsulConfig, EtcdConfig, HttpConfig, MemberlistConfig, format_duration,
+};
+use crate::env::{Env, Reread};
+use crate::tls::{Reload, Span};
 
 /// Interval between reloads of the files.
 const LOOK: Duration = Duration::from_secs(1);
@@ -31,96 +40,164 @@ const SESSION: Duration = Duration::from_secs(3600);
 /// automated renewal happens when a third is left.
 const EARLY: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// A node's certificate and the configuration that it was loaded from.
-pub(crate) struct Certificates {
-    pub(crate) tls: Arc<MemberTls>,
-    pub(crate) config: MemberlistConfig,
-    pub(crate) handshakes: Arc<Handshakes>,
-    pub(crate) events: EventHub,
+/// The expiry time of each certificate in use, in Unix seconds, by the metric's `certificate` label.
+pub(crate) type Expiries = Arc<Mutex<BTreeMap<&'static str, u64>>>;
+
+/// Monitors one set of certificate files.
+pub(crate) struct Monitor {
+    tls: Arc<dyn Reload>,
+    /// The subject of the problem `certificate_not_used`.
+    subject: String,
+    /// The settings that name the files.
+    settings: &'static str,
+    own: Certificate,
+    authority: Option<Certificate>,
 }
 
-impl Certificates {
+/// The description of one certificate in metrics and problems.
+struct Certificate {
+    /// The metric label and problem subject.
+    label: &'static str,
+    path: String,
+    /// What fails once the certificate has expired.
+    effect: &'static str,
+}
+
+impl Certificate {
+    fn new(label: &'static str, path: &str, effect: &'static str) -> Self {
+        Self { label, path: path.to_owned(), effect }
+    }
+
+    fn report(&self, span: Option<Span>, events: &EventHub, expiries: &Expiries) {
+        let label = self.label;
+        match span {
+            Some(span) => expiries.lock().insert(label, span.until.as_secs()),
+            None => expiries.lock().remove(label),
+        };
+        match self.warning(span, events.env().now().unix) {
+            Some(text) => events.raise("certificate_expires", label, Severity::Warning, text),
+            None => events.clear("certificate_expires", label),
+        }
+    }
+
+    /// Returns a warning if the certificate has expired or will soon.
+    fn warning(&self, span: Option<Span>, now: Duration) -> Option<String> {
+        let Self { path, effect, .. } = self;
+        let Span { until, .. } = span.filter(|span| is_late(*span, now))?;
+        let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + until);
+        let when = match until.checked_sub(now) {
+            // Round up to whole hours, so that the text does not change on every check.
+            Some(left) => {
+                let hours = Duration::from_secs((left.as_secs() / 3600 + 1) * 3600);
+                format!("expires within {}, at {at}", format_duration(hours))
+            }
+            None => format!("expired at {at}"),
+        };
+        Some(format!(
+            "the certificate in {path} {when}: {effect} once the certificate has expired. Renew it; the new file is \
+             loaded automatically"
+        ))
+    }
+}
+
+impl Monitor {
+    pub(crate) fn gossip(tls: Arc<dyn Reload>, config: &MemberlistConfig) -> Self {
+        let effect = "members that run Go's memberlist reject all peers";
+        Self {
+            tls,
+            subject: config.tls_cert_path.clone(),
+            settings: "memberlist.tls_cert_path, tls_key_path and tls_ca_path",
+            own: Certificate::new("own", &config.tls_cert_path, "other members reject this node"),
+            authority: Some(Certificate::new("authority", &config.tls_ca_path, effect)),
+        }
+    }
+
+    pub(crate) fn http(tls: Arc<dyn Reload>, config: &HttpConfig) -> Self {
+        Self {
+            tls,
+            subject: "http".to_owned(),
+            settings: "http.tls_cert_path and tls_key_path",
+            own: Certificate::new("http", &config.tls_cert_path, "HTTPS clients reject this node"),
+            authority: None,
+        }
+    }
+
+    pub(crate) fn consul(tls: Arc<dyn Reload>, config: &ConsulConfig) -> Self {
+        Self {
+            tls,
+            subject: "consul".to_owned(),
+            settings: "kv.consul.tls_cert_path, tls_key_path and tls_ca_path",
+            own: Certificate::new("consul", &config.tls_cert_path, "Consul rejects new connections from this node"),
+            authority: Some(Certificate::new("consul_authority", &config.tls_ca_path, "TLS with Consul may fail")),
+        }
+    }
+
+    pub(crate) fn etcd(tls: Arc<dyn Reload>, config: &EtcdConfig) -> Self {
+        Self {
+            tls,
+            subject: "etcd".to_owned(),
+            settings: "kv.etcd.tls_cert_path, tls_key_path and tls_ca_path",
+            own: Certificate::new("etcd", &config.tls_cert_path, "etcd rejects new connections from this node"),
+            authority: Some(Certificate::new("etcd_authority", &config.tls_ca_path, "TLS with etcd may fail")),
+        }
+    }
+
+    /// Adds the certificates that have expired or will soon to a report. `section` is the section of their settings.
+    pub(crate) fn check(&self, section: &str, report: &mut ConfigReport) {
+        let (validity, now) = (self.tls.validity(), Env::default().now().unix);
+        if let Some(reason) = self.own.warning(validity.own, now) {
+            let has_expired = validity.own.is_some_and(|span| span.until < now);
+            let list = if has_expired { &mut report.problems } else { &mut report.warnings };
+            list.push(ConfigProblem { key: format!("{section}.tls_cert_path"), reason });
+        }
+        // This node ignores the expiry of a CA, but its peers may not.
+        if let Some(reason) = self.authority.as_ref().and_then(|ca| ca.warning(validity.authority, now)) {
+            report.warnings.push(ConfigProblem { key: format!("{section}.tls_ca_path"), reason });
+        }
+    }
+
     /// Reloads the files and checks expiry until the node ends.
-    pub(crate) async fn look_after(self, mut exit: watch::Receiver<Option<Exit>>) {
-        let env = self.events.env().clone();
+    pub(crate) async fn run(self, events: EventHub, expiries: Expiries, mut exit: watch::Receiver<Option<Exit>>) {
+        let env = events.env();
         let work = async {
-            let (mut failed, mut judged, reading) = (0, env.instant(), Reread::default());
+            let (mut failed, mut verified, reading) = (0, env.instant(), Reread::default());
             loop {
-                self.report_ends(env.now().unix);
+                let validity = self.tls.validity();
+                self.own.report(validity.own, &events, &expiries);
+                if let Some(authority) = &self.authority {
+                    authority.report(validity.authority, &events, &expiries);
+                }
                 tokio::time::sleep(LOOK).await;
                 let tls = self.tls.clone();
                 // A network file system may hang. Expiry must still be reported then.
-                self.report_files(&mut failed, reading.run(move || tls.renew()).await.unwrap_or_else(Err));
-                if env.instant().saturating_duration_since(judged) >= SESSION {
+                let read = reading.run(move || tls.renew()).await.unwrap_or_else(Err);
+                self.report_files(&mut failed, read, &events);
+                if env.instant().saturating_duration_since(verified) >= SESSION {
                     self.tls.forget_sessions();
-                    judged = env.instant();
+                    verified = env.instant();
                 }
             }
         };
         tokio::select! {
-            () = work => {}
+            biased;
             _ = exit.wait_for(Option::is_some) => {}
+            () = work => {}
         }
     }
 
-    fn report_files(&self, failed: &mut u32, read: Result<bool, String>) {
-        let (code, subject) = ("certificate_not_used", self.config.tls_cert_path.as_str());
-        match read {
-            Ok(_) => {
-                *failed = 0;
-                self.events.clear(code, subject);
-            }
-            Err(reason) => {
-                *failed += 1;
-                if *failed >= PATIENCE {
-                    let text = format!(
-                        "cannot reload memberlist.tls_cert_path, tls_key_path and tls_ca_path: {reason}. The previous \
-                         certificates stay in use, but a restart would fail. Fix the files; they are reloaded \
-                         automatically"
-                    );
-                    self.events.raise(code, subject, Severity::Warning, text);
-                }
-            }
-        }
-    }
-
-    fn report_ends(&self, now: Duration) {
-        let validity = self.tls.validity();
-        let certificates = [
-            (
-                "own",
-                &self.config.tls_cert_path,
-                validity.own,
-                "other members reject this node once the certificate has expired",
-            ),
-            (
-                "authority",
-                &self.config.tls_ca_path,
-                validity.authority,
-                "members that run Go's memberlist reject all peers once the certificate has expired",
-            ),
-        ];
-        let ends = certificates.iter().filter_map(|(what, _, span, _)| Some((*what, (*span)?.until)));
-        self.handshakes.set_ends(ends.collect());
-        for (what, path, span, so) in certificates {
-            match span.filter(|span| is_late(*span, now)) {
-                None => self.events.clear("certificate_expires", what),
-                Some(Span { until, .. }) => {
-                    let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + until);
-                    let when = match until.checked_sub(now) {
-                        // Round up to whole hours, so that the text does not change on every check.
-                        Some(left) => {
-                            let hours = Duration::from_secs((left.as_secs() / 3600 + 1) * 3600);
-                            format!("expires within {}, at {at}", format_duration(hours))
-                        }
-                        None => format!("expired at {at}"),
-                    };
-                    let text = format!(
-                        "the certificate in {path} {when}: {so}. Renew it; the new file is loaded automatically"
-                    );
-                    self.events.raise("certificate_expires", what, Severity::Warning, text);
-                }
-            }
+    fn report_files(&self, failed: &mut u32, read: Result<bool, String>, events: &EventHub) {
+        let Err(reason) = read else {
+            *failed = 0;
+            return events.clear("certificate_not_used", &self.subject);
+        };
+        *failed += 1;
+        if *failed >= PATIENCE {
+            let text = format!(
+                "cannot reload {}: {reason}. The previous certificates stay in use, but a restart would fail. Fix the \
+                 files; they are reloaded automatically",
+                self.settings
+            );
+            events.raise("certificate_not_used", &self.subject, Severity::Warning, text);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A running node: its actors and their shared state.
 
+pub(crate) mod check;
 pub(crate) mod error;
 pub(super) mod goodbye;
 mod gossip_side;
@@ -69,6 +70,8 @@ pub(crate) struct System {
     pub(crate) transport: Option<Arc<TransportShared>>,
     /// TLS handshake outcomes, if gossip uses TLS.
     pub(crate) handshakes: Option<Arc<Handshakes>>,
+    /// The expiry times of the certificates in use, for metrics.
+    pub(crate) certificate_expiries: super::certificates::Expiries,
     /// The contents of the gossip store, for metrics.
     pub(crate) contents: Option<Contents>,
     /// The gossip store itself.

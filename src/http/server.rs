@@ -21,7 +21,8 @@ use super::response::Response;
 use super::route::is_probe;
 use super::security::Security;
 use super::token::AdminError;
-use crate::config::HttpConfig;
+use crate::actors::certificates::Monitor;
+use crate::config::{Config, ConfigReport, HttpConfig};
 use crate::node::{Node, StartError};
 use crate::task;
 
@@ -122,6 +123,36 @@ impl Server {
         Ok(Some(Self { security, admin: Some(admin), ..bind(listen).await? }))
     }
 
+    /// Like [`Node::check`], but also loads the files of the `http` section. Binds no port.
+    #[must_use]
+    pub fn check(config: &Config) -> ConfigReport {
+        let (mut report, http) = (Node::check(config), &config.http);
+        if http.listen_address().is_none() {
+            return report;
+        }
+        if report.can_read(&[("http.admin_token_file", &http.admin_token_file)])
+            && let Err(error) = Admin::from_config(http)
+        {
+            report.refuse("http.admin_token_file", error.to_string().replacen("http.admin_token_file ", "", 1));
+        }
+        if report.can_read(&[("http.tls_cert_path", &http.tls_cert_path), ("http.tls_key_path", &http.tls_key_path)]) {
+            match Security::from_config(http).map(|security| security.files()) {
+                Ok(Some(files)) => Monitor::http(files, http).check("http", &mut report),
+                Ok(None) => {}
+                Err(reason) => report.refuse("http.tls_cert_path", reason),
+            }
+        }
+        // The node starts without this file, and needs it only to query other nodes.
+        #[cfg(feature = "https")]
+        if !http.tls_ca_path.is_empty() && report.can_read(&[("http.tls_ca_path", &http.tls_ca_path)]) {
+            let authorities = crate::tls::Authorities::File(http.tls_ca_path.clone().into());
+            if let Err(reason) = crate::tls::Connector::new("other nodes", authorities, None) {
+                report.refuse("http.tls_ca_path", reason);
+            }
+        }
+        report
+    }
+
     /// Returns the bound address.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
@@ -144,6 +175,13 @@ impl Server {
             // Announce the URL in the background, so that serving does not wait for gossip.
             task::spawn(async move { node.announce_api(url).await });
         }
+        let monitored = self.security.files().map(|files| (node.clone(), Monitor::http(files, &node.config().http)));
+        let monitor = async move {
+            if let Some((node, monitor)) = monitored {
+                node.monitor_certificates(monitor).await;
+            }
+            std::future::pending::<()>().await;
+        };
         let api = Api::with_admin(node, admin);
         let (answering, listener) = (api.clone(), self.local.ip());
         let over_tls = self.security.is_on();
@@ -158,6 +196,7 @@ impl Server {
         let (patience, closing) = (Patience::default(), api.shared.streams.closing.clone());
         tokio::select! {
             () = connection::serve(self.listener, self.security, patience, closing, crowded, answer) => {}
+            () = monitor => {}
             () = async { shutdown.await; api.close(); tokio::time::sleep(GRACE).await } => {}
         }
         Ok(())

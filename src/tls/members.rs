@@ -13,7 +13,6 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -25,15 +24,17 @@ use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifie
 use tokio_rustls::rustls::server::{ParsedCertificate, ServerSessionMemoryCache};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
-    SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme,
+    SupportedCipherSuite, SupportedProtocolVersion,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use super::connector::{Authorities, NothingChecked, OwnCertificate, trusted};
 use super::fault::BadCertificate;
 use super::files::FromFiles;
-use super::pem::{certificates, private_key};
+use super::pem::{certificates, private_key, unusable};
+use super::reload::{Reload, Span, Validity};
+use super::validity::{first_to_expire, span};
 
 /// Maximum number of cached server sessions (about 1 KB each), and of peers with cached client sessions.
 const SESSIONS: usize = 4096;
@@ -48,8 +49,8 @@ pub(crate) struct MemberTlsOptions {
     pub(crate) authorities: Authorities,
     /// The name that all certificates must contain. If `None`, each must contain its member's IP address.
     pub(crate) server_name: Option<String>,
-    /// The IP address that peers use to reach this member.
-    pub(crate) own_address: IpAddr,
+    /// The IP address that peers use to reach this member. `None` skips checking its certificate for that address.
+    pub(crate) own_address: Option<IpAddr>,
     /// Whether TLS 1.2 is refused.
     pub(crate) only_tls13: bool,
     /// Allowed cipher suites, by their Go names. Empty allows all.
@@ -70,23 +71,6 @@ struct Sides {
     sessions: Mutex<HashMap<SocketAddr, Resumption>>,
     server: Arc<ServerConfig>,
     validity: Validity,
-}
-
-/// A certificate's validity period, as time since the Unix epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Span {
-    pub(crate) from: Duration,
-    pub(crate) until: Duration,
-}
-
-/// The validity periods that limit how long peers accept this member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Validity {
-    /// The member's certificate or one of its intermediates, whichever expires first.
-    pub(crate) own: Option<Span>,
-    /// The signing CA in the local CA file. If there are several, the one that expires last. Go members reject all
-    /// peers once it has expired.
-    pub(crate) authority: Option<Span>,
 }
 
 impl MemberTls {
@@ -124,17 +108,14 @@ impl MemberTls {
     {
         TlsAcceptor::from(self.files.last().server.clone()).accept(stream).await
     }
+}
 
-    /// Reloads the files and returns whether they changed. May block.
-    ///
-    /// # Errors
-    /// Returns the reason if the files are unusable. The last valid configuration stays in use.
-    pub(crate) fn renew(&self) -> Result<bool, String> {
+impl Reload for MemberTls {
+    fn renew(&self) -> Result<bool, String> {
         self.files.renew()
     }
 
-    /// Discards all cached sessions, so that every peer's certificate is verified at its next handshake.
-    pub(crate) fn forget_sessions(&self) {
+    fn forget_sessions(&self) {
         self.files.replace(|sides| Sides {
             client: sides.client.clone(),
             sessions: Mutex::default(),
@@ -143,8 +124,7 @@ impl MemberTls {
         });
     }
 
-    /// Returns the validity periods of the local certificate and its CA.
-    pub(crate) fn validity(&self) -> Validity {
+    fn validity(&self) -> Validity {
         self.files.last().validity
     }
 }
@@ -173,19 +153,19 @@ fn sides(
     let roots = trusted(authorities, ca)?.map(Arc::new);
     let provider = provider(&options.cipher_suites);
     if let Some(roots) = &roots {
-        let own = name.cloned().unwrap_or_else(|| options.own_address.to_canonical().into());
-        judge(&chain, roots, Some(&own), UnixTime::now(), &provider)
-            .map_err(|error| refused(options, &own, &BadCertificate::from(&error)))?;
+        let own = name.cloned().or_else(|| options.own_address.map(|ip| ip.to_canonical().into()));
+        judge(&chain, roots, own.as_ref(), UnixTime::now(), &provider)
+            .map_err(|error| refused(options, own.as_ref(), &BadCertificate::from(&error)))?;
     }
     let validity = Validity {
-        own: chain.iter().filter_map(|certificate| span(certificate, &provider)).min_by_key(|span| span.until),
+        own: first_to_expire(&chain),
         authority: match authorities {
             Authorities::File(path) => authority(&chain, &certificates(ca, path)?, &provider),
             _ => None,
         },
     };
 
-    let unusable = |error: Error| format!("{} and {} cannot be used: {error}", cert.display(), key.display());
+    let unusable = |error: Error| unusable(cert, key, &error);
     let versions: &[&SupportedProtocolVersion] = if options.only_tls13 { &[&TLS13] } else { &[&TLS13, &TLS12] };
     let client = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)
@@ -217,7 +197,7 @@ fn with_sessions(mut server: ServerConfig) -> ServerConfig {
 }
 
 /// Explains why peers would reject the local certificate, and how to fix it.
-fn refused(options: &MemberTlsOptions, name: &ServerName<'_>, why: &BadCertificate) -> String {
+fn refused(options: &MemberTlsOptions, name: Option<&ServerName<'_>>, why: &BadCertificate) -> String {
     let authorities = match &options.authorities {
         Authorities::File(path) => format!("the authorities in {}", path.display()),
         Authorities::System { setting } => format!("a CA in the system trust store (set {setting} to use another CA)"),
@@ -231,7 +211,7 @@ fn refused(options: &MemberTlsOptions, name: &ServerName<'_>, why: &BadCertifica
         (BadCertificate::Misnamed(_), Some(_)) => " (the expected name is set by memberlist.tls_server_name)",
         _ => "",
     };
-    let why = why.explain(&authorities, &name.to_str());
+    let why = why.explain(&authorities, &name.map(ServerName::to_str).unwrap_or_default());
     format!("{} {why}{advice}; the other nodes would refuse this node", options.own.cert.display())
 }
 
@@ -264,28 +244,6 @@ fn judge(
     name.map_or(Ok(()), |name| verify_server_name(&own, name))
 }
 
-/// Returns a certificate's validity period. rustls checks the period first and includes the violated bound in its
-/// error, so this verifies the certificate at the earliest and the latest possible time.
-fn span(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Option<Span> {
-    let at = |seconds| {
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        judge(std::slice::from_ref(certificate), &RootCertStore::empty(), None, now, provider)
-    };
-    let since_epoch = |time: UnixTime| Duration::from_secs(time.as_secs());
-    let from = match at(0) {
-        Err(Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. })) => {
-            since_epoch(not_before)
-        }
-        _ => Duration::ZERO,
-    };
-    match at(u64::MAX) {
-        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            Some(Span { from, until: since_epoch(not_after) })
-        }
-        _ => None,
-    }
-}
-
 /// Returns the validity period of the CA that signed `chain`. If several did, picks the one that expires last.
 fn authority(
     chain: &[CertificateDer<'_>],
@@ -297,7 +255,7 @@ fn authority(
         alone.add((*authority).clone()).is_ok() && judge(chain, &alone, None, UnixTime::now(), provider).is_ok()
     };
     let signers = authorities.iter().filter(has_signed);
-    signers.filter_map(|authority| span(authority, provider)).max_by_key(|span| span.until)
+    signers.filter_map(span).max_by_key(|span| span.until)
 }
 
 /// Verifies client certificates by the same rules as server certificates.
@@ -353,27 +311,11 @@ impl ClientCertVerifier for AsWhenDialled {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-
     use super::*;
-
-    /// A CA certificate valid from 2020-01-01 to 2050-01-01.
-    const AUTHORITY: &str = include_str!("authority.pem");
 
     fn names(wanted: &[&str]) -> Vec<String> {
         let wanted: Vec<String> = wanted.iter().map(|&name| name.to_owned()).collect();
         provider(&wanted).cipher_suites.iter().map(|suite| format!("{:?}", suite.suite())).collect()
-    }
-
-    #[test]
-    fn when_a_certificate_begins_and_ends_is_read_from_it() {
-        let certificate = CertificateDer::from_pem_slice(AUTHORITY.as_bytes()).unwrap();
-        let seconds = |seconds| Duration::from_secs(seconds);
-        let wanted = Span { from: seconds(1_577_836_800), until: seconds(2_524_608_000) };
-        assert_eq!(span(&certificate, &provider(&[])), Some(wanted));
-        assert_eq!(span(&CertificateDer::from_slice(b"no certificate"), &provider(&[])), None);
     }
 
     #[test]

@@ -52,6 +52,14 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 const NODE: &str = "node: { id: n1, address: '10.0.0.5:9095' }\n";
 
+#[test]
+fn an_unusable_file_fails_the_check_and_an_absent_one_is_listed() {
+    assert_refused(&format!("{NODE}http: {{admin_token_file: $DIR}}"), "http.admin_token_file", "not a regular file");
+    let said = check(&format!("{NODE}http: {{admin_token_file: $DIR/absent}}"));
+    assert!(said.ok && said.stderr.contains("not checked: http.admin_token_file"), "{}", said.stderr);
+    assert!(said.reasons("unchecked", "http.admin_token_file")[0].contains("does not exist"));
+}
+
 /// Asserts that `key` is rejected with a reason that contains `part`.
 #[track_caller]
 fn assert_refused(text: &str, key: &str, part: &str) {

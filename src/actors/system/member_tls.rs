@@ -4,11 +4,9 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 use super::error::StartError;
+use crate::actors::certificates::Monitor;
 use crate::actors::events::EventHub;
-use crate::actors::exit::Exit;
 use crate::actors::handshakes::Handshakes;
 use crate::config::Config;
 use crate::transport::secure::Secure;
@@ -18,8 +16,7 @@ pub(super) struct MembersOverTls {
     pub(super) handshakes: Arc<Handshakes>,
     /// Secures the transport's connections.
     pub(super) secure: Arc<dyn Secure>,
-    #[cfg(feature = "tls")]
-    certificates: crate::actors::certificates::Certificates,
+    pub(super) certificates: Monitor,
 }
 
 impl MembersOverTls {
@@ -28,14 +25,25 @@ impl MembersOverTls {
     pub(super) fn open(config: &Config, events: &EventHub) -> Result<Option<Self>, StartError> {
         use std::net::SocketAddr;
 
-        use crate::actors::certificates::Certificates;
-        use crate::actors::gossip_tls::GossipTls;
-        use crate::tls::{Authorities, MemberTls, MemberTlsOptions, OwnCertificate};
-
         let m = &config.memberlist;
         if !m.tls_enabled {
             return Ok(None);
         }
+        // Only the IP address is needed, so any port will do.
+        let bound = m.bind_addresses().first().copied().map_or(([0, 0, 0, 0], 0).into(), |ip| SocketAddr::new(ip, 0));
+        Self::load(m, events, Some(super::own_address::advertised(config, bound)?.ip())).map(Some)
+    }
+
+    /// Loads the certificates. Without `own_address`, the node's certificate is not required to contain its address.
+    #[cfg(feature = "tls")]
+    pub(super) fn load(
+        m: &crate::config::MemberlistConfig,
+        events: &EventHub,
+        own_address: Option<std::net::IpAddr>,
+    ) -> Result<Self, StartError> {
+        use crate::actors::gossip_tls::GossipTls;
+        use crate::tls::{Authorities, MemberTls, MemberTlsOptions, OwnCertificate};
+
         let text = |text: &String| (!text.is_empty()).then(|| text.clone());
         let (authorities, whose) = match text(&m.tls_ca_path) {
             _ if m.tls_insecure_skip_verify => (Authorities::Anybody, "nobody".to_owned()),
@@ -45,28 +53,18 @@ impl MembersOverTls {
                 "the system's certificate authorities (set memberlist.tls_ca_path to use another CA)".to_owned(),
             ),
         };
-        // Only the IP address is needed, so any port will do.
-        let bound = m.bind_addresses().first().copied().map_or(([0, 0, 0, 0], 0).into(), |ip| SocketAddr::new(ip, 0));
         let options = MemberTlsOptions {
             own: OwnCertificate { cert: m.tls_cert_path.clone().into(), key: m.tls_key_path.clone().into() },
             authorities,
             server_name: text(&m.tls_server_name),
-            own_address: super::own_address::advertised(config, bound)?.ip(),
+            own_address,
             only_tls13: m.tls_min_version == "VersionTLS13",
             cipher_suites: m.tls_cipher_suites.clone(),
         };
         let tls = MemberTls::new(options).map_err(|reason| StartError::config("memberlist.tls_enabled", reason))?;
         let (tls, handshakes) = (Arc::new(tls), Arc::new(Handshakes::new(events.clone())));
         let secure = GossipTls::new(tls.clone(), m.tls_mode, whose, text(&m.tls_server_name), handshakes.clone());
-        let certificates =
-            Certificates { tls, config: m.clone(), handshakes: handshakes.clone(), events: events.clone() };
-        Ok(Some(Self { handshakes, secure: Arc::new(secure), certificates }))
-    }
-
-    /// Reloads and monitors the certificates until the node ends.
-    #[cfg(feature = "tls")]
-    pub(super) async fn look_after(self, exit: watch::Receiver<Option<Exit>>) {
-        self.certificates.look_after(exit).await;
+        Ok(Self { handshakes, secure: Arc::new(secure), certificates: Monitor::gossip(tls, m) })
     }
 
     /// Returns `None`. Without the `tls` feature, validation has already rejected a configuration that enables TLS.
@@ -74,8 +72,4 @@ impl MembersOverTls {
     pub(super) fn open(_: &Config, _: &EventHub) -> Result<Option<Self>, StartError> {
         Ok(None)
     }
-
-    /// Does nothing without the `tls` feature.
-    #[cfg(not(feature = "tls"))]
-    pub(super) async fn look_after(self, _: watch::Receiver<Option<Exit>>) {}
 }

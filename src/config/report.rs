@@ -1,0 +1,81 @@
+//! The result of checking a configuration together with the files that it names.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use super::error::ConfigProblem;
+use super::runtime::{Poll, RuntimeLoader};
+use super::{Config, StoreKind, oversized, validate};
+
+/// The result of [`Node::check`](crate::Node::check).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConfigReport {
+    /// Settings that keep the node from starting or from working.
+    pub problems: Vec<ConfigProblem>,
+    /// Settings that are probably unintended.
+    pub warnings: Vec<ConfigProblem>,
+    /// Settings that could not be checked on this machine, usually because a file is absent.
+    pub unchecked: Vec<ConfigProblem>,
+}
+
+impl ConfigReport {
+    /// Checks the settings and the runtime files.
+    pub(crate) fn of(config: &Config) -> Self {
+        let (oversized, mut warnings) = (oversized::problems(config), config.warnings());
+        warnings.retain(|warning| !oversized.contains(warning));
+        let mut report = Self { problems: validate::problems(config), warnings, unchecked: Vec::new() };
+        report.problems.extend(oversized);
+        report.runtime_files(config);
+        report
+    }
+
+    fn runtime_files(&mut self, config: &Config) {
+        let key = "runtime_config.file";
+        let files = config.runtime_config.file.iter().enumerate();
+        let files = files.filter(|(index, file)| self.can_read(&[(&format!("{key}[{index}]"), file)]));
+        let files: Vec<PathBuf> = files.map(|(_, file)| file.into()).collect();
+        // An absent file may override the primary that the others name.
+        let stores = if files.len() == config.runtime_config.file.len() { config.runtime_stores() } else { Vec::new() };
+        let mut loader = RuntimeLoader::new(files).with_stores(stores);
+        if let Poll::Failed(error) = loader.poll() {
+            // Only a node with two stores waits for a valid file.
+            let list = if config.kv.store == StoreKind::Multi { &mut self.problems } else { &mut self.warnings };
+            list.push(ConfigProblem { key: key.to_owned(), reason: error.to_string() });
+        }
+        if let Some(reason) = loader.misnamed_warning() {
+            self.warnings.push(ConfigProblem { key: key.to_owned(), reason });
+        }
+    }
+
+    /// Adds a problem.
+    pub(crate) fn refuse(&mut self, key: &str, reason: String) {
+        self.problems.push(ConfigProblem { key: key.to_owned(), reason });
+    }
+
+    /// Records a setting that cannot be checked.
+    pub(crate) fn skip(&mut self, key: &str, reason: String) {
+        self.unchecked.push(ConfigProblem { key: key.to_owned(), reason });
+    }
+
+    /// Takes settings and their paths, and returns `true` unless a file is absent or forbidden. Such a file is recorded
+    /// as unchecked, because the node may run on another machine or as another user. Empty paths are skipped.
+    pub(crate) fn can_read(&mut self, files: &[(&str, &str)]) -> bool {
+        let before = self.unchecked.len();
+        for (key, path) in files.iter().filter(|(_, path)| !path.is_empty()) {
+            // Opening a pipe would wait for a writer, and reading it would take the content from the node.
+            let opened = std::fs::metadata(path).and_then(|file| match file.is_file() {
+                true => std::fs::File::open(path).map(|_| true),
+                false => Ok(file.is_dir()),
+            });
+            let why = match opened.map_err(|error| error.kind()) {
+                Ok(false) => "is a pipe or a device",
+                Err(ErrorKind::NotFound) => "does not exist on this machine",
+                Err(ErrorKind::PermissionDenied) => "is not readable by this user",
+                _ => continue,
+            };
+            self.skip(key, format!("{path} {why}"));
+        }
+        self.unchecked.len() == before
+    }
+}
