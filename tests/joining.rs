@@ -83,6 +83,42 @@ async fn a_node_that_must_join_at_once_ends_when_too_few_seeds_answer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn silent_seeds_do_not_delay_the_start_and_are_reported_later() {
+    let work = async {
+        let network = MemoryNetwork::new();
+        let first = start(&network, 1, &[], |_| ());
+        // These endpoints exist, but nothing reads from them.
+        let _silent: Vec<_> = (10..30).map(|host| network.endpoint(addr(host))).collect();
+        let began = tokio::time::Instant::now();
+        let second = start(&network, 2, &(10..30).chain([1]).collect::<Vec<_>>(), |_| ());
+        second.joined().await.unwrap();
+        assert!(began.elapsed() <= Duration::from_secs(3), "{:?} of virtual time", began.elapsed());
+        assert_eq!(live_members(&second).len(), 2);
+        let reported = || second.problems().iter().any(|problem| problem.code == "seed_unreachable");
+        until("the silent seeds are reported", reported).await;
+        for node in [first, second] {
+            node.stop().await;
+        }
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_waits_for_its_seeds_does_not_blame_the_store() {
+    let work = async {
+        let network = MemoryNetwork::new();
+        let _silent = network.endpoint(addr(9));
+        let node = start(&network, 1, &[9], |_| ());
+        tokio::time::sleep(Duration::from_secs(39)).await;
+        let error = node.ring("ring").unwrap().own().unwrap().last_error.clone().unwrap();
+        assert!(error.contains("waiting for a seed"), "{error}");
+        assert!(node.problems().iter().all(|problem| problem.code != "primary_refuses_writes"));
+        node.stop().await;
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn seeds_for_later_are_contacted_once_the_first_join_is_over() {
     let work = async {
         let network = MemoryNetwork::new();

@@ -93,3 +93,22 @@ async fn a_node_that_finds_only_itself_goes_on_looking_for_others_behind_the_nam
     first.stop().await;
     other.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn underscores_resolve_and_silent_names_do_not_delay_the_join() {
+    let dns = DnsServer::start().await;
+    let seeds = Fleet::start(1, |_, _| {}).await;
+    let port = addr(&seeds.nodes[0]).port();
+    dns.set_a("stack_node-1.annulus.test.", &["127.0.0.1"]);
+    dns.set_srv("_gossip._tcp.my_stack.test.", &[("a.silent.test.", port), ("stack_node-1.annulus.test.", port)]);
+    let mut config = fleet::config(2);
+    config.memberlist.join_members =
+        ["dnssrv+_gossip._tcp.silent.test.", "dnssrv+_gossip._tcp.my_stack.test."].map(str::to_owned).into();
+    let node = Node::builder(config).dns_server(dns.addr()).start().await.unwrap();
+    let status = node.joined().await.unwrap();
+    // The silent lookup is still running. Once it has timed out, its outcome is `unresolved`.
+    assert_eq!(status[0].outcome, "not_tried", "{status:?}");
+    assert!(status[1].last_success_ms_ago.is_some(), "{status:?}");
+    node.stop().await;
+    seeds.stop().await;
+}

@@ -3,6 +3,7 @@
 
 pub(crate) mod hand_over;
 pub(crate) mod range_change;
+pub(crate) mod read_only;
 pub(super) mod reports;
 pub(crate) mod shared;
 mod write;
@@ -20,14 +21,21 @@ use annulus_core::wire::message::MemberState;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use self::read_only::Flag;
 use self::shared::{HeartbeatShared, OwnInstance};
 use super::events::NodeEvent;
 use super::protocol::{Judge, Observed, SetReadOnly, Shutdown, drillable};
 use super::timer::CoreTimer;
 use super::tokens_file;
 
+/// The error of a write that timed out before the first join ended.
+const AWAITS_SEEDS: &str = "the node is still waiting for a seed to respond (memberlist.join_members)";
+
 /// Backoff after a failure to save the tokens.
 const SAVE_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// Delay after a failure to save the read-only flag.
+const SAVE_FLAG_AGAIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Heartbeat {
     shared: Arc<HeartbeatShared>,
@@ -37,6 +45,10 @@ pub(crate) struct Heartbeat {
     last_error: Option<String>,
     /// Backoff for saving the tokens; `None` while no save is in progress.
     saving: Option<Backoff>,
+    /// Whether the read-only flag is being saved.
+    saving_flag: bool,
+    /// When to save the read-only flag again after a failure.
+    save_flag_at: Option<Instant>,
     /// The member list last passed to the core.
     members: Arc<[Arc<Member>]>,
     /// Start time of the pending write.
@@ -68,6 +80,8 @@ impl Heartbeat {
             heartbeats,
             last_error: None,
             saving: None,
+            saving_flag: false,
+            save_flag_at: None,
             members: Arc::default(),
             writing: None,
             refused: None,
@@ -117,6 +131,7 @@ impl Heartbeat {
         }
         *self.shared.durable.lock() = Some(self.lifecycle.durable());
         self.publish();
+        self.save_read_only(ctx);
         self.set_timer(ctx);
     }
 
@@ -146,6 +161,8 @@ impl Heartbeat {
         ctx.spawn(work.into_actor(self).map(move |(result, findings), this, ctx| {
             this.writing = None;
             this.written(result.is_ok());
+            let awaits_seeds = this.shared.awaits_seeds();
+            let result = result.map_err(|error| if awaits_seeds { AWAITS_SEEDS.to_owned() } else { error.to_string() });
             match &result {
                 Ok(_) => {
                     this.heartbeats += 1;
@@ -155,10 +172,9 @@ impl Heartbeat {
                 Err(error) => {
                     tracing::warn!(ring = %this.shared.ring, %error,
                         "could not write this node's instance to the ring");
-                    this.last_error = Some(error.to_string());
+                    this.last_error = Some(error.clone());
                 }
             }
-            let result = result.map_err(|error| error.to_string());
             this.input(Input::CasDone { id, result, findings: Box::new(findings) }, ctx);
         }));
     }
@@ -202,6 +218,9 @@ impl Heartbeat {
             self.held = Some(now.mono);
             return reports::writes_held(&self.shared, &status);
         }
+        if self.shared.awaits_seeds() {
+            self.held = Some(now.mono);
+        }
         if self.held.is_some() && !lasts(self.held, timeout / 4) {
             return reports::writes_taken(&self.shared);
         }
@@ -239,6 +258,31 @@ impl Heartbeat {
         }));
     }
 
+    /// Saves the read-only flag if it has changed, or if a failed save is due to be retried.
+    fn save_read_only(&mut self, ctx: &mut Context<Self>) {
+        let Some(file) = self.shared.read_only_file.as_ref().filter(|_| !self.saving_flag) else { return };
+        let (flag, path) = (Flag::of(self.lifecycle.entry()), file.path.clone());
+        let is_due = |at: Instant| self.shared.env.instant() >= at;
+        let can_wait = {
+            let saved = file.saved.borrow();
+            saved.flag == flag && (saved.error.is_none() || !self.save_flag_at.is_none_or(is_due))
+        };
+        if can_wait {
+            return;
+        }
+        self.saving_flag = true;
+        let work = self.shared.env.spawn_blocking(move || read_only::save(&path, flag));
+        ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
+            let result = result.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+            if let Some(file) = &this.shared.read_only_file {
+                file.record(flag, &result, &this.shared.events);
+            }
+            this.saving_flag = false;
+            this.save_flag_at = Some(this.shared.env.instant() + SAVE_FLAG_AGAIN);
+            this.save_read_only(ctx);
+        }));
+    }
+
     /// Passes the live and departed gossip members to the core for auto-forget, if they changed.
     fn look_at_members(&mut self) {
         let Some(members) = &self.shared.members else { return };
@@ -271,6 +315,7 @@ impl Actor for Heartbeat {
         ctx.run_interval(Duration::from_secs(1), |this, ctx| {
             this.look_at_members();
             this.look_at_writes();
+            reports::tokens_held(&this.shared, this.lifecycle.robbed_by());
             this.pump(ctx);
         });
         self.save_tokens(ctx);

@@ -1,16 +1,21 @@
 //! Joins the cluster at startup, then keeps resolving the seed names.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Recipient;
 use annulus_core::backoff::Backoff;
+use annulus_core::swim::JOIN_GRACE;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep_until};
 use tracing::Instrument as _;
 
 use super::ask::ask_once;
 use super::membership::shared::{JoinState, MembershipShared};
-use super::protocol::{JoinSeeds, SetSeeds};
+use super::protocol::{JoinOutcome, JoinSeeds, SetSeeds};
 use super::seed_book::JoinPhase;
 use super::seeds::Seeds;
 
@@ -24,6 +29,9 @@ const QUICK_RETRY: Duration = Duration::from_millis(250);
 const FAST_ATTEMPTS: u32 = 10;
 const FAST_RETRY: Duration = Duration::from_secs(2);
 
+/// How long resolved addresses wait for slower DNS lookups, so that one join usually covers all seeds.
+const BATCH_DELAY: Duration = Duration::from_millis(250);
+
 /// Interval between resolutions of the seed names if periodic rejoining is off.
 const RESOLVE_ALONE: Duration = Duration::from_secs(30);
 
@@ -36,6 +44,7 @@ pub(super) struct Joining {
 }
 
 /// The result of a join attempt.
+#[derive(Default)]
 struct Attempt {
     /// Number of seeds that responded.
     joined: u32,
@@ -46,6 +55,17 @@ struct Attempt {
 }
 
 impl Attempt {
+    /// Adds the outcome of one join, which is `None` if the membership actor did not respond.
+    fn add(&mut self, outcome: Option<JoinOutcome>) {
+        match outcome {
+            Some(JoinOutcome { joined, errors }) => {
+                self.joined = self.joined.saturating_add(u32::try_from(joined).unwrap_or(u32::MAX));
+                self.problems.extend(errors);
+            }
+            None => self.problems.push("the membership actor restarted during the join".to_owned()),
+        }
+    }
+
     /// Returns whether all seeds resolved and this node is the only one.
     fn is_alone(&self) -> bool {
         self.joined == 0 && self.problems.is_empty()
@@ -90,8 +110,9 @@ impl Joining {
         };
         let mut backoff = Backoff::new(QUICK_RETRY, regular);
         loop {
-            let (_, problems) = self.resolve_seeds().await;
-            let pause = if problems.is_empty() {
+            self.seeds.resolve().await;
+            self.publish_seeds(true).await;
+            let pause = if self.seeds.errors().is_empty() {
                 backoff.reset();
                 regular
             } else {
@@ -166,39 +187,76 @@ impl Joining {
         self.shared.report_seeds();
     }
 
-    /// Makes one join attempt.
+    /// Makes one join attempt. Addresses are contacted as their names resolve. Once enough seeds have responded, the
+    /// remaining lookups and contacts get [`JOIN_GRACE`] to finish.
     async fn try_join(&mut self) -> Attempt {
-        let (seeds, mut problems) = self.resolve_seeds().await;
-        let ourselves = seeds.contains(&self.shared.local.addr);
-        let joined = match ask_once(self.join.clone(), JoinSeeds(seeds)).await {
-            Ok(outcome) => {
-                if outcome.joined > 0 {
-                    tracing::info!(members = outcome.joined, "joined the cluster");
+        let least = self.shared.join.fast.unwrap_or(1);
+        let (mut lookups, mut joins) = (self.seeds.lookups(), FuturesUnordered::new());
+        let (mut attempt, mut seen, mut batch) = (Attempt::default(), BTreeSet::new(), Vec::<SocketAddr>::new());
+        let (mut resolving, mut batch_due, mut end) = (true, None, None);
+        while resolving || !joins.is_empty() {
+            let mut send_batch = false;
+            tokio::select! {
+                biased;
+                progress = lookups.next(), if resolving => match progress {
+                    Some(progress) => {
+                        batch.extend(self.seeds.record(progress).into_iter().filter(|address| seen.insert(*address)));
+                        if !batch.is_empty() && batch_due.is_none() {
+                            batch_due = Some(Instant::now() + BATCH_DELAY);
+                        }
+                    }
+                    None => (resolving, send_batch) = (false, true),
+                },
+                Some(outcome) = joins.next() => {
+                    attempt.add(Result::ok(outcome));
+                    if end.is_none() && attempt.joined > 0 && attempt.reaches(least) {
+                        end = Some(Instant::now() + JOIN_GRACE);
+                    }
                 }
-                problems.extend(outcome.errors);
-                u32::try_from(outcome.joined).unwrap_or(u32::MAX)
+                () = wait_until(batch_due) => send_batch = true,
+                () = wait_until(end) => break,
             }
-            Err(_) => {
-                problems.push("the membership actor restarted during the join".to_owned());
-                0
+            if send_batch {
+                batch_due = None;
+                self.publish_seeds(!resolving).await;
+                attempt.ourselves = seen.contains(&self.shared.local.addr);
+                let missing = least.saturating_sub(attempt.joined.saturating_add(attempt.ourselves.into()));
+                let join = JoinSeeds { seeds: std::mem::take(&mut batch), enough: Some(missing as usize) };
+                joins.push(ask_once(self.join.clone(), join));
             }
-        };
-        Attempt { joined, ourselves, problems }
+        }
+        if attempt.joined > 0 {
+            tracing::info!(members = attempt.joined, "joined the cluster");
+        }
+        attempt.problems = [self.seeds.errors(), attempt.problems].concat();
+        attempt
     }
 
-    /// Resolves the seeds and returns their addresses and the resolution errors.
-    async fn resolve_seeds(&mut self) -> (Vec<SocketAddr>, Vec<String>) {
-        let (seeds, errors) = self.seeds.resolve().await;
-        for error in &errors {
-            // The `seed_unresolved` problem logs this at `warn` once a minute.
-            tracing::debug!(%error, "a seed could not be resolved");
+    /// Passes the seeds' addresses to the seed book and the membership actor. `complete` is whether all lookups have
+    /// finished.
+    async fn publish_seeds(&self, complete: bool) {
+        if complete {
+            for error in self.seeds.errors() {
+                // The `seed_unresolved` problem logs this at `warn` once a minute.
+                tracing::debug!(%error, "a seed could not be resolved");
+            }
+            self.shared.book.resolved(self.seeds.named());
+        } else {
+            self.shared.book.partly_resolved(self.seeds.named());
         }
-        self.shared.book.resolved(self.seeds.named());
         self.shared.report_seeds();
+        let seeds = self.seeds.addresses();
         if !seeds.is_empty() {
-            let _ = self.set_seeds.send(SetSeeds(seeds.clone())).await;
+            let _ = self.set_seeds.send(SetSeeds(seeds)).await;
         }
-        (seeds, errors)
+    }
+}
+
+/// Sleeps until `deadline`, or forever if there is none.
+async fn wait_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
     }
 }
 

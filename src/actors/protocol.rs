@@ -92,7 +92,11 @@ pub(crate) struct StreamRequest {
 message!(StreamRequest => Option<Bytes>);
 
 /// Contacts seeds now.
-pub(crate) struct JoinSeeds(pub(crate) Vec<SocketAddr>);
+pub(crate) struct JoinSeeds {
+    pub(crate) seeds: Vec<SocketAddr>,
+    /// The number of responses after which slow seeds are not awaited. `None` awaits every contact.
+    pub(crate) enough: Option<usize>,
+}
 message!(JoinSeeds => JoinOutcome);
 
 /// The result of a join.

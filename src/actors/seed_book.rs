@@ -41,7 +41,7 @@ pub struct SeedStatus {
     /// * `member`: it is a live member and need not be contacted.
     /// * `answered`: the last contact succeeded.
     /// * `ourselves`: the address is this node's own.
-    /// * `not_tried`: it has not been contacted yet, for example because other seeds answered first.
+    /// * `not_tried`: no contact has finished yet, for example because other seeds answered first.
     /// * `unresolved`: DNS returned no address.
     /// * The way in which the last contact failed: `refused`, `unreachable`, `timeout`, `closed`, `label`, `keys`,
     ///   `tls`, `versions`, `rejected`, `unreadable` or `failed`.
@@ -147,16 +147,22 @@ impl SeedBook {
         self.book().phase = phase;
     }
 
-    /// Records a new resolution of the seed names.
-    pub(crate) fn resolved(&self, mut names: Vec<SeedName>) {
+    /// Records a new resolution of the seed names, and counts its lookups.
+    pub(crate) fn resolved(&self, names: Vec<SeedName>) {
+        self.partly_resolved(names);
+        let Book { names, lookups, .. } = &mut *self.book();
+        let looked_up: Vec<_> = names.iter().filter(|name| !name.is_address).collect();
+        lookups.all += looked_up.len() as u64;
+        lookups.failed += looked_up.iter().filter(|name| name.problem.is_some()).count() as u64;
+        lookups.results = looked_up.iter().map(|name| (name.name.clone(), name.addresses.len())).collect();
+    }
+
+    /// Records the addresses known so far, while some lookups are still running.
+    pub(crate) fn partly_resolved(&self, mut names: Vec<SeedName>) {
         for name in &mut names {
             name.addresses.truncate(MOST_ADDRESSES);
         }
         let mut book = self.book();
-        let looked_up: Vec<_> = names.iter().filter(|name| !name.is_address).collect();
-        book.lookups.all += looked_up.len() as u64;
-        book.lookups.failed += looked_up.iter().filter(|name| name.problem.is_some()).count() as u64;
-        book.lookups.results = looked_up.iter().map(|name| (name.name.clone(), name.addresses.len())).collect();
         let current: HashSet<SocketAddr> = names.iter().flat_map(|name| name.addresses.iter().copied()).collect();
         book.contacts.retain(|address, _| current.contains(address));
         book.names = names;

@@ -8,10 +8,12 @@
 //! | `dnssrvnoa+name` | SRV records, whose targets the system resolves like any host (feature `dns-srv`) |
 //!
 //! An empty DNS response counts as a failure, so that slow DNS does not make a node start its own cluster. A name that
-//! cannot be resolved keeps its previous addresses.
+//! cannot be resolved keeps its previous addresses. All names and SRV targets are resolved concurrently, and each result
+//! is delivered as it arrives.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
+
+use futures_util::stream::{self, BoxStream, StreamExt as _};
 
 use super::seed_book::SeedName;
 #[cfg(feature = "dns-srv")]
@@ -20,119 +22,170 @@ use super::srv;
 /// memberlist's default port.
 const DEFAULT_PORT: u16 = 7946;
 
+/// Maximum concurrent lookups of the targets of one SRV name.
+#[cfg(feature = "dns-srv")]
+const CONCURRENT_TARGETS: usize = 32;
+
 /// A node's seed names and their last known addresses.
 #[derive(Debug)]
 pub(crate) struct Seeds {
-    names: Vec<String>,
+    seeds: Vec<Seed>,
     /// The DNS server for SRV lookups, if it is not the system's.
-    #[cfg_attr(not(feature = "dns-srv"), expect(dead_code, reason = "nobody is asked for SRV records"))]
     server: Option<SocketAddr>,
-    last: HashMap<String, Vec<SocketAddr>>,
-    /// The result of the last resolution of each name.
-    named: Vec<SeedName>,
+}
+
+#[derive(Debug, Default)]
+struct Seed {
+    /// The result of the last resolution, with the addresses that the running one has added.
+    status: SeedName,
+    /// The addresses from the last resolution that had no error.
+    last: Vec<SocketAddr>,
+    /// The results of the running resolution.
+    found: Found,
 }
 
 /// Resolved addresses and resolution errors.
 type Found = (Vec<SocketAddr>, Vec<String>);
 
+/// One step in the resolution of a seed name.
+pub(crate) struct Progress {
+    seed: usize,
+    /// A partial result, or `None` if the resolution has finished.
+    found: Option<Found>,
+}
+
 impl Seeds {
     pub(crate) fn new(names: Vec<String>, server: Option<SocketAddr>) -> Self {
-        Self { names, server, last: HashMap::new(), named: Vec::new() }
+        let seed = |name: String| Seed {
+            status: SeedName { is_address: literal(&name).is_some(), name, ..SeedName::default() },
+            ..Seed::default()
+        };
+        Self { seeds: names.into_iter().map(seed).collect(), server }
     }
 
     /// Returns whether any seed is a DNS name, whose addresses can change.
     pub(crate) fn may_change(&self) -> bool {
-        self.names.iter().any(|name| literal(name).is_none())
+        self.seeds.iter().any(|seed| !seed.status.is_address)
     }
 
-    /// Resolves all names and returns the addresses and the errors.
-    pub(crate) async fn resolve(&mut self) -> Found {
-        let (mut found, mut errors) = (Vec::new(), Vec::new());
-        self.named.clear();
-        for name in &self.names {
-            let (mut addresses, problems) = self.resolve_one(name).await;
-            if problems.is_empty() {
-                self.last.insert(name.clone(), addresses.clone());
-            } else {
-                addresses.extend(self.last.get(name).into_iter().flatten());
-                errors.extend(problems.iter().map(|problem| format!("{name}: {problem}")));
-            }
-            addresses.sort();
-            addresses.dedup();
-            found.extend(&addresses);
-            let problem = (!problems.is_empty()).then(|| problems.join("; "));
-            let is_address = literal(name).is_some();
-            self.named.push(SeedName { name: name.clone(), addresses, problem, is_address });
+    /// Resolves all names.
+    pub(crate) async fn resolve(&mut self) {
+        let mut lookups = self.lookups();
+        while let Some(progress) = lookups.next().await {
+            self.record(progress);
         }
-        found.sort();
-        found.dedup();
-        (found, errors)
     }
 
-    /// Returns the per-name results of the last [`resolve`](Self::resolve).
+    /// Starts to resolve all names. Pass each item of the stream to [`record`](Self::record).
+    pub(crate) fn lookups(&mut self) -> BoxStream<'static, Progress> {
+        let mut lookups = Vec::new();
+        for (index, seed) in self.seeds.iter_mut().enumerate() {
+            seed.found = Found::default();
+            let steps = lookup(&seed.status.name, self.server).map(Some).chain(stream::iter([None]));
+            lookups.push(steps.map(move |found| Progress { seed: index, found }));
+        }
+        stream::select_all(lookups).boxed()
+    }
+
+    /// Records one step of a resolution, and returns the addresses that can be contacted as a result.
+    pub(crate) fn record(&mut self, progress: Progress) -> Vec<SocketAddr> {
+        let Some(Seed { status, last, found }) = self.seeds.get_mut(progress.seed) else { return Vec::new() };
+        if let Some((addresses, problems)) = progress.found {
+            found.0.extend(&addresses);
+            found.1.extend(problems);
+            status.addresses = sorted(status.addresses.iter().chain(&addresses));
+            return addresses;
+        }
+        let (addresses, mut problems) = std::mem::take(found);
+        if addresses.is_empty() && problems.is_empty() {
+            problems.push("resolved to no address".to_owned());
+        }
+        if problems.is_empty() {
+            last.clone_from(&addresses);
+        }
+        problems.sort();
+        status.problem = (!problems.is_empty()).then(|| problems.join("; "));
+        status.addresses = sorted(addresses.iter().chain(last.iter()));
+        status.addresses.clone()
+    }
+
+    /// Returns the known addresses of all seeds.
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
+        sorted(self.seeds.iter().flat_map(|seed| &seed.status.addresses))
+    }
+
+    /// Returns an error for each name whose last resolution failed.
+    pub(crate) fn errors(&self) -> Vec<String> {
+        let error = |seed: &Seed| Some(format!("{}: {}", seed.status.name, seed.status.problem.as_ref()?));
+        self.seeds.iter().filter_map(error).collect()
+    }
+
+    /// Returns the status of each name.
     pub(crate) fn named(&self) -> Vec<SeedName> {
-        self.named.clone()
+        self.seeds.iter().map(|seed| seed.status.clone()).collect()
     }
+}
 
-    async fn resolve_one(&self, name: &str) -> Found {
-        if let Some(address) = literal(name) {
-            return (vec![address], Vec::new());
-        }
-        let found = if let Some(service) = name.strip_prefix("dnssrv+") {
-            self.service(service, true).await
-        } else if let Some(service) = name.strip_prefix("dnssrvnoa+") {
-            self.service(service, false).await
-        } else {
-            let host = name.strip_prefix("dns+").unwrap_or(name);
-            let (host, port) = split_port(host);
-            addresses_of(host, port.unwrap_or(DEFAULT_PORT)).await
-        };
-        match found {
-            (addresses, problems) if addresses.is_empty() && problems.is_empty() => {
-                (addresses, vec!["resolved to no address".to_owned()])
-            }
-            found => found,
-        }
+/// Sorts addresses and removes duplicates.
+fn sorted<'a>(addresses: impl Iterator<Item = &'a SocketAddr>) -> Vec<SocketAddr> {
+    addresses.copied().collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+}
+
+/// Resolves one name. An SRV name yields a result for each target.
+fn lookup(name: &str, server: Option<SocketAddr>) -> BoxStream<'static, Found> {
+    if let Some(address) = literal(name) {
+        stream::iter([(vec![address], Vec::new())]).boxed()
+    } else if let Some(name) = name.strip_prefix("dnssrv+") {
+        service(name, server, true)
+    } else if let Some(name) = name.strip_prefix("dnssrvnoa+") {
+        service(name, server, false)
+    } else {
+        let (host, port) = split_port(name.strip_prefix("dns+").unwrap_or(name));
+        let host = host.to_owned();
+        stream::once(async move { addresses_of(&host, port.unwrap_or(DEFAULT_PORT)).await }).boxed()
     }
+}
 
-    /// Resolves an SRV name. A port in the name overrides the ports in the records.
-    #[cfg(feature = "dns-srv")]
-    async fn service(&self, service: &str, with_addresses: bool) -> Found {
-        let (service, port) = split_port(service);
-        let resolver = match srv::Resolver::new(self.server) {
-            Ok(resolver) => resolver,
-            Err(error) => return (Vec::new(), vec![error]),
-        };
-        let targets = match resolver.targets(service).await {
-            Ok(targets) => targets,
-            Err(error) => return (Vec::new(), vec![error]),
-        };
-        let (mut found, mut errors) = (Vec::new(), Vec::new());
-        for (host, its_port) in targets {
-            let port = port.unwrap_or(its_port);
-            if with_addresses {
-                match resolver.addresses(&host).await {
-                    Ok(ips) => found.extend(ips.into_iter().map(|ip| SocketAddr::new(ip, port))),
-                    Err(error) => errors.push(error),
-                }
-            } else {
-                // Try the fully qualified name first, which skips the search domains. Fall back to the name without the
-                // final dot, as used in `/etc/hosts`.
-                let (mut addresses, mut problems) = addresses_of(&host, port).await;
-                if let (false, Some(host)) = (problems.is_empty(), host.strip_suffix('.')) {
-                    (addresses, problems) = addresses_of(host, port).await;
-                }
-                found.extend(addresses);
-                errors.extend(problems);
-            }
+fn failure(error: String) -> BoxStream<'static, Found> {
+    stream::iter([(Vec::new(), vec![error])]).boxed()
+}
+
+/// Resolves an SRV name. A port in the name overrides the ports in the records.
+#[cfg(feature = "dns-srv")]
+fn service(name: &str, server: Option<SocketAddr>, with_addresses: bool) -> BoxStream<'static, Found> {
+    let (name, port) = split_port(name);
+    let name = name.to_owned();
+    let targets = async move {
+        let resolver = srv::Resolver::new(server)?;
+        let mut lookups = Vec::new();
+        for (host, its_port) in resolver.targets(&name).await? {
+            lookups.push(target(with_addresses.then(|| resolver.clone()), host, port.unwrap_or(its_port)));
         }
-        (found, errors)
-    }
+        Ok::<_, String>(stream::iter(lookups).buffer_unordered(CONCURRENT_TARGETS).boxed())
+    };
+    stream::once(async move { targets.await.unwrap_or_else(failure) }).flatten().boxed()
+}
 
-    #[cfg(not(feature = "dns-srv"))]
-    #[allow(clippy::unused_async, reason = "as where there are look-ups")]
-    async fn service(&self, _: &str, _: bool) -> Found {
-        (Vec::new(), vec!["SRV lookups need the `dns-srv` feature; rebuild this program with it".to_owned()])
+#[cfg(not(feature = "dns-srv"))]
+fn service(_: &str, _: Option<SocketAddr>, _: bool) -> BoxStream<'static, Found> {
+    failure("SRV lookups need the `dns-srv` feature; rebuild this program with it".to_owned())
+}
+
+/// Resolves the target of an SRV record with `resolver`, or with the system resolver.
+#[cfg(feature = "dns-srv")]
+async fn target(resolver: Option<srv::Resolver>, host: String, port: u16) -> Found {
+    if let Some(resolver) = resolver {
+        return match resolver.addresses(&host).await {
+            Ok(ips) => (ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect(), Vec::new()),
+            Err(error) => (Vec::new(), vec![error]),
+        };
+    }
+    // Try the fully qualified name first, which skips the search domains. Fall back to the name without the final dot,
+    // as used in `/etc/hosts`.
+    let found = addresses_of(&host, port).await;
+    match host.strip_suffix('.') {
+        Some(host) if !found.1.is_empty() => addresses_of(host, port).await,
+        _ => found,
     }
 }
 
@@ -165,7 +218,9 @@ mod tests {
     use super::*;
 
     async fn resolve(names: &[&str]) -> Found {
-        Seeds::new(names.iter().map(|name| (*name).to_owned()).collect(), None).resolve().await
+        let mut seeds = Seeds::new(names.iter().map(|name| (*name).to_owned()).collect(), None);
+        seeds.resolve().await;
+        (seeds.addresses(), seeds.errors())
     }
 
     #[tokio::test]
@@ -191,8 +246,9 @@ mod tests {
     async fn a_name_that_fails_keeps_what_it_meant_last() {
         let name = "dns+no such host:7946";
         let mut seeds = Seeds::new(vec![name.to_owned()], None);
-        seeds.last.insert(name.to_owned(), vec!["10.0.0.1:1".parse().unwrap()]);
-        let (found, errors) = seeds.resolve().await;
+        seeds.seeds[0].last = vec!["10.0.0.1:1".parse().unwrap()];
+        seeds.resolve().await;
+        let (found, errors) = (seeds.addresses(), seeds.errors());
         assert_eq!((found, errors.len()), (vec!["10.0.0.1:1".parse().unwrap()], 1));
     }
 

@@ -9,9 +9,10 @@ use std::net::{IpAddr, SocketAddr};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::RData;
+use hickory_resolver::proto::rr::{Name, RData};
 
 /// A DNS client.
+#[derive(Clone)]
 pub(crate) struct Resolver(TokioResolver);
 
 impl Resolver {
@@ -43,7 +44,7 @@ impl Resolver {
     /// # Errors
     /// Fails if no server responds or the record does not exist.
     pub(crate) async fn targets(&self, service: &str) -> Result<Vec<(String, u16)>, String> {
-        let answer = self.0.srv_lookup(service).await.map_err(|error| error.to_string())?;
+        let answer = self.0.srv_lookup(name(service)?).await.map_err(|error| error.to_string())?;
         let target = |data: &RData| match data {
             // A target of `.` means that the service is not available (RFC 2782).
             RData::SRV(srv) if !srv.target.is_root() => Some((srv.target.to_ascii(), srv.port)),
@@ -57,7 +58,13 @@ impl Resolver {
     /// # Errors
     /// Fails if no server responds or the host has no address.
     pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
-        let answer = self.0.lookup_ip(host).await.map_err(|error| format!("{host}: {error}"))?;
+        let answer = self.0.lookup_ip(name(host)?).await.map_err(|error| format!("{host}: {error}"))?;
         Ok(answer.iter().collect())
     }
+}
+
+/// Parses a DNS name. The rules for international names forbid an underscore inside a label, but DNS allows it, and
+/// container names often have one.
+fn name(text: &str) -> Result<Name, String> {
+    Name::from_utf8(text).or_else(|_| Name::from_ascii(text)).map_err(|error| format!("{text}: {error}"))
 }

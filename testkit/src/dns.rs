@@ -14,7 +14,7 @@ use tokio::net::UdpSocket;
 
 type Records = Mutex<HashMap<(Name, RecordType), Vec<RData>>>;
 
-/// A DNS server that runs until it is dropped.
+/// A DNS server that runs until it is dropped. It never answers queries for names under `silent.test.`.
 pub struct DnsServer {
     addr: SocketAddr,
     records: Arc<Records>,
@@ -69,6 +69,10 @@ async fn serve(socket: UdpSocket, records: Arc<Records>, asked: Arc<AtomicUsize>
     while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
         let Ok(request) = Message::from_vec(&buffer[..length]) else { continue };
         asked.fetch_add(1, Ordering::SeqCst);
+        let silent = Name::from_ascii("silent.test.").unwrap();
+        if request.queries.iter().any(|query| silent.zone_of(query.name())) {
+            continue;
+        }
         let mut answer = Message::response(request.metadata.id, OpCode::Query);
         answer.metadata.recursion_available = true;
         for query in &request.queries {

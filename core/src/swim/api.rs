@@ -86,6 +86,16 @@ pub enum Input {
         /// Addresses of existing members. The local address is skipped.
         seeds: Vec<SocketAddr>,
     },
+    /// Like [`Input::Join`], but completes at most [`JOIN_GRACE`](super::JOIN_GRACE) after `enough` seeds have
+    /// responded. The other seeds are still contacted.
+    FirstJoin {
+        /// Chosen by the caller.
+        id: u64,
+        /// Addresses of existing members. The local address is skipped.
+        seeds: Vec<SocketAddr>,
+        /// The number of responses that the caller needs.
+        enough: usize,
+    },
     /// Replaces the seeds that this node should stay connected to. Seeds that are not live members are contacted
     /// periodically.
     SetSeeds(Vec<SocketAddr>),
@@ -201,6 +211,14 @@ pub enum Output {
         alive: Alive,
         /// Why the address is undialable, as a counter label.
         reason: &'static str,
+    },
+    /// Another process had this node's name when this node joined. Emitted at the join, whenever that process responds
+    /// to a ping, and once more when it has stopped responding.
+    Twin {
+        /// The other process's gossip address.
+        addr: SocketAddr,
+        /// Whether the other process may still be running.
+        running: bool,
     },
     /// A join ended.
     JoinDone {

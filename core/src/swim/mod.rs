@@ -74,6 +74,7 @@
 //! | `push_pulls`, `merge` | full state exchanges over streams |
 //! | `joins`, `catch_up`, `rejoin`, `leave` | joining, mass joins, reconnecting and leaving |
 //! | `labels`, `heard_labels`, `label_checks` | labels that peers send and accept |
+//! | `twin` | detecting an earlier process with the same name |
 //!
 //! # Sources
 //!
@@ -123,6 +124,7 @@ mod tests;
 mod timers;
 mod trailer;
 mod transmit_queue;
+mod twin;
 mod zones;
 
 use std::collections::BTreeMap;
@@ -137,6 +139,7 @@ pub use config::SwimConfig;
 pub use contact::{Contact, ContactError, ContactErrorKind};
 pub use detours::{Detour, ProbeWay};
 pub use heard_labels::HeardLabels;
+pub use joins::JOIN_GRACE;
 pub use labels::{ForeignLabels, MAX_FOREIGN_LABELS};
 pub use limits::{NEW_NAMES_BURST, NEW_NAMES_PER_SECOND};
 pub use member::Member;
@@ -166,6 +169,7 @@ use self::responder::Responder;
 use self::rules::Rules;
 use self::shared::Shared;
 use self::timers::Timer;
+use self::twin::Twin;
 use crate::clock::Now;
 use crate::wire::message::{MemberState, NodeName};
 
@@ -187,6 +191,7 @@ pub struct Swim {
     leave: Leave,
     labels: Labels,
     label_checks: LabelChecks,
+    twin: Twin,
 }
 
 impl Swim {
@@ -199,6 +204,7 @@ impl Swim {
     pub fn new(config: SwimConfig, local: LocalNode, rng: SmallRng, nonces: StdRng, now: Now) -> Self {
         let mut swim = Self::empty(config, local, rng, nonces);
         swim.shared.effects.shorten_seq_no();
+        swim.twin = Twin::starting(now.mono);
         swim.shared.insert_self(now.mono);
         swim.start(now.mono);
         swim
@@ -267,6 +273,7 @@ impl Swim {
             leave: Leave::default(),
             labels: Labels::default(),
             label_checks: LabelChecks::default(),
+            twin: Twin::default(),
         }
     }
 

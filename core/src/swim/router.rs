@@ -53,7 +53,11 @@ impl Swim {
             Input::StreamReply { exchange, result } => self.on_stream_reply(now, exchange, result),
             Input::UserState { exchange, bytes } => self.on_user_state(now, exchange, bytes),
             Input::Join { id, seeds } => {
-                self.joins.begin(id, seeds, shared);
+                self.joins.begin(now, id, seeds, None, shared);
+                self.go_on_with_join(now, id);
+            }
+            Input::FirstJoin { id, seeds, enough } => {
+                self.joins.begin(now, id, seeds, Some(enough), shared);
                 self.go_on_with_join(now, id);
             }
             Input::SetSeeds(seeds) => self.rejoin.set_seeds(now, seeds, shared),
@@ -100,6 +104,11 @@ impl Swim {
                 self.on_push_pull_end(now, DialedPushPull { to, purpose: Purpose::Join(id) }, Contact::Failed(error));
             }
             Timer::JoinAgain(id, seed) => self.contact(now, [seed], Purpose::Join(id)),
+            Timer::JoinWiden(id) => {
+                self.joins.widen(now, id, shared);
+                self.go_on_with_join(now, id);
+            }
+            Timer::JoinGrace(id) => self.joins.grace_due(id, shared),
             Timer::Suspicion(name) => {
                 let change = self.rules.suspicion_due(now, name, shared);
                 self.on_change(now, change);
@@ -112,6 +121,7 @@ impl Swim {
                 }
             }
             Timer::LabelCheck(id) => self.label_checks.due(now, id, shared),
+            Timer::Twin => self.twin.due(now, shared),
             Timer::Leave => self.leave.timeout_due(shared),
         }
     }
@@ -147,7 +157,10 @@ impl Swim {
 
     fn on_message(&mut self, now: Instant, from: SocketAddr, message: Message) {
         match message {
-            Message::Ping(ping) => self.responder.ping(from, &ping, &mut self.shared),
+            Message::Ping(ping) => {
+                self.twin.pinged(&ping, &mut self.shared);
+                self.responder.ping(from, &ping, &mut self.shared);
+            }
             Message::IndirectPing(ping) => self.responder.indirect_ping(now, from, &ping, &mut self.shared),
             Message::Ack(ack) => self.on_ack(now, from, &ack),
             Message::Nack(nack) => self.probing.nack(nack),
@@ -158,10 +171,13 @@ impl Swim {
         }
     }
 
-    /// Routes an ack. Three machines send pings, but they share one sequence, so at most one recognizes the number.
+    /// Routes an ack. Four machines send pings, but they share one sequence, so at most one recognizes the number.
     fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack) {
         let shared = &mut self.shared;
-        if !self.probing.ack(now, from, ack, shared) && !self.responder.ack(ack.seq_no, shared) {
+        if !self.probing.ack(now, from, ack, shared)
+            && !self.responder.ack(ack.seq_no, shared)
+            && !self.twin.ack(now, ack.seq_no, shared)
+        {
             self.label_checks.ack(now, ack.seq_no, shared);
         }
     }
@@ -296,6 +312,7 @@ impl Swim {
         let peer = merge::sole_node_at(&remote.nodes, from.ip());
         // The response is already sent, so the peer does not learn if its state is rejected. That is only counted.
         if merge::check_versions(peer, &mut self.shared).is_ok() {
+            self.twin.requested(&remote.nodes, &self.shared);
             self.merge(now, remote, Via::Request);
         }
     }
@@ -305,6 +322,9 @@ impl Swim {
         let label = self.labels.check_answer(remote.label.as_ref(), &mut self.shared);
         if let Err(error) = label.and_then(|()| merge::check_versions(peer, &mut self.shared)) {
             return Contact::Failed(error);
+        }
+        if dialed.purpose.is_join() {
+            self.twin.joined(now, dialed.to, &remote.nodes, &mut self.shared);
         }
         // A zone learns about other zones only through its bridge.
         let is_news = self.shared.is_bridge() || self.catch_up.is_news_to_others(dialed.purpose);
@@ -357,7 +377,7 @@ impl Swim {
                 if contact == Contact::Answered {
                     self.catch_up.joined(now, to, &mut self.shared);
                 }
-                self.joins.contacted(id, to, contact);
+                self.joins.contacted(now, id, to, contact, &mut self.shared);
                 self.go_on_with_join(now, id);
             }
             Purpose::CatchUp if has_failed => self.catch_up.ask_soon(now, &mut self.shared),

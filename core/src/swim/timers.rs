@@ -37,12 +37,18 @@ pub(super) enum Timer {
     CatchUp,
     /// Retry a busy seed for the join with this ID.
     JoinAgain(u64, SocketAddr),
+    /// Contact more seeds concurrently for the join with this ID.
+    JoinWiden(u64),
+    /// Stop waiting for the remaining seeds of the join with this ID.
+    JoinGrace(u64),
     /// A suspicion may have expired.
     Suspicion(NodeName),
     /// An exchange timed out waiting for the peer's response or the application's state.
     Exchange(ExchangeId),
     /// Repeat the pings of a label check, or end it.
     LabelCheck(u64),
+    /// Ping the other process with this node's name again, or stop waiting for it.
+    Twin,
     /// The leave timed out.
     Leave,
 }

@@ -1,10 +1,10 @@
 //! State that survives restarts of a heartbeat actor.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
-use annulus_core::kv::SharedStore;
+use annulus_core::kv::{SharedStore, StoreKind};
 use annulus_core::ring::lifecycle::{LifecycleConfig, LifecycleDurable};
 use annulus_core::ring::{InstanceState, Snapshot};
 use arc_swap::ArcSwap;
@@ -13,9 +13,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::range_change::RangeChange;
+use super::read_only::ReadOnlyFile;
 use crate::actors::events::EventHub;
 use crate::actors::exit::Exit;
 use crate::actors::members::Members;
+use crate::actors::membership::shared::JoinState;
 use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::ring_watcher::shared::RingShared;
 use crate::env::Env;
@@ -67,8 +69,12 @@ pub(crate) struct HeartbeatShared {
     pub(crate) tokens_file: Option<PathBuf>,
     /// Tokens that have not been saved to the file yet.
     pub(crate) unsaved: Mutex<Option<Vec<u32>>>,
+    /// `None` if the node has neither a tokens file nor a data directory.
+    pub(crate) read_only_file: Option<ReadOnlyFile>,
     /// The gossip members, if the node gossips. Auto-forget uses them to confirm that an instance is dead.
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
+    /// The state of the first join, if the node gossips.
+    pub(crate) joined: OnceLock<watch::Receiver<JoinState>>,
     pub(crate) store: SharedStore,
     /// The mirror, which holds writes back until the primary is known; `None` with a single store.
     pub(crate) mirror: Option<Arc<MirrorShared>>,
@@ -91,9 +97,28 @@ pub(crate) struct HeartbeatShared {
 }
 
 impl HeartbeatShared {
+    /// Returns whether writes are waiting for the first join, and so have not reached a store.
+    pub(super) fn awaits_seeds(&self) -> bool {
+        let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
+        primary == StoreKind::Memberlist
+            && self.joined.get().is_some_and(|joined| *joined.borrow() == JoinState::Trying)
+    }
+
     /// Returns `count`, or 0 once the instance has left.
     pub(crate) fn unless_left(&self, count: usize) -> usize {
         if self.finished.borrow().is_some() { 0 } else { count }
+    }
+
+    /// Returns a warning if an ordinary restart would lose the last change of the read-only flag.
+    pub(crate) fn read_only_warning(&self) -> Option<String> {
+        match &self.read_only_file {
+            Some(file) => file.saved.borrow().error.clone(),
+            None => (self.config.unregister_on_shutdown && self.is_read_only()).then(|| {
+                "the instance accepts writes again after a restart, because the node cannot save the read-only flag. \
+                 To keep the flag, set node.data_dir or rings[].tokens_file_path"
+                    .to_owned()
+            }),
+        }
     }
 
     /// Returns whether the instance is read-only.

@@ -33,9 +33,13 @@ impl Handler<StreamRequest> for Membership {
 impl Handler<JoinSeeds> for Membership {
     type Result = Later<JoinOutcome>;
 
-    fn handle(&mut self, JoinSeeds(seeds): JoinSeeds, ctx: &mut Context<Self>) -> Self::Result {
+    fn handle(&mut self, JoinSeeds { seeds, enough }: JoinSeeds, ctx: &mut Context<Self>) -> Self::Result {
         let (id, outcome) = self.joins.enter();
-        self.input(Input::Join { id, seeds }, ctx);
+        let join = match enough {
+            Some(enough) => Input::FirstJoin { id, seeds, enough },
+            None => Input::Join { id, seeds },
+        };
+        self.input(join, ctx);
         outcome
     }
 }

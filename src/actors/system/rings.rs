@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::spawner::Spawner;
 use crate::actors::events::EventHub;
 use crate::actors::heartbeat::hand_over::{self, Lives};
+use crate::actors::heartbeat::read_only::ReadOnlyFile;
 use crate::actors::heartbeat::shared::{HeartbeatShared, LifeCounts, OwnInstance};
 use crate::actors::heartbeat::{Heartbeat, reports};
 use crate::actors::lone_ring::JoinedRing;
@@ -182,6 +183,8 @@ fn start_heartbeat(
     let (generator, join_behind) = generator(config, ring);
     let tokens_file = (!ring.tokens_file_path.is_empty()).then(|| PathBuf::from(&ring.tokens_file_path));
     let tokens = tokens_file.as_deref().map(|path| reports::loaded(events, ring, path, tokens_file::load(path)));
+    let read_only_file = ReadOnlyFile::open(config, ring, events);
+    let flag = read_only_file.as_ref().map(|file| file.saved.borrow().flag).unwrap_or_default();
     let shared = Arc::new(HeartbeatShared {
         env: events.env().clone(),
         ring: ring.name.clone(),
@@ -207,10 +210,14 @@ fn start_heartbeat(
             leave_timeout: config.memberlist.leave_timeout,
             auto_forget_unhealthy_periods: ring.auto_forget_unhealthy_periods,
             tokens: tokens.unwrap_or_default(),
+            read_only: flag.read_only,
+            read_only_updated_timestamp: flag.updated_timestamp,
         },
         tokens_file,
         unsaved: Mutex::new(None),
+        read_only_file,
         members: members.cloned(),
+        joined: std::sync::OnceLock::new(),
         store: store.used_by(format!("{}-lifecycler", ring.name)),
         mirror: mirror.cloned(),
         has_runtime_file: !config.runtime_config.file.is_empty(),

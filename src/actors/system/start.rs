@@ -25,6 +25,7 @@ use super::spawner::Spawner;
 use super::stores::other_store;
 use super::two_stores::{judged, start_guide, start_mirror};
 use super::{Extras, System};
+use crate::actors::certificates::Expiries;
 use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, RuntimeView};
 use crate::actors::events::EventHub;
 use crate::actors::guide::shared::GuideShared;
@@ -77,8 +78,9 @@ impl System {
         still_guided(&config, &events)?;
         let (memory, lives) = (extras.memory.unwrap_or_default(), extras.lives);
         let (requests, mut others) = (Arc::<Requests>::default(), Vec::new());
+        let mut monitors = Vec::new();
         for kind in config.kv.stores().into_iter().filter(|kind| *kind != StoreKind::Memberlist) {
-            others.push((kind, other_store(kind, &config, &env, &codecs, &memory, &requests)?));
+            others.push((kind, other_store(kind, &config, &env, &codecs, &memory, &requests, &mut monitors)?));
         }
 
         let own = sockets.as_ref().map(|(_, own)| *own);
@@ -98,8 +100,9 @@ impl System {
             task::spawn_local(look_after(store, events.clone(), exit));
         }
         let handshakes = tls.as_ref().map(|tls| tls.handshakes.clone());
-        if let Some(tls) = tls {
-            task::spawn_local(tls.look_after(spawner.tree.exit()));
+        let certificate_expiries = Expiries::default();
+        for monitor in monitors.into_iter().chain(tls.map(|tls| tls.certificates)) {
+            task::spawn_local(monitor.run(events.clone(), certificate_expiries.clone(), spawner.tree.exit()));
         }
         let gossip = sockets.map(|(transport, own)| {
             let (meta, dns_server) = (extras.meta, extras.dns_server);
@@ -144,10 +147,15 @@ impl System {
             start_ring(&spawner, &config, ring, &store, mirror, shadow, known, &events, &clock, &lives)
         };
         let rings: Vec<_> = config.rings.iter().map(start).collect();
+        if let Some(gossip) = &gossip {
+            for heartbeat in rings.iter().filter_map(|ring| ring.heartbeat.as_ref()) {
+                let _ = heartbeat.joined.set(gossip.shared.joined.subscribe());
+            }
+        }
         if let Some((guide, _)) = &guide {
             let _ = guide.rings.set(rings.iter().map(|ring| judged(&config, ring)).collect());
         }
-        let start = |ring| start_partition_ring(&spawner, &config, ring, &store, &events);
+        let start = |ring| start_partition_ring(&spawner, &config, ring, &rings, &store, &events);
         let partition_rings = config.partition_rings.iter().map(start).collect();
         if let Some(gossip) = &gossip {
             let (contents, exit) = (gossip.contents.clone(), spawner.tree.exit());
@@ -172,6 +180,7 @@ impl System {
             membership: gossip.as_ref().map(|gossip| gossip.membership.clone()),
             transport: gossip.as_ref().map(|gossip| gossip.transport.clone()),
             handshakes,
+            certificate_expiries,
             contents: gossip.as_ref().map(|gossip| gossip.contents.clone()),
             propagation,
             news: gossip.as_ref().map(|gossip| gossip.news.clone()),
@@ -264,10 +273,7 @@ fn start_config_watcher(
         return None;
     }
     let files = runtime.file.iter().map(PathBuf::from).collect();
-    let loader = match config.kv.store {
-        StoreKind::Multi => RuntimeLoader::new(files).with_stores(config.kv.stores()),
-        _ => RuntimeLoader::new(files),
-    };
+    let loader = RuntimeLoader::new(files).with_stores(config.runtime_stores());
     let shared = Arc::new(ConfigShared {
         env: events.env().clone(),
         period: runtime.period,

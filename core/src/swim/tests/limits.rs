@@ -254,6 +254,46 @@ fn a_node_that_leaves_waits_no_longer_than_its_leave_timeout_and_contacts_nobody
     assert!(one.tick(Duration::from_millis(1)).contains(&Output::LeaveDone));
 }
 
+/// Answers the requests for the local state, and returns the streams that were opened and the results of joins.
+fn join_progress(one: &mut One, mut outputs: Vec<Output>) -> (Vec<ExchangeId>, Vec<usize>) {
+    let (mut opened, mut done) = (Vec::new(), Vec::new());
+    while let Some(output) = outputs.pop() {
+        match output {
+            Output::NeedUserState { exchange, .. } => {
+                one.swim.handle(one.now, Input::UserState { exchange, bytes: Bytes::new() });
+                outputs.extend(one.outputs());
+                opened.push(exchange);
+            }
+            Output::JoinDone { joined, .. } => done.push(joined),
+            _ => {}
+        }
+    }
+    (opened, done)
+}
+
+#[test]
+fn the_first_join_widens_past_silent_seeds_and_reports_once_after_enough_responses() {
+    for enough in [1, 2] {
+        let mut one = One::new();
+        one.swim.handle(one.now, Input::FirstJoin { id: 1, seeds: (2..12).map(addr).collect(), enough });
+        let wait = |one: &mut One, millis| {
+            let outputs = one.tick(Duration::from_millis(millis));
+            join_progress(one, outputs)
+        };
+        let rounds = [0, 500, 500].map(|millis| wait(&mut one, millis).0);
+        assert_eq!(rounds.each_ref().map(Vec::len), [3, 3, 4]);
+        for &exchange in &rounds[2][..enough] {
+            assert!(wait(&mut one, 1_500).1.is_empty(), "too few responses");
+            let nodes = vec![push_node("seed", 2, 1, A, Some(VSN))];
+            let answer = StreamMessage::PushPull(PushPull { label: None, join: true, nodes, user_state: Bytes::new() });
+            one.swim.handle(one.now, Input::StreamReply { exchange, result: Ok(Some(answer)) });
+        }
+        assert!(wait(&mut one, 999).1.is_empty(), "slower seeds get a grace period");
+        assert_eq!(wait(&mut one, 1).1, [enough]);
+        assert!(wait(&mut one, 60_000).1.is_empty(), "the timeouts produce no second result");
+    }
+}
+
 #[test]
 fn a_cluster_learns_at_once_that_a_node_left_in_the_middle_of_its_join() {
     for seed in 0..20 {
