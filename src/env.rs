@@ -8,7 +8,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "the only module that reads clocks, generates seeds and starts threads")]
 
-#[cfg(any(feature = "consul", feature = "etcd", feature = "_tls"))]
 mod reread;
 
 use std::fmt;
@@ -23,7 +22,6 @@ use tokio::task::JoinHandle;
 
 use crate::task;
 
-#[cfg(any(feature = "consul", feature = "etcd", feature = "_tls"))]
 pub(crate) use self::reread::Reread;
 
 /// A node's source of time, randomness and threads. The default uses the operating system.

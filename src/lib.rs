@@ -123,7 +123,6 @@ mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod text_file;
-#[cfg(feature = "_tls")]
 mod tls;
 pub mod transport;
 
@@ -175,7 +174,7 @@ pub mod ring {
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.
     pub mod partition {
         pub use annulus_core::ring::partition::{
-            OwnerState, Partition, PartitionError, PartitionOwner, PartitionReplicas, PartitionRing,
+            OwnerHealth, OwnerState, Partition, PartitionError, PartitionOwner, PartitionReplicas, PartitionRing,
             PartitionRingCodec, PartitionRingDesc, PartitionShard, PartitionState, UnknownPartitionState,
         };
     }

@@ -21,7 +21,7 @@ pub(crate) fn read_bytes(path: &Path, limit: u64) -> Result<Vec<u8>, TextError> 
 }
 
 /// Reads a PEM file, which may be a pipe. The error names the file.
-#[cfg(any(feature = "_tls", feature = "etcd-tls"))]
+#[cfg(feature = "_tls")]
 pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
     let read = || text::decode_pem(&text::read_bytes(File::open(path)?, text::MAX_PEM_BYTES)?);
     read().map(String::into_bytes).map_err(|error| format!("cannot read {}: {error}", path.display()))

@@ -5,25 +5,40 @@
 //! |---|---|
 //! | `files.rs` | a value that is built from files and rebuilt when they change |
 //! | `pem.rs` | PEM parsing |
+//! | `reload.rs` | the interface for monitoring the files; the only part that is built without TLS |
+//! | `validity.rs` | validity periods of certificates |
 //! | `connector.rs` | TLS client |
 //! | `acceptor.rs` | TLS server |
 //! | `members.rs` | mutual TLS between cluster members |
 //! | `fault.rs` | classification of handshake failures |
 
-#![cfg_attr(not(feature = "consul-tls"), allow(dead_code, unused_imports, reason = "mostly used by the Consul client"))]
+#![cfg_attr(
+    not(all(feature = "consul-tls", feature = "etcd-tls")),
+    allow(dead_code, unused_imports, reason = "mostly used by the clients of the stores")
+)]
 
 #[cfg(feature = "https")]
 mod acceptor;
+#[cfg(feature = "_tls")]
 mod connector;
+#[cfg(feature = "_tls")]
 mod fault;
+#[cfg(feature = "_tls")]
 mod files;
 #[cfg(feature = "tls")]
 mod members;
+#[cfg(feature = "_tls")]
 mod pem;
+mod reload;
+#[cfg(feature = "_tls")]
+mod validity;
 
 #[cfg(feature = "https")]
 pub(crate) use self::acceptor::Acceptor;
+#[cfg(feature = "_tls")]
 pub(crate) use self::connector::{Authorities, Connector, OwnCertificate};
+#[cfg(feature = "_tls")]
 pub(crate) use self::fault::{BadCertificate, Fault};
 #[cfg(feature = "tls")]
-pub(crate) use self::members::{MemberTls, MemberTlsOptions, Span};
+pub(crate) use self::members::{MemberTls, MemberTlsOptions};
+pub(crate) use self::reload::{Reload, Span};

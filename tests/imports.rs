@@ -24,7 +24,9 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
         &[
             ("lib", &["clock", "wire", "swim", "kv", "ring", "migration", "guide"]),
             ("backoff", &[]),
+            ("certificate_advice", &[]),
             ("clock", &[]),
+            ("escape", &[]),
             ("hash", &[]),
             ("names", &[]),
             ("rate", &[]),
@@ -78,7 +80,19 @@ const MAY_IMPORT: &[(&str, &[Room])] = &[
 ];
 
 /// Utilities that every module may import.
-const TOOLS: &[&str] = &["backoff", "hash", "names", "prefetch", "rate", "shared_map", "task", "text", "text_file"];
+const TOOLS: &[&str] = &[
+    "backoff",
+    "certificate_advice",
+    "escape",
+    "hash",
+    "names",
+    "prefetch",
+    "rate",
+    "shared_map",
+    "task",
+    "text",
+    "text_file",
+];
 
 /// All of `annulus-core`.
 const CORE: &str = "core";

@@ -15,13 +15,17 @@
 //! | [`shared_map`] | an ordered map with structural sharing |
 //! | [`backoff`], [`rate`] | retry delays and rate limits |
 //! | [`text`] | bounded reading and decoding of text that people supply |
+//! | [`escape`] | escaping of text for terminals, logs and shells |
+//! | [`certificate_advice`] | explanations of certificate errors |
 //! | [`names`] | the error for an unknown name |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod backoff;
+pub mod certificate_advice;
 pub mod clock;
+pub mod escape;
 pub mod guide;
 mod hash;
 pub mod kv;

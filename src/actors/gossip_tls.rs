@@ -177,15 +177,19 @@ impl Rules {
             }
             Fault::NoCertificate => (
                 "no_certificate",
-                "the peer presented no certificate, but every member needs one. Set memberlist.tls_cert_path on the \
-                 peer"
-                    .into(),
+                format!(
+                    "the peer presented no certificate, but every member needs one. Set memberlist.tls_cert_path on \
+                     the peer, and {}",
+                    Fault::KEY_TYPES
+                ),
             ),
             Fault::Refused(AlertDescription::HandshakeFailure) => (
                 "nothing_in_common",
-                "the peer rejected the TLS handshake; compare memberlist.tls_cipher_suites and tls_min_version on \
-                 both nodes"
-                    .into(),
+                format!(
+                    "the peer rejected the TLS handshake; compare memberlist.tls_cipher_suites and tls_min_version on \
+                     both nodes, and {}",
+                    Fault::KEY_TYPES
+                ),
             ),
             Fault::Refused(alert) => (
                 "refused",

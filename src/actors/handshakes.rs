@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -33,8 +32,6 @@ pub(crate) struct Handshakes {
     done: Mutex<Counts>,
     failed: Mutex<Counts>,
     heard: Mutex<Heard<&'static str>>,
-    /// Expiry time of each certificate (`own`, `authority`), since the Unix epoch.
-    ends: Mutex<Vec<(&'static str, Duration)>>,
 }
 
 impl Direction {
@@ -48,8 +45,8 @@ impl Direction {
 
 impl Handshakes {
     pub(crate) fn new(events: EventHub) -> Self {
-        let (done, failed, heard, ends) = Default::default();
-        Self { events, done, failed, heard, ends }
+        let (done, failed, heard) = Default::default();
+        Self { events, done, failed, heard }
     }
 
     /// Counts an established connection.
@@ -74,11 +71,6 @@ impl Handshakes {
         self.events.raise_for(LASTS, "tls_failed", &ip.to_string(), Severity::Warning, text);
     }
 
-    /// Records the certificates' expiry times.
-    pub(crate) fn set_ends(&self, ends: Vec<(&'static str, Duration)>) {
-        *self.ends.lock() = ends;
-    }
-
     /// Returns the counts of established connections: `full` and `resumed` handshakes, and `plain` for no TLS.
     pub(crate) fn all_done(&self) -> Vec<([String; 2], u64)> {
         all(&self.done)
@@ -87,11 +79,6 @@ impl Handshakes {
     /// Returns the counts of failed connections, by reason.
     pub(crate) fn all_failed(&self) -> Vec<([String; 2], u64)> {
         all(&self.failed)
-    }
-
-    /// Returns the certificates' expiry times, in seconds since the Unix epoch.
-    pub(crate) fn ends(&self) -> Vec<(&'static str, u64)> {
-        self.ends.lock().iter().map(|(what, at)| (*what, at.as_secs())).collect()
     }
 }
 

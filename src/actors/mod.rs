@@ -13,7 +13,7 @@
 //! * [`guard`]: restarts an actor in place after a panic or stop; [`supervisor`]: owns the tree; `exit`: how a node
 //!   ended.
 //! * `transport` (with `streams` and `framing`), [`membership`], `gossip`: packets, members and the gossip store.
-//! * `gossip_tls`, `handshakes`, `certificates`: TLS between members, handshake outcomes and this node's certificate.
+//! * `gossip_tls`, `handshakes`, `certificates`: TLS between members, handshake outcomes and certificate files.
 //! * `joining`, `seeds`, `srv`, [`seed_book`]: joining the cluster; [`keys`], [`meta`]: keys, labels and metadata of a
 //!   running node; `strangers`: rejected peers; `news`: detection of lost broadcasts.
 //! * `mirror`: the multi store's actor; `multi`: its `Store` implementation; [`guide`]: coordination of a fleet-wide
@@ -28,7 +28,6 @@
 //!   panics in application code.
 
 pub(crate) mod ask;
-#[cfg(feature = "tls")]
 pub(crate) mod certificates;
 pub(crate) mod config_watcher;
 pub(crate) mod events;

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use super::security::Io;
 use crate::config::HttpConfig;
 #[cfg(feature = "https")]
-use crate::tls::{Authorities, Connector};
+use crate::tls::{Authorities, Connector, Fault};
 
 /// Maximum size of a response body.
 const MOST: usize = 1 << 20;
@@ -26,9 +26,9 @@ const MOST: usize = 1 << 20;
 /// Connects to other nodes.
 #[derive(Clone, Default)]
 pub(super) struct OtherNodes {
-    /// Created on the first HTTPS request.
+    /// Created by the first HTTPS request that can load the CA certificates.
     #[cfg(feature = "https")]
-    tls: Arc<OnceLock<Result<Connector, String>>>,
+    tls: Arc<OnceLock<Connector>>,
 }
 
 impl OtherNodes {
@@ -87,10 +87,22 @@ impl OtherNodes {
             };
             Connector::new("other nodes", authorities, None)
         };
-        let connector = self.tls.get_or_init(make).as_ref().map_err(Clone::clone)?;
+        let connector = match self.tls.get() {
+            Some(connector) => connector,
+            None => {
+                let connector = make()?;
+                self.tls.get_or_init(|| connector)
+            }
+        };
         let name = host.to_owned().try_into().map_err(|_| format!("{host} is not a valid TLS server name"))?;
         let secured = connector.connect(name, stream).await;
-        Ok(Box::new(secured.map_err(|error| format!("{error}; check that http.tls_ca_path contains its CA"))?))
+        let explain = |error: std::io::Error| match Fault::of(&error) {
+            Some(Fault::Certificate(bad)) => {
+                format!("its certificate {}", bad.explain("a trusted CA (see http.tls_ca_path)", host))
+            }
+            _ => error.to_string(),
+        };
+        Ok(Box::new(secured.map_err(explain)?))
     }
 
     #[cfg(not(feature = "https"))]

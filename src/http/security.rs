@@ -1,7 +1,6 @@
 //! Optional TLS for the built-in server.
 
 use std::io;
-#[cfg(feature = "https")]
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -11,6 +10,7 @@ use tokio::net::TcpStream;
 use crate::tls::Acceptor;
 
 use crate::config::HttpConfig;
+use crate::tls::Reload;
 
 /// A plaintext or TLS connection.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -50,6 +50,15 @@ impl Security {
         return self.acceptor.is_some();
         #[cfg(not(feature = "https"))]
         false
+    }
+
+    /// Returns the certificate files if TLS is enabled.
+    pub(super) fn files(&self) -> Option<Arc<dyn Reload>> {
+        #[cfg(feature = "https")]
+        if let Some(acceptor) = &self.acceptor {
+            return Some(acceptor.clone());
+        }
+        None
     }
 
     /// Performs the TLS handshake if TLS is enabled, and returns the stream.

@@ -59,8 +59,9 @@ const FIRST_CAS_DELAY: Duration = Duration::from_millis(20);
 /// Connection and retry settings for a [`ConsulStore`].
 #[derive(Clone, Debug)]
 pub struct ConsulOptions {
-    /// The host and port of the HTTP API, or a Unix socket such as `unix:///run/consul.sock`. An `https://` prefix
-    /// enables TLS, as [`ConsulOptions::tls`] does. Proxy environment variables are ignored. Default: `localhost:8500`.
+    /// The host and port of the HTTP API, its URL, or a Unix socket such as `unix:///run/consul.sock`. An `https://`
+    /// URL enables TLS, as [`ConsulOptions::tls`] does. A URL's path is the prefix of a reverse proxy. Proxy
+    /// environment variables are ignored. Default: `localhost:8500`.
     pub host: String,
     /// The datacenter to use. Default: empty, which selects the datacenter of the contacted server.
     pub datacenter: String,
@@ -220,6 +221,11 @@ impl ConsulStore {
         let client = Client::new(&config)?;
         let shared = Arc::new(Shared { env, client, config, codecs, watches: Arc::default(), times: Arc::default() });
         Ok(Arc::new(Self { shared, writers: Writers::default() }))
+    }
+
+    /// Returns the certificate files if the store uses TLS.
+    pub(crate) fn tls_files(&self) -> Option<Arc<dyn crate::tls::Reload>> {
+        self.shared.client.http.tls.files()
     }
 
     /// Returns the histograms of Consul request durations.

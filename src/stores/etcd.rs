@@ -29,6 +29,8 @@ mod error;
 mod proto;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "etcd-tls")]
+mod tls;
 mod watch;
 
 use std::path::PathBuf;
@@ -43,6 +45,7 @@ use super::remote::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, s
 use super::target::Target;
 use super::writers::Writers;
 use crate::config::Secret;
+use crate::config::store_address::is_https;
 use crate::env::Env;
 use annulus_core::clock::Now;
 use annulus_core::kv::{
@@ -60,8 +63,8 @@ const FIRST_CAS_DELAY: Duration = Duration::from_millis(20);
 /// Connection and retry settings for an [`EtcdStore`].
 #[derive(Clone, Debug)]
 pub struct EtcdOptions {
-    /// The host and port of each server. The store uses one server until it fails, then moves to the next. Default:
-    /// none.
+    /// The host and port, or the URL, of each server. The store uses one server until it fails, then moves to the next.
+    /// Default: none.
     pub endpoints: Vec<String>,
     /// The etcd user name. Default: empty, which disables authentication.
     pub username: String,
@@ -70,7 +73,8 @@ pub struct EtcdOptions {
     /// A file containing the password, used instead of `password`. It must exist when the store is opened. A changed
     /// password is picked up at the next login. Default: `None`.
     pub password_file: Option<PathBuf>,
-    /// TLS settings. Requires the `etcd-tls` feature. Default: `None`, which disables TLS.
+    /// TLS settings. Requires the `etcd-tls` feature. `None` disables TLS unless an endpoint starts with `https://`,
+    /// which uses the default settings. Default: `None`.
     pub tls: Option<EtcdTls>,
     /// The timeout for establishing a connection. Default: 10 s.
     pub dial_timeout: Duration,
@@ -95,7 +99,7 @@ pub struct EtcdOptions {
     pub left_timeout: Duration,
 }
 
-/// TLS settings for etcd. The PEM files are read when the store is opened.
+/// TLS settings for etcd. The PEM files are read when the store is opened, and again for every new connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdTls {
     /// The CA certificates that verify etcd's certificates. `None` uses the system's trust store.
@@ -164,10 +168,18 @@ impl EtcdStore {
     }
 
     /// Like `new`, but uses the clock of `env`.
-    pub(crate) fn new_in(env: Env, config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
+    pub(crate) fn new_in(env: Env, mut config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
+        if config.endpoints.iter().any(|endpoint| is_https(endpoint)) {
+            config.tls.get_or_insert_default();
+        }
         let client = Client::new(&config)?;
         let shared = Arc::new(Shared { env, client, config, codecs, watches: Arc::default() });
         Ok(Arc::new(Self { shared, writers: Writers::default() }))
+    }
+
+    /// Returns the certificate files if the store uses TLS.
+    pub(crate) fn tls_files(&self) -> Option<Arc<dyn crate::tls::Reload>> {
+        self.shared.client.calls().dialer.files()
     }
 
     async fn edit(&self, key: &str, mut edit: StoreEdit) -> Result<CasOutcome, StoreError> {

@@ -13,7 +13,9 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::files::FromFiles;
-use super::pem::{certificates, private_key};
+use super::pem::{certificates, private_key, unusable};
+use super::reload::{Reload, Validity};
+use super::validity::{first_to_expire, span};
 
 /// The certificate authorities to trust.
 #[derive(Clone, Debug)]
@@ -37,12 +39,22 @@ pub(crate) struct OwnCertificate {
 }
 
 /// Performs TLS handshakes on outgoing connections.
-pub(crate) struct Connector(FromFiles<ClientConfig>);
+pub(crate) struct Connector(FromFiles<(Arc<ClientConfig>, Validity)>);
 
 impl Connector {
     /// Loads the files. `whose` names the server in logs.
     pub(crate) fn new(
         whose: &'static str,
+        authorities: Authorities,
+        own: Option<OwnCertificate>,
+    ) -> Result<Self, String> {
+        Self::with_protocols(whose, &[], authorities, own)
+    }
+
+    /// Like [`new`](Self::new), but offers the ALPN identifiers in `protocols`.
+    pub(crate) fn with_protocols(
+        whose: &'static str,
+        protocols: &'static [&'static str],
         authorities: Authorities,
         own: Option<OwnCertificate>,
     ) -> Result<Self, String> {
@@ -53,7 +65,11 @@ impl Connector {
         if let Some(own) = &own {
             paths.extend([own.cert.clone(), own.key.clone()]);
         }
-        let make = move |contents: &[Vec<u8>]| client_config(&authorities, own.as_ref(), contents);
+        let make = move |contents: &[Vec<u8>]| {
+            let (mut config, validity) = client_config(&authorities, own.as_ref(), contents)?;
+            config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+            Ok((Arc::new(config), validity))
+        };
         FromFiles::new(whose, paths, make).map(Self)
     }
 
@@ -63,7 +79,17 @@ impl Connector {
         name: ServerName<'static>,
         stream: TcpStream,
     ) -> io::Result<TlsStream<TcpStream>> {
-        TlsConnector::from(self.0.current().await).connect(name, stream).await
+        TlsConnector::from(self.0.current().await.0.clone()).connect(name, stream).await
+    }
+}
+
+impl Reload for Connector {
+    fn renew(&self) -> Result<bool, String> {
+        self.0.renew()
+    }
+
+    fn validity(&self) -> Validity {
+        self.0.last().1
     }
 }
 
@@ -72,13 +98,15 @@ fn client_config(
     authorities: &Authorities,
     own: Option<&OwnCertificate>,
     mut contents: &[Vec<u8>],
-) -> Result<ClientConfig, String> {
+) -> Result<(ClientConfig, Validity), String> {
     let provider = Arc::new(ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
+    let mut validity = Validity::default();
     let ca = match (authorities, contents) {
-        (Authorities::File(_), [ca, rest @ ..]) => {
+        (Authorities::File(path), [ca, rest @ ..]) => {
+            validity.authority = certificates(ca, path)?.iter().filter_map(span).max_by_key(|span| span.until);
             contents = rest;
             &ca[..]
         }
@@ -88,9 +116,11 @@ fn client_config(
         None => builder.dangerous().with_custom_certificate_verifier(Arc::new(NothingChecked(provider))),
         Some(roots) => builder.with_root_certificates(roots),
     };
-    let (Some(own), [cert, key]) = (own, contents) else { return Ok(builder.with_no_client_auth()) };
-    let built = builder.with_client_auth_cert(certificates(cert, &own.cert)?, private_key(key, &own.key)?);
-    built.map_err(|error| format!("{} and {} cannot be used: {error}", own.cert.display(), own.key.display()))
+    let (Some(own), [cert, key]) = (own, contents) else { return Ok((builder.with_no_client_auth(), validity)) };
+    let chain = certificates(cert, &own.cert)?;
+    validity.own = first_to_expire(&chain);
+    let built = builder.with_client_auth_cert(chain, private_key(key, &own.key)?);
+    Ok((built.map_err(|error| unusable(&own.cert, &own.key, &error))?, validity))
 }
 
 /// Returns the trusted roots, or `None` if verification is disabled. `ca` is the content of the CA file, if any.
@@ -100,8 +130,11 @@ pub(super) fn trusted(authorities: &Authorities, ca: &[u8]) -> Result<Option<Roo
         Authorities::System { setting } => system(setting)?,
         Authorities::File(path) => {
             let mut roots = RootCertStore::empty();
-            for certificate in certificates(ca, path)? {
-                roots.add(certificate).map_err(|error| format!("{}: {error}", path.display()))?;
+            // Like Go, skip the unreadable certificates in a bundle.
+            match roots.add_parsable_certificates(certificates(ca, path)?) {
+                (0, _) => return Err(format!("{}: no certificate in this file can be parsed", path.display())),
+                (_, 0) => {}
+                (_, skipped) => tracing::warn!(?path, skipped, "ignoring CA certificates that cannot be parsed"),
             }
             roots
         }

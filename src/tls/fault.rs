@@ -2,6 +2,7 @@
 
 use std::io;
 
+use annulus_core::certificate_advice::explain;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
 /// Why a handshake failed.
@@ -37,6 +38,11 @@ pub(crate) enum BadCertificate {
 }
 
 impl Fault {
+    /// Advice for a failed handshake in which the peer gave no reason. A peer cannot present a certificate whose key is
+    /// of a type that this node does not offer.
+    pub(crate) const KEY_TYPES: &'static str =
+        "check that its certificate has a P-256, P-384, Ed25519 or RSA key, because P-521 is not supported";
+
     /// Classifies a TLS error. Returns `None` for other I/O errors.
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref::<Error>().map(Self::from)
@@ -79,7 +85,7 @@ impl From<&Error> for BadCertificate {
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. } => Self::NotNow(error.to_string()),
-            _ => Self::Other(error.to_string()),
+            _ => Self::Other(explain(error)),
         }
     }
 }

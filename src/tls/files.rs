@@ -18,6 +18,8 @@ pub(super) struct FromFiles<T> {
     /// Names the user of the files in logs.
     whose: &'static str,
     paths: Vec<PathBuf>,
+    /// Whether there is nothing to reload: there are no files, or one is a pipe, which can be read only once.
+    read_once: bool,
     make: Make<T>,
     reading: Reread,
     /// The last valid contents and the value built from them, so that unchanged files are not parsed again.
@@ -33,7 +35,9 @@ impl<T> FromFiles<T> {
     ) -> Result<Self, String> {
         let contents = read(&paths)?;
         let made = Arc::new(make(&contents)?);
-        Ok(Self { whose, paths, make: Box::new(make), reading: Reread::default(), last: Mutex::new((contents, made)) })
+        let read_once = paths.is_empty() || paths.iter().any(|path| path.metadata().is_ok_and(|file| !file.is_file()));
+        let last = Mutex::new((contents, made));
+        Ok(Self { whose, paths, read_once, make: Box::new(make), reading: Reread::default(), last })
     }
 
     /// Returns the last valid value without reading the files.
@@ -44,6 +48,9 @@ impl<T> FromFiles<T> {
     /// Reloads the files and returns the current value. If they are unusable, logs a warning and returns the last valid
     /// value.
     pub(super) async fn current(&self) -> Arc<T> {
+        if self.read_once {
+            return self.last();
+        }
         let paths = self.paths.clone();
         let contents = self.reading.run(move || read(&paths)).await.unwrap_or_else(Err);
         if let Err(reason) = self.take(contents) {
@@ -60,8 +67,10 @@ impl<T> FromFiles<T> {
     ///
     /// # Errors
     /// Returns the reason if the files are unusable. The last valid value stays in use.
-    #[cfg(feature = "tls")]
     pub(super) fn renew(&self) -> Result<bool, String> {
+        if self.read_once {
+            return Ok(false);
+        }
         self.take(read(&self.paths))
     }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use annulus_core::certificate_advice::explain;
 use tokio_rustls::rustls::pki_types::pem::{Error, PemObject as _};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -20,5 +21,15 @@ pub(super) fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer
 
 /// Returns the private key in a file. The parser's error is discarded so that key material never appears in a message.
 pub(super) fn private_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|_| format!("{}: no PEM private key found", path.display()))
+    let text = String::from_utf8_lossy(pem);
+    let is_encrypted = text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED");
+    PrivateKeyDer::from_pem_slice(pem).map_err(|_| match is_encrypted {
+        true => format!("{}: the private key is encrypted; decrypt it with `openssl pkey`", path.display()),
+        false => format!("{}: no PEM private key found", path.display()),
+    })
+}
+
+/// Explains why rustls rejected a certificate and its key.
+pub(super) fn unusable(cert: &Path, key: &Path, error: &tokio_rustls::rustls::Error) -> String {
+    format!("the certificate {} and its key {} cannot be used: {}", cert.display(), key.display(), explain(error))
 }

@@ -38,6 +38,11 @@ impl Authority {
         Self { name: name.to_owned(), key, issuer }
     }
 
+    /// Its private key.
+    pub fn key(&self) -> String {
+        self.key.clone()
+    }
+
     /// Its certificate.
     pub fn pem(&self) -> String {
         self.issuer.pem()

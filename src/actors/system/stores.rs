@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulus_core::kv::{Codecs, SharedStore};
 
 use super::error::StartError;
+use crate::actors::certificates::Monitor;
 #[cfg(any(feature = "consul", feature = "etcd"))]
 use crate::config::RingConfig;
 use crate::config::{Config, StoreKind};
@@ -14,7 +15,7 @@ use crate::env::Env;
 use crate::stores::memory::Memory;
 use crate::stores::timed::Requests;
 
-/// Creates a store other than gossip.
+/// Creates a store other than gossip. If it uses TLS, adds the monitor of its certificates to `monitors`.
 pub(super) fn other_store(
     kind: StoreKind,
     config: &Config,
@@ -22,12 +23,13 @@ pub(super) fn other_store(
     codecs: &Arc<Codecs>,
     memory: &Memory,
     requests: &Requests,
+    monitors: &mut Vec<Monitor>,
 ) -> Result<SharedStore, StartError> {
     let keep_tombstones = config.kv.store == StoreKind::Multi && config.kv.multi.keep_tombstones;
     match kind {
         StoreKind::InMemory => Ok(memory.store_in(env.clone(), codecs.clone())),
-        StoreKind::Consul => consul_store(config, env, codecs, keep_tombstones, requests),
-        StoreKind::Etcd => etcd_store(config, env, codecs, keep_tombstones),
+        StoreKind::Consul => consul_store(config, env, codecs, keep_tombstones, requests, monitors),
+        StoreKind::Etcd => etcd_store(config, env, codecs, keep_tombstones, monitors),
         StoreKind::Memberlist | StoreKind::Multi => {
             Err(StartError::config("kv.store", format!("{kind} cannot be used as a standalone store here")))
         }
@@ -73,6 +75,7 @@ fn consul_store(
     codecs: &Arc<Codecs>,
     multi: bool,
     requests: &Requests,
+    monitors: &mut Vec<Monitor>,
 ) -> Result<SharedStore, StartError> {
     use crate::stores::consul::{ConsulOptions, ConsulStore, ConsulTls};
     let consul = &config.kv.consul;
@@ -104,20 +107,34 @@ fn consul_store(
     };
     let store = ConsulStore::new_in(env.clone(), settings, codecs.clone())?;
     requests.add_consul(store.times());
+    monitors.extend(store.tls_files().map(|tls| Monitor::consul(tls, &config.kv.consul)));
     Ok(store)
 }
 
 #[cfg(not(feature = "consul"))]
-fn consul_store(_: &Config, _: &Env, _: &Arc<Codecs>, _: bool, _: &Requests) -> Result<SharedStore, StartError> {
+fn consul_store(
+    _: &Config,
+    _: &Env,
+    _: &Arc<Codecs>,
+    _: bool,
+    _: &Requests,
+    _: &mut Vec<Monitor>,
+) -> Result<SharedStore, StartError> {
     Err(StartError::config("kv.store", "consul needs the `consul` feature; rebuild this program with it"))
 }
 
 #[cfg(feature = "etcd")]
-fn etcd_store(config: &Config, env: &Env, codecs: &Arc<Codecs>, multi: bool) -> Result<SharedStore, StartError> {
+fn etcd_store(
+    config: &Config,
+    env: &Env,
+    codecs: &Arc<Codecs>,
+    multi: bool,
+    monitors: &mut Vec<Monitor>,
+) -> Result<SharedStore, StartError> {
     use crate::stores::etcd::{EtcdOptions, EtcdStore, EtcdTls};
     let etcd = &config.kv.etcd;
     let defaults = EtcdOptions::default();
-    let tls = etcd.tls_enabled.then(|| EtcdTls {
+    let tls = etcd.uses_tls().then(|| EtcdTls {
         ca_path: some(&etcd.tls_ca_path).map(Into::into),
         cert_path: some(&etcd.tls_cert_path).map(Into::into),
         key_path: some(&etcd.tls_key_path).map(Into::into),
@@ -139,10 +156,12 @@ fn etcd_store(config: &Config, env: &Env, codecs: &Arc<Codecs>, multi: bool) -> 
         watch_patience: watch_patience(config, defaults.watch_patience, Duration::ZERO),
         ..defaults
     };
-    Ok(EtcdStore::new_in(env.clone(), settings, codecs.clone())?)
+    let store = EtcdStore::new_in(env.clone(), settings, codecs.clone())?;
+    monitors.extend(store.tls_files().map(|tls| Monitor::etcd(tls, &config.kv.etcd)));
+    Ok(store)
 }
 
 #[cfg(not(feature = "etcd"))]
-fn etcd_store(_: &Config, _: &Env, _: &Arc<Codecs>, _: bool) -> Result<SharedStore, StartError> {
+fn etcd_store(_: &Config, _: &Env, _: &Arc<Codecs>, _: bool, _: &mut Vec<Monitor>) -> Result<SharedStore, StartError> {
     Err(StartError::config("kv.store", "etcd needs the `etcd` feature; rebuild this program with it"))
 }

@@ -98,6 +98,11 @@ impl<'a> NodeView<'a> {
         self.moved().filter(|_| self.tcp().is_none())
     }
 
+    /// Returns the expiry time of each certificate in use, in Unix seconds.
+    pub(super) fn certificate_expiries(&self) -> Vec<(&'static str, u64)> {
+        self.system.certificate_expiries.lock().iter().map(|(label, at)| (*label, *at)).collect()
+    }
+
     /// Returns the handshake counters if gossip uses TLS.
     pub(super) fn handshakes(&self) -> Option<&Handshakes> {
         self.system.handshakes.as_deref()

@@ -21,8 +21,8 @@ use crate::config::consul_key;
 use crate::stores::remote::Pair;
 use crate::stores::target::Target;
 
-/// Response size limit for one key. 512 KiB is 700 KB in base64, and servers may be configured to allow more.
-const KEY_BODY_LIMIT: usize = 2 * 1024 * 1024;
+/// Response size limit for one key. Servers may allow more than 512 KiB, so this fits 16 MiB in base64.
+const KEY_BODY_LIMIT: usize = 22 * 1024 * 1024;
 /// Response size limit for all keys under a prefix.
 const PREFIX_BODY_LIMIT: usize = 32 * 1024 * 1024;
 /// Maximum number of bytes read from an error response.
@@ -70,7 +70,7 @@ const BASE: &str = "/v1/kv/";
 /// The Consul client of one store.
 #[derive(Debug)]
 pub(super) struct Client {
-    http: Http,
+    pub(super) http: Http,
     /// Key names that Consul rejected as invalid.
     bad_keys: Mutex<BTreeSet<String>>,
     /// When the last warning about a filtered listing was logged.
@@ -300,7 +300,8 @@ impl Client {
         {
             return Err(StoreError::Refused { store: StoreKind::Consul, operation, key: key.to_owned(), reason });
         }
-        Err(unavailable(reason))
+        // Name the key, because a server or proxy may fail for this key alone.
+        Err(unavailable(format!("{reason} ({operation} of {key:?})")))
     }
 
     async fn verdict(&self, response: Answer) -> Result<bool, StoreError> {
@@ -312,7 +313,8 @@ impl Client {
     }
 
     async fn body(&self, mut response: Answer, limit: usize) -> Result<Vec<u8>, StoreError> {
-        let too_long = || malformed(&format!("more than {limit} bytes"));
+        let too_long =
+            || unavailable(format!("the response has more than {limit} bytes, which is the limit of Annulus"));
         if response.length().is_some_and(|length| length > limit as u64) {
             return Err(too_long());
         }

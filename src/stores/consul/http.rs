@@ -24,18 +24,19 @@ use super::ConsulOptions;
 use super::connect::Connector;
 use super::tls::Tls;
 use super::token::Token;
+use crate::config::store_address::StoreAddress;
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 /// The HTTP client of one store.
 pub(super) struct Http {
     client: legacy::Client<Connector, Full<Bytes>>,
-    /// `http://HOST:PORT` or `https://HOST:PORT`.
+    /// `http://HOST:PORT` or `https://HOST:PORT`, followed by the path of a reverse proxy, if any.
     base: String,
     /// The datacenter, namespace and partition query parameters added to every request.
     scope: String,
     token: Token,
-    tls: Tls,
+    pub(super) tls: Tls,
     timeout: Duration,
 }
 
@@ -146,7 +147,7 @@ impl Http {
 
 /// The parsed address of Consul.
 struct Server {
-    /// The scheme and authority of request URLs.
+    /// The scheme, authority and path prefix of request URLs.
     base: String,
     /// The name expected in the server certificate.
     host: String,
@@ -167,19 +168,13 @@ impl Server {
             let (base, host) = ("http://localhost".to_owned(), "localhost".to_owned());
             return Ok(Self { base, host, secure: false, socket: Some(path.into()) });
         }
-        let (secure, host) = match config.host.strip_prefix("https://") {
-            Some(host) => (true, host),
-            None => (config.tls.is_some(), config.host.strip_prefix("http://").unwrap_or(&config.host)),
-        };
-        if host.is_empty() || host.contains(|c: char| c.is_whitespace() || "/@?#\\".contains(c)) {
-            return Err(unavailable(format!("the host must be HOST:PORT, not {:?}", config.host)));
-        }
-        if secure && config.host.starts_with("http://") {
-            return Err(unavailable("TLS is configured but the host begins with http://; remove that prefix"));
-        }
-        let base = format!("{}://{host}", if secure { "https" } else { "http" });
-        let uri = base.parse::<Uri>().ok().filter(|uri| uri.port_u16().is_some_and(|port| port > 0));
-        let uri = uri.ok_or_else(|| unavailable(format!("the host must be HOST:PORT, not {:?}", config.host)))?;
+        let address = StoreAddress::consul(&config.host).and_then(|address| address.allowing_tls(config.tls.is_some()));
+        let StoreAddress { https, host_port, path } =
+            address.map_err(|reason| unavailable(format!("invalid host: {reason}")))?;
+        let secure = https.unwrap_or(config.tls.is_some());
+        let base = format!("{}://{host_port}{path}", if secure { "https" } else { "http" });
+        let uri =
+            base.parse::<Uri>().map_err(|error| unavailable(format!("invalid host {:?}: {error}", config.host)))?;
         let host = uri.host().unwrap_or_default().to_owned();
         Ok(Self { base, host, secure, socket: None })
     }

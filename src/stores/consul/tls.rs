@@ -4,7 +4,6 @@
 //! `src/tls`.
 
 use std::io;
-#[cfg(feature = "consul-tls")]
 use std::sync::Arc;
 
 use annulus_core::kv::{StoreError, StoreKind};
@@ -12,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::ConsulTls;
+use crate::tls::Reload;
 
 /// A connection over any transport.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -56,6 +56,15 @@ impl Tls {
         Ok(Box::new(stream))
     }
 
+    /// Returns the certificate files if TLS is enabled.
+    pub(super) fn files(&self) -> Option<Arc<dyn Reload>> {
+        #[cfg(feature = "consul-tls")]
+        if let Some(settings) = &self.with {
+            return Some(settings.connector.clone());
+        }
+        None
+    }
+
     /// Returns the cause of a TLS error and its remedy, or `None` if `error` is not a TLS error.
     pub(super) fn explain(&self, error: &io::Error) -> Option<String> {
         #[cfg(feature = "consul-tls")]
@@ -74,9 +83,11 @@ fn unavailable(reason: String) -> StoreError {
 #[cfg(feature = "consul-tls")]
 mod with_rustls {
     use std::io;
+    use std::sync::Arc;
 
     use tokio::net::TcpStream;
     use tokio_rustls::client::TlsStream;
+    use tokio_rustls::rustls::AlertDescription;
     use tokio_rustls::rustls::pki_types::ServerName;
 
     use super::ConsulTls;
@@ -90,7 +101,7 @@ mod with_rustls {
         config: ConsulTls,
         /// The name expected in Consul's certificate.
         name: ServerName<'static>,
-        connector: Connector,
+        pub(super) connector: Arc<Connector>,
     }
 
     impl Settings {
@@ -114,7 +125,7 @@ mod with_rustls {
                 Some(path) => Authorities::File(path.clone()),
                 None => Authorities::System { setting: CA_PATH },
             };
-            let connector = Connector::new("Consul", authorities, own)?;
+            let connector = Arc::new(Connector::new("Consul", authorities, own)?);
             Ok(Self { config, name, connector })
         }
 
@@ -144,6 +155,9 @@ mod with_rustls {
                     bad.explain(&authorities, &name)
                 ),
                 Fault::Certificate(bad) => format!("Consul's certificate {}", bad.explain(&authorities, &name)),
+                Fault::Refused(AlertDescription::HandshakeFailure) => {
+                    format!("Consul rejected the TLS handshake: {}. Otherwise, {}", Fault::KEY_TYPES, about_own())
+                }
                 Fault::Refused(_) => about_own(),
                 Fault::NoTls => {
                     "Consul does not use TLS on this port: use the port in Consul's `ports.https`, or disable TLS"

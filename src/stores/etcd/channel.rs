@@ -20,7 +20,7 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::EtcdOptions;
-use super::endpoint::endpoint;
+use super::endpoint::{Dialer, endpoint};
 use super::error::{malformed, unavailable};
 use super::proto::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchRequest, WatchResponse, path,
@@ -28,10 +28,9 @@ use super::proto::{
 use crate::config::Secret;
 use crate::stores::secret_file::SecretFile;
 
-/// Response size limit, sized for all keys under a prefix.
+/// Response size limit, sized for all keys under a prefix. It also applies to watches, because etcd cannot split one
+/// event into fragments.
 const ANSWER_LIMIT: usize = 32 * 1024 * 1024;
-/// Size limit for one watch response. Larger batches of events arrive in fragments.
-const WATCH_ANSWER_LIMIT: usize = 4 * 1024 * 1024;
 /// Maximum length of an error message, in characters.
 const REASON_LIMIT: usize = 512;
 
@@ -95,6 +94,7 @@ impl Server {
 /// The etcd servers and the account used on them.
 pub(super) struct Calls {
     servers: Vec<Server>,
+    pub(super) dialer: Dialer,
     current: AtomicUsize,
     account: Option<Account>,
     timeout: Duration,
@@ -133,6 +133,7 @@ impl Calls {
         });
         Ok(Self {
             servers: servers.collect::<Result<_, StoreError>>()?,
+            dialer: Dialer::new(config)?,
             current: AtomicUsize::new(0),
             account,
             timeout: config.request_timeout,
@@ -170,11 +171,10 @@ impl Calls {
         S: Stream<Item = WatchRequest> + Send + 'static,
     {
         let path = call.path;
-        self.attempts(call, move |grpc, token, _| {
+        self.attempts(call, move |mut grpc, token, _| {
             let mut request = with_token(Request::new(requests()), token);
             // Without this header, a server that has lost its leader would stay silent forever.
             require_leader(&mut request);
-            let mut grpc = grpc.max_decoding_message_size(WATCH_ANSWER_LIMIT);
             async move { Ok(grpc.streaming(request, uri_path(path)?, ProstCodec::default()).await?.into_inner()) }
         })
         .await
@@ -277,7 +277,7 @@ impl Calls {
         let server = self.server(at);
         let channel = {
             let mut channel = server.channel.lock();
-            channel.get_or_insert_with(|| server.endpoint.connect_lazy()).clone()
+            channel.get_or_insert_with(|| self.dialer.channel(&server.endpoint)).clone()
         };
         let mut grpc = Grpc::new(channel).max_decoding_message_size(ANSWER_LIMIT);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
@@ -361,6 +361,7 @@ pub(super) fn meaning(status: &Status) -> Meaning {
         | Code::PermissionDenied
         | Code::Unauthenticated
         | Code::Unimplemented => Meaning::Refusal,
+        Code::ResourceExhausted if is_about_size(status.message()) => Meaning::Refusal,
         // For example, "not leader".
         _ => Meaning::Failure,
     }
@@ -371,6 +372,12 @@ pub(super) fn meaning(status: &Status) -> Meaning {
 pub(super) fn is_about_token(status: &Status) -> bool {
     let about = ["invalid auth token", "revision of auth store is old", "user name is empty"];
     status.code() == Code::Unauthenticated || about.iter().any(|text| status.message().contains(text))
+}
+
+/// Returns whether an error message rejects a request for its size. etcd checks `--max-request-bytes` itself, but its
+/// gRPC layer rejects a request first if it exceeds that limit by more than 512 KiB.
+pub(super) fn is_about_size(message: &str) -> bool {
+    ["request is too large", "received message larger than max"].iter().any(|text| message.contains(text))
 }
 
 /// Makes a server without a leader reject the request with "no leader".

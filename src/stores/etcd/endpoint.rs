@@ -1,14 +1,16 @@
 //! Builds the connection settings for one etcd server.
 
-#[cfg(feature = "etcd-tls")]
-use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::escape::hide_password;
 use annulus_core::kv::StoreError;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use super::EtcdOptions;
 use super::error::unavailable;
+use crate::config::store_address::StoreAddress;
+use crate::tls::Reload;
 
 /// etcd disconnects clients that send HTTP/2 pings more often than every 5 s.
 const SHORTEST_KEEPALIVE: Duration = Duration::from_secs(6);
@@ -16,56 +18,61 @@ const LONGEST_KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// Validates `address` and returns its endpoint.
 pub(super) fn endpoint(address: &str, config: &EtcdOptions) -> Result<Endpoint, StoreError> {
-    let bad = || unavailable(format!("an endpoint must be HOST:PORT, not {address:?}"));
-    let host = match config.tls {
-        Some(_) => address.strip_prefix("https://").unwrap_or(address),
-        None => address.strip_prefix("http://").unwrap_or(address),
-    };
-    if host.is_empty() || host.contains(|c: char| c.is_whitespace() || "/@?#\\".contains(c)) {
-        return Err(bad());
-    }
+    let bad = || unavailable(format!("an endpoint must be HOST:PORT, not {:?}", hide_password(address)));
+    let parsed = StoreAddress::etcd(address).and_then(|parsed| parsed.allowing_tls(config.tls.is_some()));
+    let host = parsed.map_err(|reason| unavailable(format!("invalid endpoint: {reason}")))?.host_port;
     let scheme = if config.tls.is_some() { "https" } else { "http" };
-    let endpoint = Endpoint::from_shared(format!("{scheme}://{host}")).map_err(|_| bad())?;
+    // The `Dialer` adds TLS. With an `https` address, tonic would add its own if another crate enables that feature.
+    let endpoint = Endpoint::from_shared(format!("http://{host}")).map_err(|_| bad())?;
+    let endpoint = endpoint.origin(format!("{scheme}://{host}").parse().map_err(|_| bad())?);
     if endpoint.uri().port_u16().is_none_or(|port| port == 0) {
         return Err(bad());
     }
-    let endpoint = endpoint
+    Ok(endpoint
         .connect_timeout(config.dial_timeout)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(config.request_timeout.clamp(SHORTEST_KEEPALIVE, LONGEST_KEEPALIVE))
         .keep_alive_timeout(config.request_timeout)
-        .keep_alive_while_idle(true);
-    with_tls(endpoint, config)
+        .keep_alive_while_idle(true))
 }
 
-#[cfg(feature = "etcd-tls")]
-fn with_tls(endpoint: Endpoint, config: &EtcdOptions) -> Result<Endpoint, StoreError> {
-    use tonic::transport::{Certificate, ClientTlsConfig, Identity};
-    let Some(tls) = &config.tls else { return Ok(endpoint) };
-    let read = |path: &std::path::Path| crate::text_file::read_pem(path).map_err(unavailable);
-    let mut settings = ClientTlsConfig::new();
-    settings = match &tls.ca_path {
-        Some(path) => settings.ca_certificate(Certificate::from_pem(read(path)?)),
-        None => settings.with_native_roots(),
-    };
-    match (&tls.cert_path, &tls.key_path) {
-        (Some(cert), Some(key)) => settings = settings.identity(Identity::from_pem(read(cert)?, read(key)?)),
-        (None, None) => {}
-        _ => return Err(unavailable("the client certificate and its key must be set together")),
-    }
-    if let Some(name) = &tls.server_name {
-        settings = settings.domain_name(name.clone());
-    }
-    endpoint.tls_config(settings).map_err(|error| {
-        let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        unavailable(format!("invalid TLS settings: {error}{cause}"))
-    })
+/// Opens channels to the servers, with or without TLS.
+pub(super) struct Dialer {
+    #[cfg(feature = "etcd-tls")]
+    tls: Option<super::tls::Tls>,
 }
 
-#[cfg(not(feature = "etcd-tls"))]
-fn with_tls(endpoint: Endpoint, config: &EtcdOptions) -> Result<Endpoint, StoreError> {
-    match config.tls {
-        None => Ok(endpoint),
-        Some(_) => Err(unavailable("TLS requires a build with the `etcd-tls` feature")),
+impl Dialer {
+    /// Loads the certificate files if TLS is enabled.
+    #[cfg(feature = "etcd-tls")]
+    pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
+        Ok(Self { tls: config.tls.as_ref().map(super::tls::Tls::new).transpose().map_err(unavailable)? })
+    }
+
+    /// Fails if TLS is enabled, because this build does not support it.
+    #[cfg(not(feature = "etcd-tls"))]
+    pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
+        match config.tls {
+            None => Ok(Self {}),
+            Some(_) => Err(unavailable("TLS requires a build with the `etcd-tls` feature")),
+        }
+    }
+
+    /// Returns a channel that connects on first use.
+    pub(super) fn channel(&self, endpoint: &Endpoint) -> Channel {
+        #[cfg(feature = "etcd-tls")]
+        if let Some(tls) = &self.tls {
+            return endpoint.connect_with_connector_lazy(tls.clone());
+        }
+        endpoint.connect_lazy()
+    }
+
+    /// Returns the certificate files if TLS is enabled.
+    pub(super) fn files(&self) -> Option<Arc<dyn Reload>> {
+        #[cfg(feature = "etcd-tls")]
+        if let Some(tls) = &self.tls {
+            return Some(tls.connector.clone());
+        }
+        None
     }
 }

@@ -66,9 +66,9 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     gauge(
         "annulus_tls_certificate_expiry_timestamp_seconds",
-        "Expiry time of this node's certificate and of its CA certificate, in Unix seconds",
+        "Expiry time of each certificate for gossip, HTTPS, Consul and etcd, in Unix seconds",
         &["certificate"],
-        |node| each(node.handshakes()?.ends()),
+        |node| each(node.certificate_expiries()),
     ),
     counter("memberlist_udp_received_bytes", "Bytes of packets received", &[], |node| {
         one(node.moved_by_udp()?.packet_bytes_in)
