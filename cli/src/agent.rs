@@ -85,7 +85,7 @@ impl Agent {
             .log_internal_errors(false)
             .with_writer(log.clone());
         match self.log_format {
-            LogFormat::Text => logs.init(),
+            LogFormat::Text => logs.fmt_fields(log::PrintableFields).init(),
             LogFormat::Json => logs.json().init(),
         }
         Ok(log)

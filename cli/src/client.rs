@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulus::http::types::{Failure, Index, MemberState, MembershipStatus};
 use anyhow::{Context, bail};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Method, Request, Response, StatusCode};
@@ -145,19 +145,19 @@ impl NodeArgs {
         let token = match &self.token_file {
             None => None,
             Some(file) => {
-                let bytes = std::fs::read(file);
-                let bytes = bytes.with_context(|| format!("cannot read the token file {}", file.display()))?;
-                let token = annulus::http::token_of(&bytes);
+                let text =
+                    crate::input::text(Some(file), annulus_core::text::MAX_SECRET_BYTES).context("--token-file")?;
+                let token = annulus::http::token_of(text.as_bytes());
                 let token = token.map_err(|reason| anyhow::anyhow!("the token file {} {reason}", file.display()))?;
                 Some(token.to_owned())
             }
         };
-        Ok(Client { url, endpoint, token })
+        Ok(Client { url: annulus_core::escape::hide_password(&url).into_owned(), endpoint, token })
     }
 }
 
 impl Client {
-    /// Returns the node's base URL.
+    /// Returns the node's base URL for display, without any password.
     pub(crate) fn url(&self) -> &str {
         &self.url
     }
@@ -192,8 +192,13 @@ impl Client {
     async fn read(&self, method: Method, path: &str, body: Option<String>) -> anyhow::Result<Bytes> {
         let answered = async {
             let response = self.send(method, path, body).await?;
-            let body = response.into_body().collect().await;
-            body.map_err(|error| self.explain(&Failed::Broken(deepest(&error)))).map(|body| body.to_bytes())
+            match Limited::new(response.into_body(), MAX_LINE).collect().await {
+                Ok(body) => Ok(body.to_bytes()),
+                Err(error) if error.is::<LengthLimitError>() => {
+                    Err(anyhow::anyhow!("the response of {} is larger than the limit of {MAX_LINE} bytes", self.url))
+                }
+                Err(error) => Err(self.explain(&Failed::Broken(deepest(&*error)))),
+            }
         };
         timeout(PATIENCE, answered).await.map_err(|_| self.silent())?
     }
@@ -219,7 +224,9 @@ impl Client {
         if status.is_success() {
             return Ok(response);
         }
-        let text = timeout(PATIENCE, response.into_body().collect()).await.map_err(|_| self.silent())?;
+        let text = timeout(PATIENCE, Limited::new(response.into_body(), MAX_LINE).collect())
+            .await
+            .map_err(|_| self.silent())?;
         let text = text.map(|body| body.to_bytes()).unwrap_or_default();
         match serde_json::from_slice::<Failure>(&text) {
             Ok(Failure { error }) if status == StatusCode::UNAUTHORIZED => {

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::certificate_advice;
+use annulus_core::escape::hide_password;
 use anyhow::{Context, bail};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -20,6 +22,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
+use crate::log::complain;
 use crate::output::escape;
 
 /// Timeout for connecting, including the TLS handshake.
@@ -46,8 +49,17 @@ impl Endpoint {
     /// Parses `url`. `ca_cert` replaces the system's CA certificates for `https://`. `option` is the name of the
     /// command-line option, for error messages.
     pub(crate) fn new(option: &str, url: &str, ca_cert: Option<&Path>) -> anyhow::Result<Self> {
-        let shown = || format!("{option} {} is not a URL", escape(url));
+        let public = escape(&hide_password(url));
+        let shown = || format!("{option} {public} is not a URL");
         let base: Uri = url.parse().with_context(shown)?;
+        // A comma or slash in a password cuts the URL short, and the start of the password then looks like a port.
+        let after_host = authority(&base).strip_prefix(base.host().unwrap_or_default()).unwrap_or_default();
+        if after_host.len() > 1 && base.port_u16().is_none() {
+            bail!("{option}: the port is not a number; a URL cannot contain a user name or password");
+        }
+        if base.authority().is_some_and(|authority| authority.as_str().contains('@')) {
+            complain(&format!("annulus: {option} {public}: the user name and password are ignored"));
+        }
         let host = base.host().with_context(shown)?.trim_matches(['[', ']']).to_owned();
         let (port, tls) = match base.scheme_str() {
             Some("http") => (80, None),
@@ -56,7 +68,7 @@ impl Endpoint {
                 let name = name.with_context(|| format!("{} is not a valid TLS server name", escape(&host)))?;
                 (443, Some((TlsConnector::from(Arc::new(client_config(ca_cert)?)), name)))
             }
-            _ => bail!("{option} {}: the URL must start with http:// or https://", escape(url)),
+            _ => bail!("{option} {public}: the URL must start with http:// or https://"),
         };
         Ok(Self { port: base.port_u16().unwrap_or(port), base, host, tls })
     }
@@ -67,7 +79,7 @@ impl Endpoint {
         let below = request.uri().path_and_query().map_or("/", |path| path.as_str());
         let target = format!("{}{below}", self.base.path().trim_end_matches('/'));
         *request.uri_mut() = target.parse().map_err(|error| broken(&error))?;
-        let host = self.base.authority().map_or("", |authority| authority.as_str());
+        let host = authority(&self.base);
         request.headers_mut().insert(HOST, host.parse().map_err(|error| broken(&error))?);
         let late = |_| Failed::Connect(format!("no connection within {}", humantime::format_duration(TO_CONNECT)));
         timeout(TO_CONNECT, self.connect()).await.map_err(late)??.send(request).await
@@ -83,11 +95,19 @@ impl Endpoint {
             reason if reason.contains("UnknownIssuer") => {
                 format!("{reason}; pass the server's CA certificate with --ca-cert FILE")
             }
+            reason if reason.contains("invalid peer certificate") => {
+                format!("the server's certificate cannot be accepted: {}", certificate_advice::explain(&reason))
+            }
             reason => reason,
         };
         let stream = stream.map_err(|error| Failed::Connect(hint(error)))?;
         Connection::over(TokioIo::new(stream)).await
     }
+}
+
+/// Returns the host and port of a URL, without any user name and password.
+fn authority(url: &Uri) -> &str {
+    url.authority().and_then(|authority| authority.as_str().rsplit('@').next()).unwrap_or_default()
 }
 
 struct Connection(http1::SendRequest<Full<Bytes>>);
@@ -119,7 +139,7 @@ fn client_config(ca_cert: Option<&Path>) -> anyhow::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     match ca_cert {
         Some(file) => {
-            let pem = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+            let pem = crate::input::pem(file)?;
             for certificate in CertificateDer::pem_slice_iter(&pem) {
                 roots.add(certificate?).with_context(|| format!("{} cannot be used", file.display()))?;
             }

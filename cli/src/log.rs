@@ -13,7 +13,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use annulus::{Node, Severity};
+use annulus_core::escape::printable;
 use parking_lot::Mutex;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// Capacity of the queue, in lines.
 const WAITING: usize = 8192;
@@ -181,6 +184,17 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     let trace =
         if trace.status() == std::backtrace::BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
     complain(&format!("annulus: in {name}: {panic}{trace}"));
+}
+
+/// Formats the fields of the text log, so that no value can start a new line or send escape codes to a terminal.
+pub(crate) struct PrintableFields;
+
+impl<'writer> FormatFields<'writer> for PrintableFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&printable(&text))
+    }
 }
 
 /// The writer for the log formatter. It never fails: on an error the formatter would write to standard error itself,

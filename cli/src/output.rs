@@ -66,14 +66,7 @@ pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
 /// Makes untrusted text safe for a terminal by escaping characters that could move the cursor, change colours or
 /// reverse the writing direction.
 pub(crate) fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for symbol in text.chars() {
-        match symbol {
-            '"' | '\'' => out.push(symbol),
-            _ => out.extend(symbol.escape_debug()),
-        }
-    }
-    out
+    annulus_core::escape::printable(text).into_owned()
 }
 
 /// Formats JSON on one line, safe for a terminal. JSON itself escapes only the control characters below 0x20.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use annulus_core::escape::printable;
 use annulus_core::rate::{Rate, TokenBucket};
 use annulus_core::ring::InstanceState;
 use parking_lot::Mutex;
@@ -206,10 +207,10 @@ impl EventHub {
         self.expire(now);
         match self.0.problems.note(now, (code, subject), text.clone(), severity, lasts) {
             Noted::Begun => {
-                tracing::warn!(problem = code, subject, "{text}");
+                tracing::warn!(problem = code, subject, "{}", printable(&text));
                 self.pass_on(NodeEvent::ProblemBegan { code, subject: subject.to_owned(), text });
             }
-            Noted::Lasts => tracing::warn!(problem = code, subject, "still: {text}"),
+            Noted::Lasts => tracing::warn!(problem = code, subject, "still: {}", printable(&text)),
             Noted::Nothing => {}
         }
     }

@@ -62,7 +62,7 @@ impl Guide {
             (state.follower.memory().cloned(), Some(back).filter(|_| was_guided && epoch.is_released()))
         };
         tracing::info!(target: "annulus::migration", epoch = id.number, stage = %epoch.stage, goal = %epoch.goal,
-            issuer = %epoch.issuer, reason = %epoch.reason, "new migration decision");
+            issuer = epoch.issuer.as_str(), reason = epoch.reason.as_str(), "new migration decision");
         // Persist the decision before acting on it or acknowledging it.
         let shared = self.shared.clone();
         let saved = self.shared.env.spawn_blocking(move || shared.save(memory.as_ref()));

@@ -9,6 +9,8 @@ mod tls;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use annulus_core::escape::hide_password;
+
 use super::error::ConfigProblem;
 use super::{Config, HttpConfig, PropagationTrackerConfig, RuntimeConfigFiles, StoreKind};
 
@@ -49,7 +51,27 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     found.0.extend(super::distinct::problems(config));
     found.0.extend(super::unexpanded::problems(config));
     found.0.extend(super::dial::problems(config));
+    hide_passwords(config, &mut found);
     found.0
+}
+
+/// Removes the password from every address that a problem quotes.
+fn hide_passwords(config: &Config, found: &mut Problems) {
+    let Config { node, kv, http, memberlist, runtime_config, .. } = config;
+    let lists = [&kv.etcd.endpoints, &memberlist.join_members, &memberlist.rejoin_seed_nodes, &runtime_config.file];
+    let single = [&node.address, &kv.consul.host, &http.listen, &http.advertise];
+    for address in lists.into_iter().flatten().chain(single) {
+        let Some((head, _)) = address.rsplit_once('@').filter(|_| hide_password(address) != address.as_str()) else {
+            continue;
+        };
+        // A problem may quote only a part of the address, such as its host.
+        let credentials = head.split_once("://").map_or(head, |(_, credentials)| credentials);
+        let secret = format!("{}@", credentials.split_once(':').map_or(credentials, |(_, password)| password));
+        let quoted = format!("{secret:?}");
+        for problem in &mut found.0 {
+            problem.reason = problem.reason.replace(&quoted[1..quoted.len() - 1], &secret).replace(&secret, "***@");
+        }
+    }
 }
 
 fn node(config: &Config, found: &mut Problems) {
@@ -189,7 +211,7 @@ fn http(http: &HttpConfig, found: &mut Problems) {
 }
 
 /// Returns `true` for `host:port` with a non-zero port. An IPv6 host must be in brackets.
-fn is_host_port(text: &str) -> bool {
+pub(super) fn is_host_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port))
 }
 

@@ -6,6 +6,7 @@
 mod agent_settings;
 mod alerts;
 mod cli;
+mod consul_environment;
 mod demonstration;
 mod dev;
 mod dev_cluster;
@@ -16,6 +17,8 @@ mod faults_process;
 mod fleet_status;
 mod guides;
 mod help;
+mod input;
 mod json_fields;
+mod names;
 mod readme;
 mod reused_address;

@@ -42,10 +42,11 @@ impl From<String> for NodeName {
     }
 }
 
+/// Writes the name unchanged, so `to_string` can serve as a key. The exception is control characters, which are escaped.
+/// No member's name contains one, because the decoder and the configuration reject them.
 impl fmt::Display for NodeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Names come from the network, so escape control characters before they reach a terminal or a log.
-        write!(f, "{}", self.0.escape_debug())
+        if self.0.contains(char::is_control) { f.pad(&crate::escape::printable(&self.0)) } else { f.pad(&self.0) }
     }
 }
 

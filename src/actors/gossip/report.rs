@@ -16,7 +16,6 @@ const NO_ROOM_LASTS: Duration = Duration::from_secs(90);
 
 /// Reports that an entry was rejected because its timestamp is in the future.
 pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
-    let (key, id) = (key.escape_debug(), id.escape_debug());
     let text = format!(
         "entry {id} of {key}, received by gossip, is rejected because its timestamp is more than half an hour ahead \
          of this node's clock. Mimir, Loki and Tempo nodes accept the entry and count it as healthy. Correct the \
@@ -28,9 +27,8 @@ pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
 /// Reports that data from peers was dropped because the store is full.
 pub(super) fn no_room(events: &EventHub, key: &str, reason: &str) {
     let text = format!(
-        "the gossip store is full and dropped data that peers sent for key {}: {reason}. Delete unused keys, or raise \
-         memberlist.max_keys and memberlist.max_bytes on all nodes",
-        key.escape_debug()
+        "the gossip store is full and dropped data that peers sent for key {key}: {reason}. Delete unused keys, or raise \
+         memberlist.max_keys and memberlist.max_bytes on all nodes"
     );
     events.raise_for(NO_ROOM_LASTS, "gossip_store_full", "", Severity::Warning, text);
 }
@@ -39,9 +37,8 @@ pub(super) fn no_room(events: &EventHub, key: &str, reason: &str) {
 pub(super) fn dated_ahead(events: &EventHub, key: &str, ahead: Duration) {
     let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
     let text = format!(
-        "key {} (and possibly others) has a creation or deletion time {ahead} ahead of this node's clock. Either the \
-         writer's clock was wrong or this node's clock is. No data is lost. Compare the nodes' clocks",
-        key.escape_debug()
+        "key {key} (and possibly others) has a creation or deletion time {ahead} ahead of this node's clock. Either the \
+         writer's clock was wrong or this node's clock is. No data is lost. Compare the nodes' clocks"
     );
     events.raise_for(DATED_AHEAD_LASTS, "key_dated_ahead", "", Severity::Warning, text);
 }

@@ -1,6 +1,7 @@
 //! The problems that the heartbeat actor raises about its instance.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::migration::MigrationStatus;
@@ -63,6 +64,21 @@ pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
     shared.events.raise_for(ONCE, "tokens_redrawn", &shared.ring, Severity::Warning, text);
 }
 
+/// Reports the instances that hold all of this instance's tokens, or clears the problem if there are none.
+pub(super) fn tokens_held(shared: &HeartbeatShared, holders: &[Arc<str>]) {
+    if holders.is_empty() {
+        return shared.events.clear("tokens_held", &shared.ring);
+    }
+    let text = format!(
+        "instance {} owns no keys, because its tokens are held by {}. It takes them over as soon as they are free. If \
+         the holder will not return, remove it with `annulus ring forget`. If both are needed and use \
+         spread-minimizing tokens, end their ids with different numbers",
+        shared.config.id,
+        holders.join(", ")
+    );
+    shared.events.raise("tokens_held", &shared.ring, Severity::Warning, text);
+}
+
 /// Reports that the hand-over timed out.
 pub(super) fn hand_over_late(shared: &HeartbeatShared) {
     let limit = humantime::format_duration(shared.config.hand_over.unwrap_or_default());
@@ -110,7 +126,7 @@ pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
 /// Logs the instances that auto-forget removed, and reports those that it held back.
 pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
     if !findings.forgotten.is_empty() {
-        tracing::info!(ring = %shared.ring, forgotten = %findings.forgotten.join(", "),
+        tracing::info!(ring = %shared.ring, forgotten = findings.forgotten.join(", ").as_str(),
             "removed long-dead instances from the ring (auto-forget)");
     }
     let Some(held) = &findings.held_back else {
@@ -137,10 +153,10 @@ pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Fin
     };
     let text = format!(
         "auto-forget is not removing {} dead instances ({}) because {why}. They remain owners of their keys. If you \
-         know that they are gone, run `annulus ring forget {} ID`",
+         know that they are gone, run `{} ID`",
         held.count,
         held.dead.join(", "),
-        shared.ring
+        annulus_core::escape::shell_command("annulus ring forget", &[&shared.ring])
     );
     shared.events.raise("auto_forget_held_back", &shared.ring, Severity::Warning, text);
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
+use annulus_core::escape::shell_command;
 use annulus_core::ring::{ClockEstimate, ClockOffset, Desc, Offsets, Snapshot};
 
 use super::shared::RingShared;
@@ -62,11 +63,10 @@ impl Dates {
                 "the heartbeat of instance {} in ring {} is {ahead} ahead of this node's clock, so the instance's \
                  clock is or was wrong. This node counts the instance as unhealthy; Mimir, Loki and Tempo nodes \
                  count it as healthy until it is forgotten. If the instance is running, correct its clock; the \
-                 timestamp is then reset automatically. Otherwise run `annulus ring forget {} {}`.{more}",
-                one.id.escape_debug(),
+                 timestamp is then reset automatically. Otherwise run `{}`.{more}",
+                one.id,
                 self.ring,
-                self.ring,
-                one.id.escape_debug(),
+                shell_command("annulus ring forget", &[&self.ring, &one.id]),
             );
             self.events.raise("future_heartbeat", &self.subject(&one.id), Severity::Warning, text);
             self.ahead.insert(one.id.clone());
@@ -77,7 +77,7 @@ impl Dates {
     }
 
     fn subject(&self, id: &str) -> String {
-        format!("{}/{}", self.ring, id.escape_debug())
+        format!("{}/{id}", self.ring)
     }
 
     fn report_clock(&self, snapshot: &Snapshot, now: Now) {
@@ -91,12 +91,9 @@ impl Dates {
             Some(ClockEstimate { offset_secs, others, example }) => {
                 let (apart, is) = (apart(*offset_secs), if *offset_secs < 0 { "ahead of" } else { "behind" });
                 let whom = match others {
-                    1 => format!(
-                        "the clock of instance {} (no other instance is available for comparison)",
-                        example.escape_debug()
-                    ),
+                    1 => format!("the clock of instance {example} (no other instance is available for comparison)"),
                     others => {
-                        format!("the clocks of most of {others} other instances, such as {}", example.escape_debug())
+                        format!("the clocks of most of {others} other instances, such as {example}")
                     }
                 };
                 let more = if *others == 1 { " The other instance's clock may be the wrong one." } else { "" };

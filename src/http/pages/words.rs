@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use annulus_core::escape::is_hidden;
 use maud::{Markup, html};
 
 /// Formats a duration using its two largest units.
@@ -64,22 +65,6 @@ pub(super) fn visible(text: &str) -> String {
         }
         shown
     })
-}
-
-/// Returns `true` for control characters, direction marks, joiners and zero-width spaces.
-fn is_hidden(character: char) -> bool {
-    character.is_control()
-        || matches!(
-            character,
-            '\u{ad}'
-                | '\u{61c}'
-                | '\u{180e}'
-                | '\u{200b}'..='\u{200f}'
-                | '\u{2028}'..='\u{202e}'
-                | '\u{2060}'..='\u{206f}'
-                | '\u{feff}'
-                | '\u{e0000}'..='\u{e007f}'
-        )
 }
 
 #[cfg(test)]
