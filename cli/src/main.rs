@@ -112,7 +112,7 @@ enum Command {
     Wait(wait::Wait),
     /// Show rings, look up the owners of a key, and manage ring instances.
     Ring(ring::Ring),
-    /// Show partition rings, or change the state of a partition.
+    /// Show partition rings, change the state of a partition, or remove an owner.
     Partitions(partitions::Partitions),
     /// Read and write the key-value store through a node.
     #[command(subcommand)]

@@ -1,12 +1,16 @@
 //! `annulus partitions`: shows and changes partition rings.
 
-use annulus::http::types::{ChangePartition, PartitionRingStatus, PartitionRings, PartitionState};
+use std::collections::BTreeMap;
+
+use annulus::http::types::{ChangePartition, Forgotten, PartitionState, PartitionStatus};
+use annulus::ring::partition::OwnerHealth;
 use clap::{Args, Subcommand};
 use hyper::Method;
+use serde::Deserialize;
 
 use crate::client::{Answer, Client, NodeArgs, segment};
-use crate::output::{Format, cell};
-use crate::table::Table;
+use crate::output::{Format, cell, escape};
+use crate::table::{Mark, Table};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -43,6 +47,30 @@ enum PartitionsCommand {
         #[arg(long)]
         off: bool,
     },
+    /// Remove an owner that will not come back. An owner that is still running registers itself again.
+    #[command(after_help = "Example:\n  annulus partitions forget ingest ingester-3")]
+    Forget {
+        /// The partition ring's name.
+        name: String,
+        /// The owner's id. An instance id removes that instance from all of its partitions.
+        id: String,
+    },
+}
+
+#[derive(Deserialize)]
+struct PartitionRings {
+    partition_rings: Vec<PartitionRingStatus>,
+}
+
+/// The fields of a partition ring that the text output shows.
+#[derive(Deserialize)]
+struct PartitionRingStatus {
+    name: String,
+    partitions: Vec<PartitionStatus>,
+    owners_of_missing: Vec<(String, i32)>,
+    /// Nodes of earlier releases omit this field.
+    #[serde(default)]
+    owner_health: BTreeMap<String, OwnerHealth>,
 }
 
 impl Partitions {
@@ -62,6 +90,7 @@ impl Partitions {
                 let change = ChangePartition { state_change_locked: Some(!off), ..ChangePartition::default() };
                 put(&client, &name, partition, &change).await?
             }
+            (Some(PartitionsCommand::Forget { name, id }), _) => return forget(&client, output, &name, &id).await,
         };
         output.print(&ring, || partitions(&ring))
     }
@@ -80,6 +109,13 @@ async fn put(
     client.ask(Method::PUT, &format!("{}/{partition}", path(name)?), Some(serde_json::to_string(change)?)).await
 }
 
+async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow::Result<()> {
+    let path = format!("{}/forget/{}", path(name)?, segment(id)?);
+    let answer: Answer<Forgotten> = client.ask(Method::POST, &path, None).await?;
+    anyhow::ensure!(answer.forgotten, "there is no owner {} in partition ring {}", escape(id), escape(name));
+    output.print(&answer, || format!("forgot {} in partition ring {}", escape(id), escape(name)))
+}
+
 fn all(rings: &[PartitionRingStatus]) -> String {
     if rings.is_empty() {
         return "no partition rings are configured on this node".to_owned();
@@ -89,15 +125,26 @@ fn all(rings: &[PartitionRingStatus]) -> String {
 }
 
 fn partitions(ring: &PartitionRingStatus) -> String {
-    let mut table = Table::new(&["PARTITION", "STATE", "LOCKED", "OWNERS", "OWNERSHIP"]);
+    let mut table = Table::new(&["PARTITION", "STATE", "LOCKED", "OWNERS", "OWNERSHIP", "OWNER-HEALTH"]);
     for one in &ring.partitions {
-        table.row([
-            one.partition.to_string(),
-            cell(one.state),
-            if one.state_change_locked { "yes" } else { "no" }.to_owned(),
-            if one.owners.is_empty() { "NONE".to_owned() } else { cell(one.owners.join(", ")) },
-            format!("{:.1} %", one.ownership * 100.0),
-        ]);
+        let health = |id: &String| ring.owner_health.get(id).copied().unwrap_or(OwnerHealth::Unknown);
+        let health: Vec<OwnerHealth> = one.owners.iter().map(health).collect();
+        let mark = match health.iter().filter(|health| health.is_down()).count() {
+            down if down == health.len() && one.state == PartitionState::Active => Mark::Bad,
+            0 => Mark::Fine,
+            _ => Mark::Odd,
+        };
+        table.marked(
+            mark,
+            [
+                one.partition.to_string(),
+                cell(one.state),
+                if one.state_change_locked { "yes" } else { "no" }.to_owned(),
+                if one.owners.is_empty() { "NONE".to_owned() } else { cell(one.owners.join(", ")) },
+                format!("{:.1} %", one.ownership * 100.0),
+                cell(health.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
+            ],
+        );
     }
     let lost = ring.owners_of_missing.iter();
     let lost: String = lost

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use annulus::Operation;
 use annulus::config::{format_duration, parse_duration};
-use annulus::http::types::{InstanceStatus, Lookup, Owner, ReadOnly, RingEvent, RingStatus, Rings, TenantShard};
+use annulus::http::types::{InstanceStatus, Lookup, Owner, RingEvent, RingStatus, Rings, TenantShard};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use hyper::Method;
@@ -84,6 +84,9 @@ enum RingCommand {
         // `conflicts_with` is needed too: clap ignores `requires` if the required argument conflicts with a given one.
         #[arg(long, requires = "unhealthy", conflicts_with = "id")]
         dry_run: bool,
+        /// Let --unhealthy remove more than half of the ring. Check first that the node is not cut off from the others.
+        #[arg(long, requires = "unhealthy", conflicts_with = "id")]
+        force: bool,
     },
     /// Estimate how much data a change of instances, zones, tokens or replication would move. Changes nothing.
     #[command(after_help = "Example:\n  annulus ring plan ingester --add ingester-4=zone-a")]
@@ -138,11 +141,12 @@ impl RingCommand {
             Self::ReadOnly { name, off } => {
                 let method = if off { Method::DELETE } else { Method::PUT };
                 let answer: Answer<ReadOnly> = client.ask(method, &format!("{}/read-only", path(&name)?), None).await?;
+                warn(answer.warning.as_deref());
                 let takes = if answer.read_only { "reads only" } else { "reads and writes" };
                 output.print(&answer, || format!("the node's instance in ring {} accepts {takes}", escape(&name)))
             }
             Self::Forget { name, id: Some(id), .. } => forget(client, output, &name, &id).await,
-            Self::Forget { name, dry_run, .. } => forget_unhealthy(client, output, &name, dry_run).await,
+            Self::Forget { name, dry_run, force, .. } => forget_unhealthy(client, output, &name, dry_run, force).await,
             Self::Watch { name } => watch(client, output, &name).await,
             Self::Plan(plan) => plan.run(client, output).await,
         }
@@ -167,8 +171,17 @@ fn instances(ring: &RingStatus, view: &View) -> anyhow::Result<String> {
 }
 
 fn table<'a>(instances: impl IntoIterator<Item = &'a InstanceStatus>) -> Table {
-    let mut table =
-        Table::new(&["INSTANCE", "STATE", "HEALTHY", "HEARTBEAT", "TOKENS", "OWNERSHIP", "ZONE", "ADDRESS"]);
+    let mut table = Table::new(&[
+        "INSTANCE",
+        "STATE",
+        "HEALTHY",
+        "HEARTBEAT",
+        "TOKENS",
+        "OWNERSHIP",
+        "ZONE",
+        "ADDRESS",
+        "READ-ONLY",
+    ]);
     for instance in instances {
         table.marked(
             Mark::bad_if(!instance.healthy),
@@ -181,6 +194,7 @@ fn table<'a>(instances: impl IntoIterator<Item = &'a InstanceStatus>) -> Table {
                 format!("{:.1} %", instance.ownership * 100.0),
                 cell(&instance.zone),
                 cell(&instance.address),
+                if instance.read_only { "YES" } else { "no" }.to_owned(),
             ],
         );
     }
@@ -215,6 +229,13 @@ fn owners(title: &str, instances: &[Owner]) -> String {
         table.row([cell(id), cell(state), cell(zone), cell(address)]);
     }
     table.into_text()
+}
+
+/// The response to a request to change the read-only flag.
+#[derive(Deserialize)]
+struct ReadOnly {
+    read_only: bool,
+    warning: Option<String>,
 }
 
 /// The response to a request to forget an instance.
@@ -252,22 +273,31 @@ struct Cleared {
     warning: Option<String>,
 }
 
-/// Forgets all unhealthy instances. Fails if they are the majority, which suggests that the node itself is cut off.
-async fn forget_unhealthy(client: &Client, output: Format, name: &str, dry_run: bool) -> anyhow::Result<()> {
+/// Forgets all unhealthy instances. Unless forced, fails if they are the majority, which suggests that the node itself
+/// is cut off.
+async fn forget_unhealthy(
+    client: &Client,
+    output: Format,
+    name: &str,
+    dry_run: bool,
+    force: bool,
+) -> anyhow::Result<()> {
     let ring: Answer<RingStatus> = client.get(&path(name)?).await?;
     let unhealthy = || ring.instances.iter().filter(|instance| !instance.healthy);
     let (dead, all) = (unhealthy().count(), ring.instances.len());
     let plan = || format!("{}\n{dead} of {all} instances of ring {}", table(unhealthy()).into_text(), escape(name));
     let instances: Vec<String> = unhealthy().map(|instance| instance.id.clone()).collect();
+    let is_allowed = force || dead * 2 <= all;
     if dry_run {
+        let condition = if is_allowed { "" } else { " with --force" };
         return output.print(&Cleared { forgotten: false, instances, warning: None }, || {
-            format!("{} would be forgotten\n", plan())
+            format!("{} would be forgotten{condition}\n", plan())
         });
     }
     anyhow::ensure!(
-        dead * 2 <= all,
-        "this node sees {dead} of {all} instances of ring {} as unhealthy, so the node itself may be cut off. Use \
-         another node, or forget the instances one by one",
+        is_allowed,
+        "this node sees {dead} of {all} instances of ring {} as unhealthy, so the node itself may be cut off. Check \
+         the ring on another node. If the instances are gone for good, repeat the command with --force",
         escape(name)
     );
     let (text, mut warning) = (plan(), None);
@@ -307,7 +337,8 @@ fn changes(before: &RingStatus, after: &RingStatus) -> Vec<String> {
     let by_id = |ring: &RingStatus| -> BTreeMap<String, String> {
         let show = |one: &InstanceStatus| {
             let health = if one.healthy { "" } else { ", unhealthy" };
-            (cell(&one.id), format!("{}, {} tokens{health}", one.state, one.tokens))
+            let read_only = if one.read_only { ", read-only" } else { "" };
+            (cell(&one.id), format!("{}, {} tokens{health}{read_only}", one.state, one.tokens))
         };
         ring.instances.iter().map(show).collect()
     };

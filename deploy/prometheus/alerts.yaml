@@ -68,7 +68,7 @@ groups:
       # which can take hours, seeds that do not gossip yet are expected to be unreachable.
       - alert: AnnulusProblem
         expr: >-
-          annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|owns_nothing|primary_refuses_writes|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|too_few_instances|udp_blocked"} > 0
+          annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|no_active_partition|owns_nothing|partition_without_owner|primary_refuses_writes|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|tokens_held|too_few_instances|udp_blocked"} > 0
           or
           annulus_problems{job=~"annulus", code=~"alone|seed_unreachable"} > 0
           unless on (cluster, namespace, job, instance) (
@@ -155,13 +155,29 @@ groups:
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annuluswatchstale
 
       - alert: AnnulusInstanceOwnsNothing
-        expr: annulus_problems{job=~"annulus", code="owns_nothing"} > 0
+        expr: >-
+          max by (cluster, namespace, job, instance) (
+            annulus_problems{job=~"annulus", code=~"owns_nothing|tokens_held"}
+          ) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: '{{ $labels.instance }} reports a live instance that owns no keys.'
           description: All its tokens belong to other instances, so it takes no load.
           runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusinstanceownsnothing
+
+      # Every node that reads the partition ring reports the problem, so the alert is aggregated over the fleet.
+      - alert: AnnulusPartitionUnavailable
+        expr: >-
+          max by (cluster, namespace, job) (
+            annulus_problems{job=~"annulus", code=~"no_active_partition|partition_without_owner"}
+          ) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A partition ring cannot serve some or all keys.
+          description: An ACTIVE partition has no live owner, or no partition is ACTIVE. Run `annulus partitions` against any node.
+          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annuluspartitionunavailable
 
       - alert: AnnulusDuplicateId
         expr: annulus_problems{job=~"annulus", code=~"id_taken|entry_overwritten|name_taken"} > 0

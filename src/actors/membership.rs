@@ -64,6 +64,8 @@ pub(crate) struct Membership {
     addresses: AddressReports,
     /// Problems about zones without a bridge.
     zones: ZoneReports,
+    /// Whether a process that had this node's name first may still be running.
+    has_twin: bool,
 }
 
 impl Membership {
@@ -99,6 +101,7 @@ impl Membership {
             detours: DetourReports::default(),
             addresses: AddressReports::default(),
             zones: ZoneReports::default(),
+            has_twin: false,
         }
     }
 
@@ -191,6 +194,10 @@ impl Membership {
             Output::Undialable { alive, reason } => {
                 self.addresses.undialable(self.shared.env.instant(), &self.shared.events, &alive, reason);
             }
+            Output::Twin { addr, running } => {
+                self.has_twin = running;
+                self.raise_name_taken(&addr.to_string());
+            }
             Output::JoinDone { id, joined, errors } => self.joins.answer(id, JoinOutcome { joined, errors }),
             Output::LabelChecked { id, accept, silent } => {
                 // Publish first: the caller next reads the members' labels, which these responses have just updated.
@@ -243,12 +250,18 @@ impl Membership {
     fn report_name_taken(&self, other: &Alive) {
         let theirs =
             other.addr.to_ip().map_or_else(|| "?".to_owned(), |ip| SocketAddr::new(ip, other.port).to_string());
+        self.raise_name_taken(&theirs);
+    }
+
+    /// Raises the problem about the node at the address `theirs`. The later of the two nodes is not ready.
+    fn raise_name_taken(&self, theirs: &str) {
+        let severity = if self.has_twin { Severity::NotReady } else { Severity::Warning };
         let text = format!(
             "another node uses this node's name {} from {theirs} (this node is at {}). Members reject the one that \
              joined later. Give each node its own node.id",
             self.shared.local.name, self.shared.local.addr
         );
-        self.shared.events.raise_for(NAME_TAKEN, "name_taken", "", Severity::Warning, text);
+        self.shared.events.raise_for(NAME_TAKEN, "name_taken", "", severity, text);
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {

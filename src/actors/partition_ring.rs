@@ -1,6 +1,7 @@
 //! The partition ring actor: watches a partition ring, publishes it for lookups and maintains this node's partitions in
 //! it. There is one per ring.
 
+mod reports;
 pub(crate) mod shared;
 
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, StreamHandler, Supervised, WrapFuture,
 };
 use annulus_core::kv::KeyChange;
-use annulus_core::ring::partition::{PartitionKeeper, PartitionRingDesc};
+use annulus_core::ring::partition::{PartitionFaults, PartitionKeeper, PartitionMonitor, PartitionRingDesc};
 
 use self::shared::PartitionRingShared;
 use super::events::NodeEvent;
@@ -40,11 +41,28 @@ pub(crate) struct PartitionRing {
     /// other in a tight loop.
     resting: bool,
     leaving: bool,
+    /// Whether the published ring is current.
+    fresh: bool,
+    monitor: PartitionMonitor,
 }
 
 impl PartitionRing {
-    pub(crate) const fn new(shared: Arc<PartitionRingShared>) -> Self {
-        Self { shared, seen: false, writing: false, resting: false, leaving: false }
+    pub(crate) fn new(shared: Arc<PartitionRingShared>) -> Self {
+        let monitor = shared.monitor.clone();
+        Self { shared, seen: false, writing: false, resting: false, leaving: false, fresh: false, monitor }
+    }
+
+    /// Raises or clears the problems about partitions and their owners. An unreachable store has its own problem.
+    fn report(&mut self) {
+        let shared = &self.shared;
+        let (ring, instances) = (shared.ring.load_full(), shared.instances.as_ref().map(|ring| ring.load_full()));
+        let faults = if self.fresh {
+            self.monitor.check(shared.env.now(), &ring, instances.as_deref())
+        } else {
+            self.monitor = shared.monitor.clone();
+            PartitionFaults::default()
+        };
+        reports::faults(shared, &ring, instances.as_deref(), &faults);
     }
 
     /// Computes the tokens of this node's partitions on a blocking thread, as that can take a second.
@@ -106,7 +124,10 @@ impl Actor for PartitionRing {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.add_stream(self.shared.store.watch_key(&self.shared.key));
-        ctx.run_interval(LOOK, Self::look);
+        ctx.run_interval(LOOK, |this, ctx| {
+            this.report();
+            this.look(ctx);
+        });
         self.prepare(ctx);
         if self.leaving {
             self.leave(ctx);
@@ -125,6 +146,7 @@ drillable!(PartitionRing);
 
 impl StreamHandler<KeyChange> for PartitionRing {
     fn handle(&mut self, change: KeyChange, ctx: &mut Self::Context) {
+        self.fresh = change.fresh;
         let shared = &self.shared;
         if !change.fresh {
             let text = format!(
@@ -154,6 +176,7 @@ impl StreamHandler<KeyChange> for PartitionRing {
             shared.published.send_modify(|count| *count += 1);
             shared.events.publish(NodeEvent::PartitionRingChanged { ring: shared.name.clone(), partitions });
         }
+        self.report();
         self.look(ctx);
     }
 

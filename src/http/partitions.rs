@@ -1,22 +1,44 @@
 //! Handlers for partition rings.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulus_core::ring::partition::PartitionRing;
+use annulus_core::ring::partition::{OwnerHealth, PartitionRing};
+use serde::Serialize;
 
 use super::call::Call;
 use super::error::ApiError;
 use super::response::{Response, json};
-use super::types::{ChangePartition, PartitionRings};
+use super::types::{ChangePartition, Forgotten, PartitionRingStatus};
 use crate::node::{Node, PartitionRingError, PartitionRingHandle};
 
+/// Adds the owners' health to the released response type.
+#[derive(Serialize)]
+struct RingWithHealth {
+    #[serde(flatten)]
+    status: PartitionRingStatus,
+    owner_health: BTreeMap<String, OwnerHealth>,
+}
+
+impl RingWithHealth {
+    fn of(ring: &PartitionRingHandle) -> Self {
+        Self { status: ring.status(), owner_health: ring.owner_health() }
+    }
+}
+
+/// Has the fields of [`PartitionRings`](super::types::PartitionRings).
+#[derive(Serialize)]
+struct RingsWithHealth {
+    partition_rings: Vec<RingWithHealth>,
+}
+
 pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
-    let partition_rings = call.node().partition_rings().iter().map(PartitionRingHandle::status).collect();
-    Ok(json(&PartitionRings { partition_rings }))
+    let partition_rings = call.node().partition_rings().iter().map(RingWithHealth::of).collect();
+    Ok(json(&RingsWithHealth { partition_rings }))
 }
 
 pub(super) async fn show(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&ring(call.node(), call.name("name"))?.status()))
+    Ok(json(&RingWithHealth::of(&ring(call.node(), call.name("name"))?)))
 }
 
 pub(super) async fn change(call: Call) -> Result<Response, ApiError> {
@@ -40,7 +62,24 @@ pub(super) async fn change(call: Call) -> Result<Response, ApiError> {
         ring.lock_state(partition, locked).await?;
     }
     shown(&ring, partition, &body).await;
-    Ok(json(&ring.status()))
+    Ok(json(&RingWithHealth::of(&ring)))
+}
+
+pub(super) async fn forget(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    let ring = ring(call.node(), call.name("name"))?;
+    Ok(json(&Forgotten { forgotten: forget_owner(&ring, call.name("id")).await? }))
+}
+
+/// Removes an owner, and waits briefly for the local ring snapshot to change.
+pub(super) async fn forget_owner(ring: &PartitionRingHandle, id: &str) -> Result<bool, ApiError> {
+    let before = ring.snapshot();
+    let forgotten = ring.forget_owner(id).await?;
+    if forgotten {
+        let changed = ring.wait_until(|shown| shown.desc().owners != before.desc().owners);
+        let _ = tokio::time::timeout(Duration::from_secs(2), changed).await;
+    }
+    Ok(forgotten)
 }
 
 /// Waits briefly for the change to appear in the local ring snapshot, so that the response reflects it.

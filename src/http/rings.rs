@@ -91,20 +91,20 @@ async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError
         ApiError::unavailable("the change is not in the ring yet; it takes effect once the store accepts the write")
     })?;
     done.map_err(|error| ApiError::conflict(error.to_string()))?;
-    Ok(json(&ReadOnly { read_only }))
+    Ok(json(&WithWarning { outcome: ReadOnly { read_only }, warning: ring.read_only_warning() }))
 }
 
 pub(super) async fn forget(call: Call) -> Result<Response, ApiError> {
     let forgotten = ring(call.node(), call.name("name"))?.forget(call.name("id")).await?;
     let warning = tombstone_warning(call.node()).filter(|_| forgotten);
-    Ok(json(&ForgottenWithWarning { outcome: Forgotten { forgotten }, warning }))
+    Ok(json(&WithWarning { outcome: Forgotten { forgotten }, warning }))
 }
 
-/// Adds a field to the released response type.
+/// Adds a field to a released response type.
 #[derive(Serialize)]
-struct ForgottenWithWarning {
+struct WithWarning<T> {
     #[serde(flatten)]
-    outcome: Forgotten,
+    outcome: T,
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }

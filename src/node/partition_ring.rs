@@ -1,11 +1,12 @@
 //! The application's handle to a partition ring.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::{CasOutcome, SharedStore};
 use annulus_core::ring::partition::{
-    PartitionError, PartitionReplicas, PartitionRing, PartitionRingDesc, PartitionShard, PartitionState,
+    OwnerHealth, PartitionError, PartitionReplicas, PartitionRing, PartitionRingDesc, PartitionShard, PartitionState,
 };
 use annulus_core::ring::{Batch, Operation, ReplicationSet, RingError};
 use serde::{Deserialize, Serialize};
@@ -120,6 +121,27 @@ impl PartitionRingHandle {
         self.edit(|ring, now| ring.lock_state(partition, locked, now)).await
     }
 
+    /// Removes an owner that will not come back. Returns `true` if the owner was found.
+    ///
+    /// `id` is an owner id, or an instance id to remove that instance from all of its partitions. An INACTIVE partition
+    /// is deleted only once it has no owners, and [`RingHandle::forget`] does not remove them. An owner that is still
+    /// running registers again.
+    ///
+    /// # Errors
+    /// Returns [`PartitionRingError`] if the store fails.
+    pub async fn forget_owner(&self, id: &str) -> Result<bool, PartitionRingError> {
+        self.edit(|ring, _| Ok(ring.remove_owner(id))).await
+    }
+
+    /// Returns the health of every owner in the instance ring, by owner id.
+    #[must_use]
+    pub fn owner_health(&self) -> BTreeMap<String, OwnerHealth> {
+        let (ring, instances) = (self.snapshot(), self.instances.as_ref().map(RingHandle::snapshot));
+        let owned: BTreeSet<i32> = ring.desc().live_owners().map(|(_, owner)| owner.partition).collect();
+        let owners = owned.into_iter().flat_map(|partition| ring.owner_health(partition, instances.as_deref()));
+        owners.map(|(id, health)| (id.to_owned(), health)).collect()
+    }
+
     async fn edit<F>(&self, edit: F) -> Result<bool, PartitionRingError>
     where
         F: Fn(&mut PartitionRingDesc, i64) -> Result<bool, PartitionError> + Send,
@@ -145,7 +167,7 @@ impl PartitionRingHandle {
     #[must_use]
     pub fn status(&self) -> PartitionRingStatus {
         let ring = self.snapshot();
-        let ownership: std::collections::BTreeMap<i32, f64> = ring.ownership().into_iter().collect();
+        let ownership: BTreeMap<i32, f64> = ring.ownership().into_iter().collect();
         let partitions = ring.desc().live().map(|(partition, one)| PartitionStatus {
             partition,
             state: one.state,

@@ -216,7 +216,8 @@ impl RingHandle {
     /// Marks this node's instance as read-only, or as writable again, and waits until the ring shows the change.
     ///
     /// A read-only instance keeps its tokens and state, but [`RingHandle::shuffle_shard`] no longer selects it. This
-    /// drains the instance before it is removed. The flag survives restarts as long as the instance stays in the ring.
+    /// drains the instance before it is removed. The flag survives restarts if the node has a tokens file or a
+    /// `node.data_dir`, or if the instance stays in the ring. Otherwise the node logs a warning.
     ///
     /// # Errors
     /// Returns [`ReadOnlyError`] if the node only reads the ring or has shut down.
@@ -227,7 +228,20 @@ impl RingHandle {
         // This fails only if the node has shut down, which the wait below reports.
         let _ = ask(keeper.clone(), u32::MAX, || SetReadOnly(read_only)).await;
         self.wait_until(|ring| ring.instance(id).is_some_and(|own| own.read_only == read_only)).await?;
+        if let Some(file) = self.heartbeat.as_ref().and_then(|heartbeat| heartbeat.read_only_file.as_ref()) {
+            let attempted = || (file.saved.borrow().flag.read_only == read_only).then_some(());
+            let waited = wait::until(file.saved.subscribe(), self.exit.clone(), attempted).await;
+            waited.map_err(|exit| WaitError::Ended { ring: self.name.to_string(), exit })?;
+        }
+        if let Some(warning) = self.read_only_warning() {
+            tracing::warn!(ring = %self.name, "{warning}");
+        }
         Ok(())
+    }
+
+    /// Returns a warning if an ordinary restart would lose the last change of the read-only flag.
+    pub(crate) fn read_only_warning(&self) -> Option<String> {
+        self.heartbeat.as_ref()?.read_only_warning()
     }
 
     /// Returns the reason why this node's instance is not ready to serve in this ring, if there is one.

@@ -339,6 +339,9 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
     assert_ends(&agent.ask(&["ring", "forget", "ingester"]), 2, &["required arguments were not provided"]);
     assert_ends(&agent.ask(&["ring", "forget", "ingester", "n1", "--dry-run"]), 2, &["cannot be used with"]);
     assert!(agent.text(&["ring", "read-only", "ingester"]).contains("accepts reads only"));
+    assert!(agent.text(&["ring", "ingester", "--where", "read-only=yes"]).contains("\nn1 "));
+    let again = agent.ask(&["ring", "read-only", "ingester"]);
+    assert!(String::from_utf8_lossy(&again.stderr).contains("warning: the instance accepts writes again"), "{again:?}");
     assert_eq!(agent.json(&["ring", "read-only", "ingester", "--off"]), json!({ "read_only": false }));
 
     agent.eventually(&["partitions", "ingest", "--output", "json"], |ring| ring["partitions"][0]["state"] == "ACTIVE");
@@ -348,6 +351,9 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
     agent.text(&["partitions", "lock", "ingest", "7"]);
     let refused = agent.ask(&["partitions", "state", "ingest", "7", "active"]);
     assert_ends(&refused, 1, &["the state of partition 7 is locked"]);
+    assert!(agent.text(&["partitions"]).contains("%    healthy"), "{}", agent.text(&["partitions"]));
+    assert_ends(&agent.ask(&["partitions", "forget", "ingest", "gone"]), 1, &["there is no owner gone"]);
+    assert_eq!(agent.json(&["partitions", "forget", "ingest", "n1"]), json!({ "forgotten": true }));
 
     // Adding a second instance moves about half of the keys, whether the ring comes from a node or a file.
     let plan = agent.text(&["ring", "plan", "ingester", "--add", "n2=z"]);

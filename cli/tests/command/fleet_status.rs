@@ -89,6 +89,9 @@ async fn the_dead_are_forgotten_all_at_once_after_a_look_at_them() {
     .await;
     let refused = forget(&[]).await;
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("cut off"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--force"), "{refused:?}");
+    assert!(forget(&["--force"]).await.status.success());
+    until("both are gone", async || ring_ids(&first).len() == 1).await;
     fleet.stop().await;
 }
 

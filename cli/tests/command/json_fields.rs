@@ -173,6 +173,7 @@ async fn rings_and_members(client: &mut Client) {
             "annulus ring forget ingester --unhealthy --dry-run",
             "annulus partitions state parts 3 inactive",
             "annulus partitions lock parts 3",
+            "POST /api/v1/partition-rings/parts/forget/gone",
         ])
         .await;
 }

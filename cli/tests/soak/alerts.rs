@@ -179,6 +179,10 @@ impl Duty {
         self.watched.fleet.start("ingester-4").await;
         self.watched.is_well().await;
 
+        let deactivate = "annulus partitions state ingest 1 inactive";
+        self.watched.fleet.type_in("ingester-1", deactivate, async |asked| panic!("{asked}")).await;
+        self.scene("AnnulusPartitionUnavailable", "ingester-1").await;
+
         self.watched.add_with("ingester-7", |_| {}).await;
         self.watched.restart_with("ingester-7", "id: ingester-7", "id: ingester-5").await;
         self.fires("AnnulusDuplicateId", "ingester-7").await;

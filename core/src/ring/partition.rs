@@ -7,10 +7,12 @@
 //! - `desc`, `merge`, `codec`: the value (dskit's `PartitionRingDesc`), its merge and its wire format.
 //! - `ring`, `shard`: lookups and tenant shards.
 //! - `owners`, `replicas`: the instances that own and serve a partition.
+//! - `health`: the health of the owners, and the faults that need an operator.
 //! - `keeper`: an instance's maintenance of its partitions.
 
 mod codec;
 mod desc;
+mod health;
 mod keeper;
 mod merge;
 mod owners;
@@ -24,6 +26,7 @@ pub use self::codec::{PARTITION_RING_CODEC_ID, PartitionRingCodec};
 pub use self::desc::{
     OwnerState, Partition, PartitionError, PartitionOwner, PartitionRingDesc, PartitionState, UnknownPartitionState,
 };
+pub use self::health::{OwnerHealth, PartitionFaults, PartitionMonitor};
 pub use self::keeper::{PartitionConfig, PartitionKeeper};
 pub use self::merge::merge_partitions_dskit;
 pub use self::replicas::PartitionReplicas;

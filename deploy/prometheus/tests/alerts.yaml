@@ -70,11 +70,25 @@ tests:
     input_series:
       - { series: 'up{job="annulus", instance="a"}', values: '1x90' }
       - { series: 'annulus_problems{job="annulus", instance="a", code="owns_nothing"}', values: '0x5 1x30 0x30' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="tokens_held"}', values: '0x5 1x30 0x30' }
     promql_expr_test:
       - { expr: *firing, eval_time: 5m }
       - expr: *firing
         eval_time: 20m
         exp_samples: [{ labels: '{alertname="AnnulusInstanceOwnsNothing"}', value: 1 }]
+      - { expr: *firing, eval_time: 40m }
+
+  - name: AnnulusPartitionUnavailable, once however many nodes report it
+    input_series:
+      - { series: 'up{job="annulus", instance="a"}', values: '1x90' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="no_active_partition"}', values: '0x5 1x30 0x30' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="partition_without_owner"}', values: '0x5 1x30 0x30' }
+      - { series: 'annulus_problems{job="annulus", instance="b", code="partition_without_owner"}', values: '0x5 1x30 0x30' }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="AnnulusPartitionUnavailable"}', value: 1 }]
       - { expr: *firing, eval_time: 40m }
 
   - name: AnnulusDuplicateId, by each of its codes

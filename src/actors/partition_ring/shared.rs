@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use annulus_core::kv::{CasAction, CasOutcome, SharedStore, StoreError, Value};
+use annulus_core::ring::Snapshot;
 use annulus_core::ring::partition::{
-    PartitionConfig, PartitionError, PartitionKeeper, PartitionRing, PartitionRingDesc,
+    PartitionConfig, PartitionError, PartitionKeeper, PartitionMonitor, PartitionRing, PartitionRingDesc,
 };
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -41,6 +42,10 @@ pub(crate) struct PartitionRingShared {
     /// Incremented on each publication, so that tasks can wait for the next one.
     pub(crate) published: watch::Sender<u64>,
     pub(crate) events: EventHub,
+    /// The ring whose instances own the partitions, if the node has one.
+    pub(crate) instances: Option<Arc<ArcSwap<Snapshot>>>,
+    /// The initial state of the actor's monitor.
+    pub(crate) monitor: PartitionMonitor,
     /// The partitions that this node owns; `None` if it only reads the ring.
     pub(crate) own: Option<PartitionConfig>,
     /// Reconciles those partitions. Set once their tokens have been computed.

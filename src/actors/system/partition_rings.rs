@@ -5,15 +5,18 @@ use std::sync::{Arc, OnceLock};
 
 use actix::Addr;
 use annulus_core::kv::Codecs;
-use annulus_core::ring::partition::{PartitionConfig, PartitionRing, PartitionRingCodec, PartitionRingDesc};
+use annulus_core::ring::partition::{
+    PartitionConfig, PartitionMonitor, PartitionRing, PartitionRingCodec, PartitionRingDesc,
+};
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
+use super::rings::RingEntry;
 use super::spawner::Spawner;
 use crate::actors::events::EventHub;
 use crate::actors::partition_ring::PartitionRing as PartitionRingActor;
 use crate::actors::partition_ring::shared::PartitionRingShared;
-use crate::config::{Config, PartitionRingConfig};
+use crate::config::{Config, PartitionRingConfig, RingConfig};
 use crate::stores::timed::NodeStore;
 
 /// One partition ring of the node.
@@ -37,6 +40,7 @@ pub(super) fn start_partition_ring(
     spawner: &Spawner,
     config: &Config,
     ring: &PartitionRingConfig,
+    rings: &[RingEntry],
     store: &NodeStore,
     events: &EventHub,
 ) -> PartitionRingEntry {
@@ -49,6 +53,10 @@ pub(super) fn start_partition_ring(
         min_partition_owners_duration: ring.min_partition_owners_duration,
         delete_inactive_partition_after: ring.delete_inactive_partition_after,
     });
+    let instances = rings.iter().find(|entry| Some(entry.config.name.as_str()) == ring.instances(config));
+    // Allow one heartbeat timeout for an owner to restart.
+    let grace =
+        instances.map_or_else(|| RingConfig::default().heartbeat_timeout, |entry| entry.config.heartbeat_timeout);
     let shared = Arc::new(PartitionRingShared {
         env: events.env().clone(),
         name: ring.name.clone(),
@@ -57,6 +65,8 @@ pub(super) fn start_partition_ring(
         ring: ArcSwap::from_pointee(PartitionRing::new(&PartitionRingDesc::default())),
         published: watch::Sender::new(0),
         events: events.clone(),
+        instances: instances.map(|entry| entry.shared.snapshot.clone()),
+        monitor: PartitionMonitor::new(grace, ring.min_partition_owners_duration, ring.delete_inactive_partition_after),
         own,
         keeper: OnceLock::new(),
         remove_owner: ring.remove_owner_on_shutdown,

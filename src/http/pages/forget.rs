@@ -41,6 +41,9 @@ pub(super) async fn question(call: &Call, ring: &RingHandle, status: &RingStatus
                 strong { (percent(moved.share_of_primaries)) } " of all keys will get a new primary owner, and "
                 strong { (percent(moved.share_to_copy)) } " of the replicas will move, in " (moved.ranges) " ranges."
             }
+            @if unhealthy && ids.len() * 2 > status.instances.len() {
+                p { strong.bad { "▲ " } "Most instances look unhealthy, so this node itself may be cut off." }
+            }
             @if living { p { strong.bad { "▲ " } "A live instance registers again with its next heartbeat." } }
             @if let Some(warning) = tombstone_warning(call.node()) { p { strong.bad { "▲ Warning: " } (warning) "." } }
             form method="post" action="?" {

@@ -1,6 +1,8 @@
-//! The partition ring page: partition states and owners, with forms to change the states.
+//! The partition ring page: partition states and owners, with forms to change states and forget owners.
 
-use annulus_core::ring::partition::PartitionState;
+use std::collections::BTreeMap;
+
+use annulus_core::ring::partition::{OwnerHealth, PartitionState};
 use maud::{Markup, html};
 
 use super::layout::{mark, may_change, page, see};
@@ -17,7 +19,8 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         return partitions::show(call).await;
     }
     call.allow_only(&["done"])?;
-    let status = ring(call.node(), call.name("name"))?.status();
+    let ring = ring(call.node(), call.name("name"))?;
+    let (status, health) = (ring.status(), ring.owner_health());
     let body = html! {
         @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
         p {
@@ -26,16 +29,24 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         }
         @for (owner, partition) in &status.owners_of_missing {
             p { strong.bad { "▲ " } (name(owner)) " owns partition " (partition) ", which does not exist." }
+            (forget_form(&call, owner))
         }
-        @if status.partitions.is_empty() { p { "There are no partitions yet." } } @else { (table(&call, &status)) }
+        @if !status.partitions.iter().any(|one| one.state == PartitionState::Active) {
+            p { strong.bad { "▲ No partition is ACTIVE, so no key can be written." } }
+        }
+        @if status.partitions.is_empty() { p { "There are no partitions yet." } } @else { (table(&call, &status, &health)) }
     };
     Ok(page(&call, "ring", &format!("Partition ring {}", visible(&status.name)), &body))
 }
 
-/// Handles the form that changes a partition. The fields are those of dskit's page.
+/// Handles the page's forms. Those that change a partition have the fields of dskit's page.
 pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let ring = ring(call.node(), call.name("name"))?;
+    if let Some(id) = form.field("forget") {
+        let outcome = if partitions::forget_owner(&ring, id).await? { "was forgotten" } else { "is not an owner" };
+        return see(&format!("?done={}", encode(&format!("{} {outcome}.", visible(id)))));
+    }
     let number = form.field("partition_id").unwrap_or_default();
     let partition: i32 = number
         .parse()
@@ -75,7 +86,7 @@ async fn change_state(ring: &PartitionRingHandle, partition: i32, state: Option<
     Ok(format!("Partition {partition} is {state}."))
 }
 
-fn table(call: &Call, status: &PartitionRingStatus) -> Markup {
+fn table(call: &Call, status: &PartitionRingStatus, health: &BTreeMap<String, OwnerHealth>) -> Markup {
     let (changes, now) = (may_change(call), call.node().env().now().unix_secs());
     html! {
         div.wide {
@@ -96,7 +107,7 @@ fn table(call: &Call, status: &PartitionRingStatus) -> Markup {
                             td { (span(u64::try_from(now.saturating_sub(one.state_timestamp)).unwrap_or(0).saturating_mul(1000))) }
                             td {
                                 @if one.owners.is_empty() { strong.bad { "▲ no owners" } }
-                                @for (place, owner) in one.owners.iter().enumerate() { @if place > 0 { ", " } (name(owner)) }
+                                @for id in &one.owners { (owner(call, id, health.get(id).copied())) }
                             }
                             td { (count(one.tokens, "token")) }
                             td { (percent(one.ownership)) }
@@ -105,6 +116,27 @@ fn table(call: &Call, status: &PartitionRingStatus) -> Markup {
                     }
                 }
             }
+        }
+    }
+}
+
+fn owner(call: &Call, id: &str, health: Option<OwnerHealth>) -> Markup {
+    html! {
+        div {
+            (name(id))
+            @match health.unwrap_or(OwnerHealth::Unknown) {
+                OwnerHealth::Healthy => { ", healthy" }
+                down if down.is_down() => { " " strong.bad { "▲ " (down) } " " (forget_form(call, id)) }
+                _ => { ", health unknown " (forget_form(call, id)) }
+            }
+        }
+    }
+}
+
+fn forget_form(call: &Call, id: &str) -> Markup {
+    html! {
+        @if may_change(call) {
+            form.inline method="post" { (mark(call)) button name="forget" value=(id) { "forget " (name(id)) } }
         }
     }
 }
@@ -129,17 +161,23 @@ fn forms(call: &Call, one: &PartitionStatus) -> Markup {
     }
 }
 
+/// Returns the number of partitions that have no running owner.
+fn unserved(status: &PartitionRingStatus, health: &BTreeMap<String, OwnerHealth>) -> usize {
+    let is_down = |id: &String| health.get(id).is_some_and(|health| health.is_down());
+    status.partitions.iter().filter(|one| one.owners.iter().all(is_down)).count()
+}
+
 /// Renders a table with one row per partition ring.
 pub(super) fn rings(handles: &[PartitionRingHandle], root: &str) -> Markup {
     html! {
         table {
             thead {
-                tr { @for title in ["Partition ring", "Partitions", "Without owners", "This node"] { th scope="col" { (title) } } }
+                tr { @for title in ["Partition ring", "Partitions", "Without a live owner", "This node"] { th scope="col" { (title) } } }
             }
             tbody {
                 @for ring in handles {
                     @let status = ring.status();
-                    @let alone = status.partitions.iter().filter(|one| one.owners.is_empty()).count();
+                    @let alone = unserved(&status, &ring.owner_health());
                     tr {
                         th scope="row" { a href={ (root) "partition-ring/" (encode(ring.name())) } { (name(ring.name())) } }
                         td { (count(status.partitions.len(), "partition")) }

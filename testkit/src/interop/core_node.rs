@@ -381,6 +381,7 @@ impl Driver {
                 Output::LabelChecked { .. }
                 | Output::Contacted { .. }
                 | Output::Stranger { .. }
+                | Output::Twin { .. }
                 | Output::Undialable { .. } => {}
             }
         }

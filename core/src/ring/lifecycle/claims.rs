@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::LifecycleConfig;
 use crate::clock::Now;
 use crate::ring::ahead::MAX_CLOCK_SKEW;
 use crate::ring::desc::{Desc, Instance, InstanceState};
+use crate::ring::tokens::{TokenGenerator, spread_tokens};
 use crate::shared_map::Change;
 
 /// Maximum number of claimant ids recorded.
@@ -46,6 +48,7 @@ impl Claim {
 /// Other instances' claims on the local tokens.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
+    all: Claim,
     living: Claim,
     living_by_right: Claim,
     /// Tokens that readers assign to other instances, including dead ones.
@@ -76,6 +79,7 @@ impl Claims {
             let stays = entry.state != InstanceState::Leaving;
             let by_right = (!stays, &**other) < (leaving, id);
             let living = stays && Self::alive(entry, heartbeat_timeout, now);
+            claims.all.add(other, &shared);
             if by_right {
                 claims.by_right.add(other, &shared);
             }
@@ -131,6 +135,37 @@ impl Sharers {
         }
         let entries = self.ids.iter().filter_map(|other| Some((other, desc.instances.get(&**other)?)));
         Claims::among(entries.filter(|(_, entry)| !entry.state.is_left()), id, own, timeout, now)
+    }
+}
+
+/// Tracks the spread-minimizing tokens that this instance lacks. They follow from its number, so it cannot generate
+/// others while another instance holds them.
+#[derive(Debug, Default)]
+pub(super) struct Awaited {
+    /// An entry with all of the instance's tokens, cached because they are slow to compute.
+    complete: Option<Instance>,
+    holders: Sharers,
+}
+
+impl Awaited {
+    /// Returns whether any missing token is free, and some of the instances that hold the others.
+    pub(super) fn check(
+        &mut self,
+        desc: &Desc,
+        own: &Instance,
+        config: &LifecycleConfig,
+        now: Now,
+    ) -> (bool, Vec<Arc<str>>) {
+        let TokenGenerator::Spread { instance, zone } = config.generator else { return (false, Vec::new()) };
+        if own.tokens.len() >= config.num_tokens {
+            return (false, Vec::new());
+        }
+        let complete = self
+            .complete
+            .get_or_insert_with(|| Instance { tokens: spread_tokens(instance, zone).into(), ..Instance::default() });
+        let held = self.holders.claims(desc, &config.id, complete, config.heartbeat_timeout, now).all;
+        let is_free = |token: &u32| !held.tokens.contains(token) && own.tokens.binary_search(token).is_err();
+        (complete.tokens.iter().any(is_free), held.by)
     }
 }
 

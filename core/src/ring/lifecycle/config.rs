@@ -50,6 +50,10 @@ pub struct LifecycleConfig {
     pub leave_timeout: Duration,
     /// Tokens from the tokens file. Used only if the ring has no entry for the instance.
     pub tokens: Vec<u32>,
+    /// The read-only flag saved by the previous run. Used unless the ring has an entry whose flag is as recent.
+    pub read_only: bool,
+    /// When that flag last changed, in Unix seconds. Default 0, for never.
+    pub read_only_updated_timestamp: i64,
     /// Removes other instances whose heartbeat is older than this many heartbeat timeouts. This requires that a
     /// majority of the ring, counting this instance, has recent heartbeats, or other evidence that they are gone
     /// ([`Forget`](super::Forget)). Default 0, which disables removal.
@@ -79,6 +83,8 @@ impl LifecycleConfig {
             unregister_on_shutdown: true,
             leave_timeout: Duration::ZERO,
             tokens: Vec::new(),
+            read_only: false,
+            read_only_updated_timestamp: 0,
             auto_forget_unhealthy_periods: 0,
         }
     }
@@ -88,6 +94,11 @@ impl LifecycleConfig {
     #[must_use]
     pub fn rival_window(&self) -> Duration {
         (self.heartbeat_timeout + self.heartbeat_period).max(self.news_delay)
+    }
+
+    /// Returns the time within which another process with this instance's id writes the entry again, if it is running.
+    pub(super) fn rival_silence(&self) -> Duration {
+        self.heartbeat_period.mul_f64(1.1) + Duration::from_secs(2)
     }
 
     /// Returns the heartbeat age at which other instances are removed, if auto-forget is enabled.

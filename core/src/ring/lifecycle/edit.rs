@@ -108,7 +108,7 @@ pub enum Action {
     },
     /// Become ACTIVE if the instance owns all its tokens. Otherwise replace the lost ones and stay JOINING.
     Verify,
-    /// Keep the state and replace the tokens that readers assign to other live instances.
+    /// Keep the state, replace the tokens that readers assign to other live instances, and add any missing ones.
     Redraw,
     /// Write the local copy of the entry: as a heartbeat, a state change or a repair.
     Publish {
@@ -221,8 +221,11 @@ impl Edit {
         };
         // Keep the time even if it is 0 (unknown). Changing it to now would move tenants between shards.
         entry.registered_timestamp = old.registered_timestamp;
-        entry.read_only = old.read_only;
-        entry.read_only_updated_timestamp = old.read_only_updated_timestamp;
+        // The saved flag is newer if its last change never reached the store.
+        if old.read_only_updated_timestamp >= entry.read_only_updated_timestamp {
+            entry.read_only = old.read_only;
+            entry.read_only_updated_timestamp = old.read_only_updated_timestamp;
+        }
         entry.unknown.clone_from(&old.unknown);
         entry.tokens = old.tokens.clone();
         entry.state = match old.state {

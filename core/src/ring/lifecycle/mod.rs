@@ -29,7 +29,7 @@ pub use config::LifecycleConfig;
 pub use edit::{Action, Edit, Findings, Foreign, GivenUp, Outcome};
 pub use forget::{Forget, HeldBack};
 
-use self::claims::Sharers;
+use self::claims::{Awaited, Sharers};
 use self::forget::Evidence;
 use self::repair::Repairs;
 use self::rival::Rivals;
@@ -166,6 +166,8 @@ pub struct LifecycleDurable {
     /// If this instance owns none of its tokens, the instances that own them.
     robbed_by: Vec<Arc<str>>,
     ready_since: Option<Instant>,
+    /// The address of an earlier process with this id that may still be running, and until when it delays readiness.
+    predecessor: Option<(Arc<str>, Instant)>,
     ready: bool,
     /// A description of the shutdown write that has not succeeded, if any.
     unwritten: Option<&'static str>,
@@ -196,11 +198,12 @@ pub struct Lifecycle {
     heartbeat_at: Option<Instant>,
     /// Schedules repairs of the entry after foreign changes.
     repairs: Repairs,
-    /// Schedules the regeneration of contested tokens.
+    /// Schedules the regeneration of contested tokens, and the claiming of tokens that have become free.
     redraws: Repairs,
     redraw: bool,
     rivals: Rivals,
     sharers: Sharers,
+    awaited: Awaited,
     /// Evidence for removing dead instances.
     evidence: Evidence,
     /// Whether this state machine has written the entry, and so knows its expected content.
@@ -224,6 +227,8 @@ impl Lifecycle {
             state: InstanceState::Pending,
             tokens: config.tokens.clone().into(),
             versions: config.versions.clone(),
+            read_only: config.read_only,
+            read_only_updated_timestamp: config.read_only_updated_timestamp,
             ..Instance::default()
         };
         own.normalize();
@@ -237,6 +242,7 @@ impl Lifecycle {
             seen: None,
             robbed_by: Vec::new(),
             ready_since: None,
+            predecessor: None,
             ready: false,
             unwritten: None,
             hand_over: None,
@@ -269,6 +275,7 @@ impl Lifecycle {
             redraw: false,
             rivals,
             sharers: Sharers::default(),
+            awaited: Awaited::default(),
             evidence,
             wrote: false,
             failures: 0,

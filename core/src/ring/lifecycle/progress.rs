@@ -6,6 +6,7 @@ use rand::RngExt;
 
 use super::claims::Yield;
 use super::edit::horizon;
+use super::rival::Sign;
 use super::{Action, Edit, Findings, Foreign, LONGEST_QUEUE, Lifecycle, Output, Phase};
 use crate::clock::Now;
 use crate::ring::desc::{Desc, Instance, InstanceState};
@@ -125,14 +126,18 @@ impl Lifecycle {
             let forget = self.config.forget_after().map(|after| self.evidence.forget(now.mono, after));
             (due || self.dirty).then_some(Action::Publish { forget })
         };
+        let observes = !self.config.observe_period.is_zero() || self.config.hand_over.is_some();
         match self.life.phase {
             Phase::Registering => Some(Action::Register),
             Phase::Waiting { until } if now.mono >= self.over_at(until) => {
-                let observes = !self.config.observe_period.is_zero() || self.config.hand_over.is_some();
                 let to = if observes { InstanceState::Joining } else { InstanceState::Active };
                 Some(Action::Join { to })
             }
             Phase::Observing { until } if now.mono >= self.over_at(until) => Some(Action::Verify),
+            // An instance without tokens has no data, so it joins again.
+            Phase::Active if self.redraw && observes && self.life.own.tokens.is_empty() => {
+                Some(Action::Join { to: InstanceState::Joining })
+            }
             Phase::Active if self.redraw => Some(Action::Redraw),
             Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active | Phase::Sleeping { .. } => heartbeat(),
             Phase::Leaving { .. } => Some(Action::Publish { forget: None }),
@@ -144,7 +149,7 @@ impl Lifecycle {
     pub(super) fn cas_done(&mut self, now: Now, id: u64, result: Result<Option<Instance>, String>, findings: Findings) {
         let Some((_, edit)) = self.in_flight.take_if(|(running, _)| *running == id) else { return };
         let Ok(stored) = result else {
-            self.redraw |= edit.action == Action::Redraw;
+            self.redraw |= matches!(edit.action, Action::Redraw | Action::Join { .. });
             return self.cas_failed(now);
         };
         if edit.action == Action::Unregister {
@@ -159,7 +164,13 @@ impl Lifecycle {
             return self.cas_failed(now);
         };
         match findings.foreign {
-            Some(foreign) if edit.action == Action::Register => self.rivals.found(now.mono, foreign.addr),
+            Some(foreign) if edit.action == Action::Register => {
+                let age = u64::try_from(now.unix_secs().saturating_sub(foreign.timestamp)).unwrap_or(0);
+                if age <= self.config.heartbeat_timeout.as_secs() {
+                    self.wait_for_predecessor(now, &foreign);
+                }
+                self.rivals.found(now.mono, foreign.addr);
+            }
             // Only after this state machine's first write, because the previous actor may have written other content.
             Some(foreign) if self.wrote => self.foreign(now, &foreign),
             _ => {}
@@ -180,7 +191,7 @@ impl Lifecycle {
         }
         match (&edit.action, &self.life.phase) {
             (Action::Register, Phase::Registering)
-            | (Action::Join { .. }, Phase::Waiting { .. })
+            | (Action::Join { .. }, Phase::Waiting { .. } | Phase::Active)
             | (Action::Verify, Phase::Observing { .. }) => self.enter(now, stored.state),
             (Action::Publish { .. }, Phase::Leaving { .. }) if edit.entry.state == InstanceState::Leaving => {
                 self.sleep(now);
@@ -248,14 +259,22 @@ impl Lifecycle {
         self.look_for_claims(now);
     }
 
-    /// Checks whether this instance owns any token, and whether a live instance owns one that it claims.
+    /// Checks whether this instance owns any token, whether a live instance owns one that it claims, and whether one
+    /// that it lacks has become free.
     fn look_for_claims(&mut self, now: Now) {
         let (own, Some(desc)) = (&self.life.own, &self.life.seen) else { return };
         let claims = self.sharers.claims(desc, &self.id, own, self.config.heartbeat_timeout, now);
         let robbed = !own.tokens.is_empty() && claims.by_right.tokens.len() == own.tokens.len();
         let contested = !claims.to_living(Yield::ByRight).tokens.is_empty();
-        self.life.robbed_by = if robbed { claims.by_right.by } else { Vec::new() };
-        if contested && self.life.phase == Phase::Active {
+        let serves = self.life.phase == Phase::Active;
+        let (free, holders) =
+            if serves { self.awaited.check(desc, own, &self.config, now) } else { (false, Vec::new()) };
+        self.life.robbed_by = match (own.tokens.is_empty(), robbed) {
+            (true, _) => holders,
+            (false, true) => claims.by_right.by,
+            (false, false) => Vec::new(),
+        };
+        if serves && (contested || free) {
             self.redraws.damaged(now.mono, self.in_flight.is_some());
         } else {
             self.redraws.whole();
@@ -269,7 +288,11 @@ impl Lifecycle {
         if !serves {
             return;
         }
-        if let Some(earlier) = self.rivals.sign(now.mono, foreign, &self.life.own) {
+        let Sign { confirmed, earlier } = self.rivals.sign(now.mono, foreign, &self.life.own);
+        if earlier {
+            self.wait_for_predecessor(now, foreign);
+        }
+        if confirmed {
             self.outputs.push_back(Output::Rival { addr: foreign.addr.to_string(), earlier });
         }
     }

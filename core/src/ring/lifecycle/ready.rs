@@ -2,14 +2,14 @@
 
 use std::time::Instant;
 
-use super::{Lifecycle, Output};
+use super::{Foreign, Lifecycle, Output};
 use crate::clock::Now;
 use crate::ring::desc::{Instance, InstanceState};
 
 impl Lifecycle {
     /// Returns `true` if the instance is ready. For `min_ready_duration`, it must have been ACTIVE, owned at least one
-    /// token, had a recent heartbeat and been visible in this node's view of the ring. It then stays ready until
-    /// shutdown.
+    /// token, had a recent heartbeat and been visible in this node's view of the ring. An earlier process with its id
+    /// must have stopped writing. The instance then stays ready until shutdown.
     #[must_use]
     pub fn is_ready(&self, now: Now) -> bool {
         self.not_ready_reason(now).is_none()
@@ -26,6 +26,9 @@ impl Lifecycle {
         }
         if let Some(reason) = self.obstacle(now.mono) {
             return Some(reason);
+        }
+        if let Some((addr, _)) = self.life.predecessor.as_ref().filter(|(_, until)| now.mono < *until) {
+            return Some(format!("instance {} was recently written from {addr}, which may still be running", self.id));
         }
         let held =
             self.life.ready_since.map_or_else(Default::default, |since| now.mono.saturating_duration_since(since));
@@ -44,8 +47,8 @@ impl Lifecycle {
             self.life.ready_since = None;
             return;
         }
-        let since = *self.life.ready_since.get_or_insert(now.mono);
-        if now.mono.saturating_duration_since(since) >= self.config.min_ready_duration {
+        self.life.ready_since.get_or_insert(now.mono);
+        if self.ready_deadline().is_some_and(|at| now.mono >= at) {
             self.life.ready = true;
             self.outputs.push_back(Output::Ready);
         }
@@ -54,7 +57,14 @@ impl Lifecycle {
     /// Returns when the instance becomes ready if the conditions continue to hold.
     pub(super) fn ready_deadline(&self) -> Option<Instant> {
         let since = self.life.ready_since.filter(|_| !self.life.ready)?;
-        Some(since + self.config.min_ready_duration)
+        let at = since + self.config.min_ready_duration;
+        Some(self.life.predecessor.as_ref().map_or(at, |(_, until)| at.max(*until)))
+    }
+
+    /// Delays readiness until the process that wrote `foreign` would have written again. Until then, a restart after a
+    /// crash cannot be told from a second process with the same id.
+    pub(super) fn wait_for_predecessor(&mut self, now: Now, foreign: &Foreign) {
+        self.life.predecessor = Some((foreign.addr.clone(), now.mono + self.config.rival_silence()));
     }
 
     fn obstacle(&self, now: Instant) -> Option<String> {
@@ -63,7 +73,7 @@ impl Lifecycle {
             return Some(format!("instance {} is {}", self.id, own.state));
         }
         if own.tokens.is_empty() {
-            return Some(format!("instance {} owns no tokens", self.id));
+            return self.robbed().or_else(|| Some(format!("instance {} owns no tokens", self.id)));
         }
         match self.life.confirmed {
             None => Some(format!("instance {} is not in the ring yet", self.id)),
@@ -84,7 +94,11 @@ impl Lifecycle {
         if !seen.is_some_and(shown) {
             return Some(format!("instance {id} is registered, but this node's view of the ring does not show it yet"));
         }
-        let others = self.robbed_by().join(", ");
+        self.robbed()
+    }
+
+    fn robbed(&self) -> Option<String> {
+        let (id, others) = (&self.id, self.robbed_by().join(", "));
         (!others.is_empty()).then(|| format!("instance {id} owns nothing: all of its tokens are owned by {others}"))
     }
 

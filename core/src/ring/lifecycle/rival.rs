@@ -16,6 +16,15 @@ const SIGNS: u32 = 2;
 /// More than one, because a new member's first updates may be delayed.
 const FOUND_WINDOWS: u32 = 3;
 
+/// The conclusions from a foreign entry.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sign {
+    /// Whether there have been enough entries to show that the writer is alive.
+    pub(super) confirmed: bool,
+    /// Whether the writer came first.
+    pub(super) earlier: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Rivals {
     /// Foreign writes further apart than this are unrelated.
@@ -38,8 +47,8 @@ impl Rivals {
         self.found = Some((addr, now + self.window * FOUND_WINDOWS));
     }
 
-    /// Records a newer foreign entry. Returns `Some` if it confirms a rival, with `true` if the rival came first.
-    pub(super) fn sign(&mut self, now: Instant, foreign: &Foreign, own: &Instance) -> Option<bool> {
+    /// Records a newer foreign entry.
+    pub(super) fn sign(&mut self, now: Instant, foreign: &Foreign, own: &Instance) -> Sign {
         let recent = |at: Instant| now.saturating_duration_since(at) <= self.window;
         let earlier = match &mut self.found {
             Some((addr, until)) if now <= *until && *addr == foreign.addr => {
@@ -53,7 +62,7 @@ impl Rivals {
             _ => self.signs = 1,
         }
         self.last = Some((foreign.timestamp, now));
-        (self.signs >= SIGNS).then(|| earlier || comes_later(own, foreign))
+        Sign { confirmed: self.signs >= SIGNS, earlier: earlier || comes_later(own, foreign) }
     }
 }
 

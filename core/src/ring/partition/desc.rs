@@ -246,6 +246,14 @@ impl PartitionOwner {
     }
 }
 
+/// Returns the instance id in the id of an owner of `partition`.
+pub(super) fn instance_of(owner: &str, partition: i32) -> &str {
+    match owner.rsplit_once('/') {
+        Some((instance, of)) if of.parse() == Ok(partition) => instance,
+        _ => owner,
+    }
+}
+
 impl PartitionRingDesc {
     /// Iterates over all partitions except tombstones, in numeric order.
     pub fn live(&self) -> impl Iterator<Item = (i32, &Partition)> {
@@ -290,6 +298,17 @@ impl PartitionRingDesc {
         known.state_change_locked = locked;
         known.state_change_locked_timestamp = now.max(known.state_change_locked_timestamp.saturating_add(1));
         Ok(true)
+    }
+
+    /// Removes the owner with this id, or all ownerships of the instance with this id. Returns `false` if there are none.
+    pub fn remove_owner(&mut self, id: &str) -> bool {
+        let matching =
+            self.live_owners().filter(|(known, owner)| ***known == *id || instance_of(known, owner.partition) == id);
+        let matching: Vec<Arc<str>> = matching.map(|(known, _)| known.clone()).collect();
+        for known in &matching {
+            self.owners.remove(&**known);
+        }
+        !matching.is_empty()
     }
 
     fn partition_mut(&mut self, partition: i32) -> Result<&mut Partition, PartitionError> {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::desc::{OwnerState, Partition, PartitionOwner, PartitionRingDesc, PartitionState};
+use super::desc::{OwnerState, Partition, PartitionOwner, PartitionRingDesc, PartitionState, instance_of};
 
 /// An instance's settings for a partition ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,10 +140,7 @@ impl PartitionKeeper {
     /// Returns this instance's owner entries that the current configuration no longer includes.
     fn given_up(&self, ring: &PartitionRingDesc) -> Vec<Arc<str>> {
         let instance = &*self.config.instance;
-        let is_ours = |id: &str, partition: i32| {
-            id == instance
-                || id.rsplit_once('/').is_some_and(|(of, number)| of == instance && number.parse() == Ok(partition))
-        };
+        let is_ours = |id: &str, partition: i32| id == instance || instance_of(id, partition) == instance;
         let is_wanted =
             |id: &str, partition: i32| self.config.partitions.contains(&partition) && self.owner_id(partition) == id;
         let ours =

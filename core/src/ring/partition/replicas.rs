@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::desc::PartitionState;
+use super::desc::{PartitionState, instance_of};
 use super::ring::PartitionRing;
 use crate::ring::operation::Operation;
 use crate::ring::replication::{Chosen, RingError};
@@ -41,11 +41,9 @@ impl PartitionRing {
         op: Operation,
     ) -> Result<ReplicationSet, RingError> {
         let (mut found, mut unhealthy): (Vec<(u32, &RingInstance, bool)>, _) = (Vec::new(), Vec::new());
-        for id in self.owners(partition) {
-            let (id, shared) = match id.rsplit_once('/') {
-                Some((instance, of)) if of.parse() == Ok(partition) => (instance, true),
-                _ => (&**id, false),
-            };
+        for owner in self.owners(partition) {
+            let id = instance_of(owner, partition);
+            let shared = id.len() < owner.len();
             let Some(number) = instances.number_of(id) else { continue };
             let one = instances.at(number);
             if !instances.is_healthy(id, op) {

@@ -337,6 +337,7 @@ impl Net {
                 Output::Stranger { from: ip, .. } => self.nodes[from].strangers.push(ip),
                 Output::Undialable { alive, reason } => self.nodes[from].undialable.push((alive.node, reason)),
                 Output::LeaveDone => self.nodes[from].leaves += 1,
+                Output::Twin { .. } => {}
             }
         }
     }

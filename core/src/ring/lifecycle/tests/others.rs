@@ -139,6 +139,34 @@ fn an_instance_that_owns_nothing_is_not_ready_and_says_whose_tokens_it_has() {
 }
 
 #[test]
+fn an_instance_without_tokens_joins_again_with_hand_over_when_they_become_free() {
+    use crate::ring::tokens::{TokenGenerator, spread_tokens};
+    let (generator, wanted) = (TokenGenerator::Spread { instance: 1, zone: 0 }, spread_tokens(1, 0));
+    let config = LifecycleConfig { generator, num_tokens: 512, hand_over: Some(SECOND), ..config() };
+    let mut world = World::new(config, ring([("old", entry(Active, 500, &wanted))]));
+    world.pass(SECOND * 2);
+    world.observe();
+    world.pass(SECOND * 20);
+    assert!(world.own().tokens.is_empty() && world.core.not_ready_reason(world.now).unwrap().contains("owned by old"));
+    world.store.instances.remove("old");
+    world.observe();
+    world.pass(SECOND * 2);
+    assert_eq!((world.states(), &*world.own().tokens), (vec![Joining, Active, Joining, Active], &wanted[..]));
+    assert_eq!(world.told.iter().filter(|told| matches!(told, Output::HandOver { .. })).count(), 2);
+}
+
+#[test]
+fn the_newer_of_the_saved_and_the_stored_read_only_flag_wins() {
+    for (saved_at, expected) in [(30, true), (50, false)] {
+        let stored = Instance { read_only: true, read_only_updated_timestamp: 40, ..entry(Leaving, 500, &[]) };
+        let config = LifecycleConfig { read_only_updated_timestamp: saved_at, ..config() };
+        let mut world = World::new(config, ring([("me", stored)]));
+        world.pass(SECOND * 10);
+        assert_eq!(world.own().read_only, expected);
+    }
+}
+
+#[test]
 fn somebody_who_writes_our_entry_again_and_again_is_told_of_and_who_came_later_knows_it() {
     let steal = |world: &mut World| {
         let timestamp = world.own().timestamp + 1;
