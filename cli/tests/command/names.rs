@@ -119,7 +119,7 @@ fn a_name_is_the_same_in_every_output_and_a_reason_stays_on_its_log_line() {
         assert!(page.contains(&html), "{html}: {page}");
 
         let reason = format!("ticket 7{}", HIDDEN.concat());
-        let output = command("migrate mirror --no-wait --reason").arg(&reason).output().unwrap();
+        let output = command("migrate mirror --no-wait").args(["--reason", &reason]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert!(log_line("ticket 7").contains(r"ticket 7\n\r\t"));
         let history = text_of(&command("migrate log").output().unwrap());
