@@ -145,8 +145,8 @@ impl NodeArgs {
         let token = match &self.token_file {
             None => None,
             Some(file) => {
-                let text =
-                    crate::input::text(Some(file), annulus_core::text::MAX_SECRET_BYTES).context("--token-file")?;
+                let text = crate::input::text(Some(file), annulus_core::text::MAX_SECRET_BYTES)
+                    .context("the token file is unusable")?;
                 let token = annulus::http::token_of(text.as_bytes());
                 let token = token.map_err(|reason| anyhow::anyhow!("the token file {} {reason}", file.display()))?;
                 Some(token.to_owned())
