@@ -122,8 +122,8 @@ fn a_name_is_the_same_in_every_output_and_a_reason_stays_on_its_log_line() {
         let output = command("migrate mirror --no-wait").args(["--reason", &reason]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert!(log_line("ticket 7").contains(r"ticket 7\n\r\t"));
-        let history = text_of(&command("migrate log").output().unwrap());
-        assert!(history.contains(&*printable(&reason)), "{history:?}");
+        let history = || text_of(&command("migrate log").output().unwrap());
+        eventually(history, |history| history.contains(&*printable(&reason)));
     }
 }
 
