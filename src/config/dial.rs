@@ -7,6 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::error::ConfigProblem;
+use super::store_address::StoreAddress;
 use super::{Config, StoreKind};
 
 /// Returns the reason why this address can never be dialled, if there is one.
@@ -100,13 +101,14 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     }
     let stores = config.kv.stores();
     if stores.contains(&StoreKind::Consul)
-        && let Some(reason) = undialable_host(without_scheme(&config.kv.consul.host))
+        && let Ok(address) = StoreAddress::consul(&config.kv.consul.host)
+        && let Some(reason) = undialable_host(&address.host_port)
     {
         refuse("kv.consul.host".to_owned(), reason);
     }
     if stores.contains(&StoreKind::Etcd) {
         for (index, endpoint) in config.kv.etcd.endpoints.iter().enumerate() {
-            if let Some(reason) = undialable_host(without_scheme(endpoint)) {
+            if let Some(reason) = StoreAddress::etcd(endpoint).ok().and_then(|it| undialable_host(&it.host_port)) {
                 refuse(format!("kv.etcd.endpoints[{index}]"), reason);
             }
         }
@@ -219,8 +221,4 @@ fn seed_host(seed: &str) -> Option<&str> {
 
 fn is_v4_link_local(ip: IpAddr) -> bool {
     matches!(ip.to_canonical(), IpAddr::V4(v4) if v4.is_link_local())
-}
-
-fn without_scheme(host: &str) -> &str {
-    host.strip_prefix("http://").or_else(|| host.strip_prefix("https://")).unwrap_or(host)
 }

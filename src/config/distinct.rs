@@ -190,8 +190,8 @@ fn listeners(config: &Config, found: &mut Vec<ConfigProblem>) {
         ));
     }
     // The same port on another machine is not a conflict.
-    let host =
-        consul.host.trim_start_matches("http://").trim_start_matches("https://").replace("localhost:", "127.0.0.1:");
+    let Ok(address) = super::store_address::StoreAddress::consul(&consul.host) else { return };
+    let host = address.host_port.replace("localhost:", "127.0.0.1:");
     if config.kv.stores().contains(&StoreKind::Consul)
         && let Ok(consul) = host.parse::<SocketAddr>()
         && consul.port() == listen.port()

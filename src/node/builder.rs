@@ -259,12 +259,14 @@ impl NodeBuilder {
         Ok(())
     }
 
-    fn prepared(self) -> Result<(Config, Extras), StartError> {
+    fn prepared(mut self) -> Result<(Config, Extras), StartError> {
         if self.meta.len() > annulus_core::swim::MAX_APPLICATION_META {
             let most = annulus_core::swim::MAX_APPLICATION_META;
             let reason = format!("has {} bytes, and at most {most} are allowed", self.meta.len());
             return Err(StartError::config("NodeBuilder::meta", reason));
         }
+        // A configuration that was built in code or nested in another one has not passed through the loader.
+        crate::config::consul_environment::apply(&mut self.config.kv, |name| std::env::var_os(name))?;
         self.config.validate()?;
         let is_joined = |name: &String| self.config.ring(name).is_some_and(|ring| ring.join);
         if let Some(name) = self.lives.hand_overs.keys().find(|name| !is_joined(name)) {

@@ -27,7 +27,8 @@ pub fn example(name: &str) -> Option<PathBuf> {
 pub fn unconfigured(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ANNULUS") || name == "RUST_LOG" {
+        if ["ANNULUS", "CONSUL_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) || name == "RUST_LOG"
+        {
             command.env_remove(name);
         }
     }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Problems, is_host_port};
+use super::Problems;
+use crate::config::store_address::StoreAddress;
 use crate::config::{Config, ConsulConfig, EtcdConfig, StoreKind};
 
 pub(super) fn problems(config: &Config, found: &mut Problems) {
@@ -33,25 +34,24 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
             "kv.consul.watch_rate_limit",
             "must be zero (no limit) or more",
         );
+        found.check(
+            !kv.prefix.starts_with('/'),
+            "kv.prefix",
+            "must not begin with a slash, because Consul rejects such keys",
+        );
     }
-    found.check(
-        !kv.prefix.starts_with('/'),
-        "kv.prefix",
-        "must not begin with a slash, because Consul rejects such keys",
-    );
 }
 
 fn consul(consul: &ConsulConfig, found: &mut Problems) {
     let tls = consul.uses_tls();
-    let scheme = if tls { "https://" } else { "http://" };
     if let Some(path) = consul.host.strip_prefix("unix://") {
         found.check(
             cfg!(unix) && path.starts_with('/') && !tls,
             "kv.consul.host",
             "is a Unix socket, which needs an absolute path (unix:///run/consul.sock), TLS disabled, and a Unix system",
         );
-    } else if !is_host_port(consul.host.strip_prefix(scheme).unwrap_or(&consul.host)) {
-        found.add("kv.consul.host", format!("`{}` is not host:port", consul.host));
+    } else if let Err(reason) = StoreAddress::consul(&consul.host).and_then(|address| address.allowing_tls(tls)) {
+        found.add("kv.consul.host", reason);
     }
     if tls {
         found.check(
@@ -83,10 +83,10 @@ fn etcd(key: &str, etcd: &EtcdConfig, found: &mut Problems) {
         return;
     }
     found.check(!etcd.endpoints.is_empty(), "kv.etcd.endpoints", "is empty; list the servers as host:port");
+    let tls = etcd.uses_tls();
     for (index, endpoint) in etcd.endpoints.iter().enumerate() {
-        let scheme = if etcd.tls_enabled { "https://" } else { "http://" };
-        if !is_host_port(endpoint.strip_prefix(scheme).unwrap_or(endpoint)) {
-            found.add(format!("kv.etcd.endpoints[{index}]"), format!("`{endpoint}` is not host:port"));
+        if let Err(reason) = StoreAddress::etcd(endpoint).and_then(|address| address.allowing_tls(tls)) {
+            found.add(format!("kv.etcd.endpoints[{index}]"), reason);
         }
     }
     found.check(
@@ -105,14 +105,17 @@ fn etcd(key: &str, etcd: &EtcdConfig, found: &mut Problems) {
         "must be between 1KiB and 16MiB",
     );
     found.check(!etcd.dial_timeout.is_zero(), "kv.etcd.dial_timeout", "must be longer than zero");
-    if etcd.tls_enabled {
+    if tls {
         found.check(
             cfg!(feature = "etcd-tls"),
-            "kv.etcd.tls_enabled",
-            "is true, but this program was built without the feature `etcd-tls`",
+            if etcd.tls_enabled { "kv.etcd.tls_enabled" } else { "kv.etcd.endpoints" },
+            "enables TLS, but this program was built without the feature `etcd-tls`",
         );
     } else if [&etcd.tls_ca_path, &etcd.tls_cert_path, &etcd.tls_server_name].iter().any(|set| !set.is_empty()) {
-        found.add("kv.etcd.tls_enabled", "is false although there are TLS settings; set it to true, or remove them");
+        found.add(
+            "kv.etcd.tls_enabled",
+            "is false although there are TLS settings; set it to true, use https:// in the endpoints, or remove them",
+        );
     }
     found.check(
         etcd.tls_cert_path.is_empty() == etcd.tls_key_path.is_empty(),
