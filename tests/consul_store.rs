@@ -236,7 +236,7 @@ async fn every_refusal_and_failure_is_told_apart() {
     assert!(matches!(refused, Err(StoreError::TooLarge { limit: 10, .. })), "{refused:?}");
     proxy.set(Fault::answer("PUT", "500 Internal Server Error", "No cluster leader"));
     let failed = set(&store, "key", "a", "x").await.unwrap_err();
-    assert!(failed.to_string().contains("No cluster leader"), "{failed}");
+    assert!(failed.to_string().contains("No cluster leader (write of \"key\")"), "{failed}");
     proxy.set(Fault::Cut);
     assert!(matches!(store.get("key").await, Err(StoreError::Unavailable { .. })));
     proxy.set(Fault::Refuse);
@@ -536,6 +536,53 @@ async fn an_answer_from_the_past_is_never_shown() {
     })
     .await;
     assert!(!texts.contains(&"old".to_owned()), "{texts:?}");
+}
+
+#[tokio::test]
+async fn a_collected_tombstone_is_not_mistaken_for_a_restore() {
+    let Some(consul) = Consul::start() else { return };
+    let proxy = FaultProxy::start(consul.addr()).await;
+    let store = open(config(proxy.host()));
+    // Each key is given with its `ModifyIndex`, which is also the time of its note.
+    let listing = |index: u64, keys: &[(&str, i64)]| {
+        let pair = |&(key, at): &(&str, i64)| {
+            let value =
+                base64::prelude::BASE64_STANDARD.encode(serde_json::to_vec(&Notes::dated("a", "x", at)).unwrap());
+            serde_json::json!({"Key": key, "Value": value, "ModifyIndex": at})
+        };
+        let body = keys.iter().map(pair).collect::<serde_json::Value>().to_string();
+        Fault::Answer { method: "GET", status: "200 OK", headers: format!("X-Consul-Index: {index}\r\n"), body }
+    };
+    let blocks_on = async |index: u64| {
+        let query = format!("index={index}&");
+        assert!(wait_until(PATIENCE, async || proxy.requests().iter().any(|it| it.contains(&query))).await);
+    };
+    proxy.set(listing(11, &[("p/a", 5)]));
+    let mut watch = store.watch_prefix("p/");
+    assert_eq!(&*next(&mut watch).await.key, "p/a");
+    proxy.set(listing(5, &[("p/a", 5)]));
+    blocks_on(5).await;
+    proxy.set(listing(12, &[("p/a", 5), ("p/b", 12)]));
+    assert_eq!(&*next(&mut watch).await.key, "p/b", "the unchanged key is not delivered again");
+
+    // A lower index with a missing key is a restore, so the key is retained.
+    proxy.set(listing(6, &[("p/a", 6)]));
+    blocks_on(6).await;
+    proxy.set(listing(13, &[("p/a", 6), ("p/c", 13)]));
+    next_where(&mut watch, |change| {
+        assert!(change.entry.is_some(), "{} was lost", change.key);
+        &*change.key == "p/c"
+    })
+    .await;
+}
+
+#[test]
+fn a_timeout_is_printed_briefly() {
+    for (nanos, text) in [(6_666_666_666, "6.7s"), (2_000_000_000, "2s"), (333_333_333, "334ms")] {
+        let error =
+            StoreError::Timeout { store: annulus::config::StoreKind::Consul, after: Duration::from_nanos(nanos) };
+        assert_eq!(error.to_string(), format!("consul did not answer within {text}"));
+    }
 }
 
 #[tokio::test]

@@ -489,6 +489,36 @@ async fn a_dropped_watch_ends_its_task() {
     keeping_notes::a_dropped_watch_ends_its_task(|codecs| EtcdStore::new(config(etcd.host()), codecs).unwrap()).await;
 }
 
+#[tokio::test]
+async fn a_watch_stream_delivers_a_value_above_4_mib() {
+    const LIMIT: usize = 5 << 20;
+    let Some(etcd) = Etcd::start_with("etcd-3.5", &[format!("--max-request-bytes={LIMIT}")]) else { return };
+    // No idle probe may add to the count of reads.
+    let watch_patience = Duration::from_secs(600);
+    let store = open(EtcdOptions { max_request_bytes: LIMIT, watch_patience, ..config(etcd.host()) });
+    let mut watch = store.watch_key("key");
+    next(&mut watch).await;
+    let reads = async || {
+        let metrics = reqwest::Client::builder().no_proxy().build().unwrap();
+        let metrics =
+            metrics.get(format!("http://{}/metrics", etcd.host())).send().await.unwrap().text().await.unwrap();
+        let line = metrics.lines().find(|line| line.starts_with("grpc_server_started_total{grpc_method=\"Range\""));
+        line.unwrap().rsplit(' ').next().unwrap().parse::<u32>().unwrap()
+    };
+    let (before, large) = (reads().await, "x".repeat(9 << 19));
+    set(&store, "key", "a", &large).await.unwrap();
+    assert_eq!(notes(&next(&mut watch).await).get("a").map(str::len), Some(large.len()));
+    // A watch whose stream failed would also deliver the value, but only by reading it again.
+    assert_eq!(reads().await - before, 1, "only the write reads the key");
+}
+
+#[tokio::test]
+async fn a_value_far_above_the_servers_limit_is_too_large_and_not_an_outage() {
+    let Some(etcd) = Etcd::start_with("etcd-3.5", &["--max-request-bytes=10000".to_owned()]) else { return };
+    let error = set(&open(config(etcd.host())), "key", "a", &"x".repeat(1 << 20)).await.unwrap_err();
+    assert!(matches!(error, StoreError::TooLarge { .. }), "{error}");
+}
+
 #[test]
 fn settings_that_cannot_work_are_refused_at_once() {
     let good = || config("host:2379".to_owned());
@@ -497,7 +527,7 @@ fn settings_that_cannot_work_are_refused_at_once() {
         config(String::new()),
         config("host".to_owned()),
         config("user@host:2379".to_owned()),
-        config("https://host:2379".to_owned()),
+        EtcdOptions { endpoints: vec!["https://a:2379".to_owned(), "http://b:2379".to_owned()], ..good() },
         config("host:2379/v3".to_owned()),
         config("host:99999".to_owned()),
         config("host:0".to_owned()),

@@ -34,7 +34,7 @@ pub(super) enum IndexChange {
     Same,
     /// The response came from a lagging server. Query the leader next.
     Behind,
-    /// The leader's index decreased: Consul was restored from a snapshot or replaced.
+    /// The leader's index decreased: Consul was restored from a snapshot or replaced, or it collected a tombstone.
     Back,
 }
 
@@ -126,7 +126,9 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
         }
         let now = env.now();
         reader.heard(now);
-        if progress == IndexChange::Back {
+        // A prefix's index includes the tombstones of deleted keys. It decreases when Consul collects them, but the
+        // keys and their versions stay the same.
+        if progress == IndexChange::Back && !view.is_unchanged(&pairs) {
             tracing::warn!(target = &**target.name(), "Consul's index decreased; merging with the last known values");
             view.index_went_back(now);
         }

@@ -9,7 +9,7 @@ use prost::Message as _;
 use tonic::Streaming;
 
 use super::EtcdOptions;
-use super::channel::{Calls, Rpc, describe};
+use super::channel::{Calls, Rpc, describe, is_about_size};
 use super::error::{malformed, unavailable};
 use super::proto::{
     COMPARE_MOD, Compare, DeleteRangeRequest, DeleteRangeResponse, EVENT_DELETE, Event, KeyValue, PutRequest,
@@ -112,7 +112,7 @@ impl Client {
         let call = Rpc { operation: "write", key, path: path::TXN, repeatable: false };
         let answer: TxnResponse = match self.calls.unary(&call, request).await {
             // The server's limit is lower than configured here, and the error does not include it.
-            Err(StoreError::Refused { reason, .. }) if reason.contains("request is too large") => {
+            Err(StoreError::Refused { reason, .. }) if is_about_size(&reason) => {
                 let limit = size.saturating_sub(1);
                 return Err(StoreError::TooLarge { store: StoreKind::Etcd, key: key.to_owned(), size, limit });
             }

@@ -56,6 +56,13 @@ impl WatchView {
         self.keys.get(key).map_or(0, |shown| shown.index)
     }
 
+    /// Returns whether a full response has the same keys and versions as the previous one.
+    #[cfg(feature = "consul")]
+    pub(in crate::stores) fn is_unchanged(&self, pairs: &[Pair]) -> bool {
+        self.keys.values().filter(|shown| shown.index != 0).count() == pairs.len()
+            && pairs.iter().all(|pair| self.keys.get(pair.key.as_str()).is_some_and(|it| it.index == pair.version))
+    }
+
     /// Returns the last known value of every key, marked as not fresh.
     pub(in crate::stores) fn out_of_reach(&self) -> Vec<KeyChange> {
         self.all(false)

@@ -93,7 +93,7 @@ pub enum StoreError {
     #[error("{0}")]
     Aborted(String),
     /// The store did not respond in time. A write may still have been applied.
-    #[error("{store} did not answer within {}", humantime::format_duration(*.after))]
+    #[error("{store} did not answer within {}", rounded(*.after))]
     Timeout {
         /// The store.
         store: StoreKind,
@@ -103,6 +103,15 @@ pub enum StoreError {
     /// The node is shutting down, or the actor behind this store died while it handled the operation.
     #[error("the {0} store is closed")]
     Closed(StoreKind),
+}
+
+/// Formats a timeout in milliseconds or tenths of a second, such as `500ms` or `6.7s`.
+fn rounded(timeout: Duration) -> String {
+    if timeout < Duration::from_secs(1) {
+        format!("{}ms", timeout.as_micros().div_ceil(1000))
+    } else {
+        format!("{}s", (timeout.as_secs_f64() * 10.0).round() / 10.0)
+    }
 }
 
 impl StoreError {
