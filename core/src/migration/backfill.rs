@@ -165,6 +165,9 @@ impl Backfill {
             }
             (ask, Err(error)) => {
                 shared.durable.totals.last_error = Some(error.to_string());
+                if let BackfillJob::Read(key) | BackfillJob::Check(key) = &ask {
+                    run.read_failed(key, &error);
+                }
                 // Retry a rejected listing, because the permissions may be fixed. `requests` retries outages itself.
                 if let (BackfillJob::List(prefix), false) = (ask, is_outage(&error)) {
                     run.refusals = run.refusals.saturating_add(1);
@@ -214,7 +217,7 @@ impl Backfill {
     }
 
     /// Records why a key cannot be copied. Emits an event the first time only.
-    fn note_trouble(&mut self, shared: &mut Shared, key: &Arc<str>, reason: String) {
+    pub(super) fn note_trouble(&mut self, shared: &mut Shared, key: &Arc<str>, reason: String) {
         let Some(step) = self.run.as_mut().and_then(|run| run.key_mut(key)) else { return };
         if step.trouble.replace(reason.clone()).is_none() {
             shared.event(MigrationEvent::KeyNotCopied { key: key.to_string(), reason });

@@ -352,6 +352,9 @@ impl MultiCore {
                         self.backfill.give_up(&mut shared.requests, key, value);
                     }
                 }
+                if let Some(reason) = shared.durable.outbox[side.index()].lone_failure(key).filter(|_| !at_primary) {
+                    self.backfill.note_trouble(shared, key, reason.to_string());
+                }
                 self.flip.carry_over_failed(shared, side, error);
                 if matches!(error, StoreError::Refused { .. }) && shared.is_unfit(side, key) {
                     shared.durable.outbox[side.index()].discard(key);

@@ -6,6 +6,9 @@
 //! An outage pauses the whole outbox, and entries take turns probing the store. An error for one key (too large,
 //! undecodable) delays only that key. Oversized values are retried rarely, because they cannot succeed until they
 //! change.
+//!
+//! A store may also fail for one key with an error that looks like an outage, such as a timeout or status 500. If that
+//! recurs while the store acknowledges other keys, the error counts as that key's own.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,6 +25,9 @@ const MAX_IN_FLIGHT: usize = 64;
 
 /// Retry delay for a value that the store rejected as too large.
 const TOO_LARGE_RETRY: Duration = Duration::from_secs(300);
+
+/// The number of times that a key must fail again after another key succeeded before the fault counts as its own.
+const LONE_FAILURES: u32 = 2;
 
 /// The position and time at which a write was queued.
 #[derive(Clone, Copy, Debug)]
@@ -74,9 +80,17 @@ struct Entry {
     probes: u32,
     /// The store's error, if it rejected the last attempt.
     refusal: Option<Arc<str>>,
+    /// The outbox's `acknowledged` count at this key's last outage error.
+    failed_at: Option<u64>,
+    /// The number of outage errors that followed an earlier one although another key succeeded in between.
+    lone_failures: u32,
 }
 
 impl Entry {
+    const fn fails_alone(&self) -> bool {
+        self.lone_failures >= LONE_FAILURES
+    }
+
     fn oldest(&self) -> Option<Stamp> {
         self.flight.as_ref().map(|flight| flight.oldest).or(self.waiting)
     }
@@ -118,6 +132,8 @@ pub(super) struct Outbox {
     failures: u32,
     retry_at: Option<Instant>,
     had_outage: bool,
+    /// The number of successful attempts.
+    acknowledged: u64,
     /// The error of the current outage, if any.
     outage: Option<String>,
 }
@@ -137,6 +153,11 @@ impl Outbox {
     pub(super) fn error(&self) -> Option<&str> {
         let ((_, key), _) = self.oldest.first()?;
         self.outage.as_deref().or_else(|| self.entries.get(key)?.refusal.as_deref())
+    }
+
+    /// Returns the key's error if it keeps failing while the store acknowledges other keys.
+    pub(super) fn lone_failure(&self, key: &str) -> Option<Arc<str>> {
+        self.entries.get(key).filter(|entry| entry.fails_alone())?.refusal.clone()
     }
 
     /// Returns whether all writes up to position `seq` were acknowledged.
@@ -282,18 +303,30 @@ impl Outbox {
             return None;
         }
         self.in_flight = self.in_flight.saturating_sub(1);
+        self.acknowledged += u64::from(error.is_none());
+        let (acknowledged, mut outage, mut alone) = (self.acknowledged, error.is_some_and(is_outage), false);
         let flight = self.change(key, |entry| {
             let flight = entry.flight.take()?;
-            entry.refusal = error.filter(|error| !is_outage(error)).map(|error| error.to_string().into());
+            if outage {
+                let others_succeeded = entry.failed_at.replace(acknowledged).is_some_and(|at| at < acknowledged);
+                entry.lone_failures = entry.lone_failures.saturating_add(others_succeeded.into());
+                alone = entry.fails_alone();
+                outage = !alone;
+            }
+            entry.refusal = error.filter(|_| !outage).map(|error| match alone {
+                true => format!("writes of {key:?} fail while other keys succeed: {error}").into(),
+                false => error.to_string().into(),
+            });
             match error {
                 None => {
                     entry.failures = 0;
                     entry.probes = 0;
+                    (entry.failed_at, entry.lone_failures) = (None, 0);
                     entry.retry_at = None;
                 }
                 Some(error) => {
                     entry.put_back(flight.clone(), now);
-                    if is_outage(error) {
+                    if outage {
                         entry.probes = entry.probes.saturating_add(1);
                     } else {
                         entry.failures = entry.failures.saturating_add(1);
@@ -308,7 +341,10 @@ impl Outbox {
             }
             Some(flight)
         })?;
-        self.outage = error.filter(|error| is_outage(error)).map(ToString::to_string);
+        // Such a failure neither shows nor rules out an outage.
+        if !alone {
+            self.outage = error.filter(|_| outage).map(ToString::to_string);
+        }
         let mut done = Flushed { up_to: flight.newest, since: flight.oldest.at, recovered: false };
         match error {
             None => {
@@ -319,7 +355,7 @@ impl Outbox {
                     done.recovered = true;
                 }
             }
-            Some(error) if is_outage(error) => {
+            Some(_) if outage => {
                 self.had_outage = true;
                 // Tasks that were in flight when the outage began count as one failure.
                 if self.retry_at.is_none_or(|at| at <= now.mono) {

@@ -45,7 +45,9 @@ pub(super) struct Step {
     pub(super) sent: bool,
     /// The number of failed reads and failed verifications.
     pub(super) failures: u32,
-    /// Why the key cannot be copied although the stores are reachable.
+    /// The number of reads that failed with an outage error.
+    outages: u32,
+    /// Why the key cannot be copied.
     pub(super) trouble: Option<String>,
     /// The ID of the last task issued before the key was last seen to exist. Results of tasks up to this ID may be
     /// stale.
@@ -67,7 +69,7 @@ pub(super) enum At {
 impl Step {
     const fn new() -> Self {
         let (counted, sent, settled) = (false, false, false);
-        Self { at: At::Reading, counted, sent, failures: 0, trouble: None, heard: 0, settled }
+        Self { at: At::Reading, counted, sent, failures: 0, outages: 0, trouble: None, heard: 0, settled }
     }
 }
 
@@ -143,6 +145,16 @@ impl Run {
         }
     }
 
+    /// Records a read that failed with an outage error. The third such failure lists the key as a blocker, because the
+    /// store may be failing for this key alone.
+    pub(super) fn read_failed(&mut self, key: &str, error: &crate::kv::StoreError) {
+        let Some(step) = self.keys.get_mut(key) else { return };
+        step.outages = step.outages.saturating_add(1);
+        if step.outages >= 3 {
+            step.trouble = Some(error.to_string());
+        }
+    }
+
     /// Records that the missing data has been queued.
     pub(super) fn sending(&mut self, key: &str, value: Value) {
         if let Some(step) = self.keys.get_mut(key) {
@@ -205,7 +217,7 @@ impl Run {
         self.keys.remove(key).is_some()
     }
 
-    /// Describes the keys that block the run although the stores are reachable.
+    /// Describes the keys that block the run.
     pub(super) fn troubles(&self) -> Option<String> {
         let mut troubles =
             self.keys.iter().filter_map(|(key, step)| Some(format!("{key:?} ({})", step.trouble.as_ref()?)));

@@ -217,4 +217,6 @@ fn a_key_that_a_store_leaves_unanswered_does_not_keep_the_others_waiting() {
         tasks.extend(bench.tasks());
     }
     assert_eq!(bench.core.status(bench.now).backfill.done, 2);
+    let reason = bench.core.gates(bench.now).into_iter().find(|gate| gate.name == "backfill").unwrap().reason;
+    assert!(reason.ends_with("blocked by \"a\" (consul did not answer within 2s)"), "{reason}");
 }

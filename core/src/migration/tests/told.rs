@@ -224,3 +224,41 @@ fn a_store_that_was_given_up_is_not_asked_for_ever() {
     assert!((5..=11).contains(&last), "{last}");
     assert_eq!(told(&bench), [""; 0]);
 }
+
+#[test]
+fn a_key_that_alone_fails_with_status_500_is_named_and_does_not_delay_other_keys() {
+    let (mut bench, mut stores) = (Bench::with(MultiConfig::default()), Stores::default());
+    stores.put(Side::A, "bad", &once());
+    bench.runtime(mirror(true));
+    let mut failing = true;
+    for second in 0..200 {
+        let mut tasks = bench.tasks();
+        let (id, beat) = (OpId(100 + second), Map::one("n", second + 1, Some(second)).value());
+        bench.input(Input::Op { id, key: "good".into(), kind: OpKind::Cas });
+        tasks.extend(bench.tasks());
+        stores.put(Side::A, "good", &beat);
+        bench.input(Input::OpDone { id, side: Side::A, result: Ok(OpEffect::Written(beat)) });
+        tasks.extend(bench.tasks());
+        while let Some((id, side, asked)) = tasks.pop() {
+            let result = match &asked {
+                Task::Join { key, .. } if failing && &**key == "bad" => {
+                    Err(StoreError::Unavailable { store: StoreKind::Consul, reason: "status 500".into() })
+                }
+                asked => Ok(stores.answer(side, asked, bench.now)),
+            };
+            bench.task_done(id, result);
+            tasks.extend(bench.tasks());
+        }
+        if (30..100).contains(&second) {
+            assert_eq!(bench.core.status(bench.now).outbox_len, 1, "the good key is delayed at {second} s");
+            let gate = bench.core.gates(bench.now).into_iter().find(|gate| gate.name == "backfill").unwrap();
+            let problem = bench.core.troubles(bench.now).remove(0);
+            for text in [gate.reason, problem.text] {
+                assert!(text.contains("writes of \"bad\" fail") && text.contains("status 500"), "{text}");
+            }
+        }
+        failing = second < 100;
+        bench.wait(secs(1));
+    }
+    assert!(stores.0[Side::B.index()].contains_key("bad") && told(&bench).is_empty());
+}
