@@ -122,7 +122,7 @@ pub mod stores;
 mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
-#[cfg(feature = "_tls")]
+mod text_file;
 mod tls;
 pub mod transport;
 
@@ -174,7 +174,7 @@ pub mod ring {
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.
     pub mod partition {
         pub use annulus_core::ring::partition::{
-            OwnerState, Partition, PartitionError, PartitionOwner, PartitionReplicas, PartitionRing,
+            OwnerHealth, OwnerState, Partition, PartitionError, PartitionOwner, PartitionReplicas, PartitionRing,
             PartitionRingCodec, PartitionRingDesc, PartitionShard, PartitionState, UnknownPartitionState,
         };
     }
