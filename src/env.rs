@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_simulation_has_the_time_that_its_test_says_and_chance_that_repeats() {
+    async fn simulated_env_has_a_controlled_clock_and_deterministic_randomness() {
         let start = Env::default().instant();
         let env = || Env::simulated(7, move |mono| Duration::from_secs(1_000) + (mono - start));
         let first = env();

@@ -145,7 +145,7 @@ fn drawing<const N: usize>(rows: &[[f64; N]], names: [(&str, &str); N], [least, 
 }
 
 #[test]
-fn the_reference_shows_how_evenly_keys_are_spread() {
+fn balance_reference_matches_measured_key_distribution() {
     let writing = std::env::var_os("ANNULUS_WRITE_DOCS").is_some();
     let instances = if writing { &INSTANCES[..] } else { &INSTANCES[..4] };
     let (one, three) = (measure(instances, 1), measure(instances, 3));

@@ -34,7 +34,7 @@ async fn join(node: &Node, ring: Desc) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn people_look_at_a_fleet_and_change_what_they_may() {
+async fn web_ui_views_and_admin_actions_work_in_a_real_browser() {
     let Some(browser) = Browser::find() else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let path = runtime.path();
@@ -100,7 +100,7 @@ async fn people_look_at_a_fleet_and_change_what_they_may() {
         }
         look.wait().await.unwrap()
     });
-    let status = over.await.expect("the browser ends in time");
+    let status = over.await.expect("the browser should exit in time");
     assert!(status.success() && wrong.is_empty(), "{status}: {wrong:#?}");
     guided.stop().await;
     large.stop().await;

@@ -98,7 +98,7 @@ async fn chaos(fleet: &Fleet) -> checker::Report {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_actor_of_nodes_that_mirror_into_gossip_may_die_under_load_and_nothing_is_lost() {
+async fn actor_crashes_under_load_lose_no_writes_while_mirroring_to_gossip() {
     let (runtime, fleet) = mirroring_fleet().await;
     for node in &fleet.nodes {
         assert_eq!(actors(node), ALL_ACTORS);
@@ -116,14 +116,14 @@ async fn every_actor_of_nodes_that_mirror_into_gossip_may_die_under_load_and_not
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_actor_of_nodes_that_gossip_alone_may_die_under_load_and_nothing_is_lost() {
+async fn actor_crashes_under_load_lose_no_writes_on_gossip_only_nodes() {
     let fleet = Fleet::start(3, |_, _| {}).await;
     chaos(&fleet).await;
     fleet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn actors_may_die_while_the_primary_changes() {
+async fn actor_crashes_during_primary_flips_lose_no_writes() {
     let (runtime, fleet) = mirroring_fleet().await;
     fleet.mirrored().await;
     let before = all_identities(&fleet);
@@ -151,7 +151,7 @@ async fn actors_may_die_while_the_primary_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_actor_cannot_be_kept_alive_gives_up_with_the_cause_and_only_that_node() {
+async fn actor_crash_loop_fails_only_its_own_node_and_reports_the_cause() {
     let mut fleet = Fleet::start(3, |_, _| {}).await;
     // A separate fleet in the same process.
     let neighbours = Fleet::start(2, |_, _| {}).await;
@@ -168,7 +168,7 @@ async fn a_node_whose_actor_cannot_be_kept_alive_gives_up_with_the_cause_and_onl
     doomed.leave().await;
     let store = doomed.store();
     let write = store.cas("annulus/kv/late", Box::new(|_| annulus::kv::CasAction::Keep));
-    assert!(write.await.is_err(), "a node that has ended acknowledges nothing");
+    assert!(write.await.is_err(), "a stopped node must reject writes");
 
     for node in &fleet.nodes {
         until(&format!("{} notices", node.id()), async || {
@@ -190,7 +190,7 @@ async fn a_node_whose_actor_cannot_be_kept_alive_gives_up_with_the_cause_and_onl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_death_is_told_as_an_event_and_in_the_metrics() {
+async fn actor_restart_is_reported_as_an_event_and_a_metric() {
     let fleet = Fleet::start(1, |_, _| {}).await;
     let node = &fleet.nodes[0];
     let mut events = node.events();
@@ -211,10 +211,12 @@ async fn a_death_is_told_as_an_event_and_in_the_metrics() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_supervisor_that_cannot_be_kept_alive_ends_its_node_too() {
+async fn supervisor_crash_loop_fails_the_node() {
     let mut fleet = Fleet::start(1, |_, _| {}).await;
     let doomed = fleet.take("node-1");
-    let Exit::Failed { actor, .. } = drilled_to_death(&doomed, "supervisor").await else { panic!("not failed") };
+    let Exit::Failed { actor, .. } = drilled_to_death(&doomed, "supervisor").await else {
+        panic!("expected Exit::Failed")
+    };
     assert_eq!(actor, "supervisor");
 }
 
@@ -234,5 +236,5 @@ async fn drilled_to_death(doomed: &annulus::Node, actor: &str) -> Exit {
             () = dying => unreachable!(),
         }
     };
-    tokio::time::timeout(fleet::PATIENCE, ended).await.expect("a node with an actor that keeps dying gives up")
+    tokio::time::timeout(fleet::PATIENCE, ended).await.expect("a node with a crash-looping actor should fail")
 }

@@ -95,7 +95,7 @@ fn problems(assignments: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn every_key_of_the_contract_loads() {
+fn config_with_all_keys_loads_the_expected_values() {
     let config = load_yaml(ALL_KEYS).unwrap().config;
     let mut expected = Config::default();
     expected.node.id = "ingester-1".to_owned();
@@ -116,16 +116,16 @@ fn every_key_of_the_contract_loads() {
 }
 
 #[test]
-fn what_a_program_takes_by_itself_goes_below_everything_that_is_said() {
+fn presets_are_overridden_by_set_and_environment() {
     let loader = || Config::loader().set("node.id=n1").preset("http.listen=127.0.0.1:8080");
     let listen = |loader: annulus::config::Loader| loader.load().unwrap().config.http.listen;
     assert_eq!(listen(loader()), "127.0.0.1:8080");
-    assert_eq!(listen(loader().set("http.listen=")), "", "nowhere, if that is what somebody says");
+    assert_eq!(listen(loader().set("http.listen=")), "", "an explicit empty value overrides the preset");
     assert_eq!(listen(loader().environment_from([("ANNULUS__HTTP__LISTEN", "[::1]:1")])), "[::1]:1");
 }
 
 #[test]
-fn toml_and_json_say_the_same_as_yaml() {
+fn toml_json_and_yaml_load_the_same_config() {
     let yaml =
         "node: {id: a}\nmemberlist: {bind_port: 7000, join_members: 'x:1,y:2'}\nrings: [{name: r, join: false}]\n";
     let toml = "node.id = 'a'\n[memberlist]\nbind_port = 7000\njoin_members = ['x:1', 'y:2']\n[[rings]]\nname = 'r'\njoin = false\n";
@@ -143,7 +143,7 @@ fn toml_and_json_say_the_same_as_yaml() {
 }
 
 #[test]
-fn sets_go_over_the_environment_over_files_over_defaults() {
+fn precedence_is_set_then_environment_then_files_then_defaults() {
     let (_dir, path) =
         written("a.yaml", &format!("{MINIMAL}memberlist: {{bind_port: 1, advertise_port: 1, max_join_retries: 1}}\n"));
     // The order of the calls does not matter.
@@ -171,7 +171,7 @@ fn sets_go_over_the_environment_over_files_over_defaults() {
 }
 
 #[test]
-fn a_later_file_goes_over_an_earlier_one_and_a_list_replaces_a_list() {
+fn later_file_overrides_earlier_file_and_replaces_lists() {
     let (_a, first) = written(
         "a.yaml",
         &format!("{MINIMAL}memberlist: {{join_members: [a, b], bind_port: 1}}\nrings: [{{name: x}}]\n"),
@@ -187,7 +187,7 @@ fn a_later_file_goes_over_an_earlier_one_and_a_list_replaces_a_list() {
 }
 
 #[test]
-fn the_environment_reaches_lists_numbers_and_single_rings() {
+fn environment_variables_set_lists_numbers_and_indexed_rings() {
     let (_dir, path) = written("a.yaml", &format!("{MINIMAL}rings: [{{name: a}}, {{name: b, key: b}}]\n"));
     let loaded = Config::loader()
         .file(path)
@@ -225,7 +225,7 @@ fn rings_can_be_made_by_index_but_not_with_gaps() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_its_place_and_a_suggestion() {
+fn unknown_key_is_rejected_with_its_origin_and_a_suggestion() {
     let (_dir, path) = written("a.yaml", "memberlist:\n  bind_prot: 1\n");
     let error = Config::loader().file(&path).load().unwrap_err();
     let expected = ConfigError::UnknownKey {
@@ -264,7 +264,7 @@ fn an_unknown_key_is_refused_with_its_place_and_a_suggestion() {
 }
 
 #[test]
-fn keys_of_the_grafana_programs_say_what_they_are_called_here() {
+fn grafana_config_keys_are_rejected_with_the_annulus_equivalent() {
     for (text, key, part) in [
         ("memberlist: {compression_enabled: false}", "memberlist.compression_enabled", "memberlist.compression"),
         ("rings: [{name: a, instance_id: b}]", "rings[0].instance_id", "node.id"),
@@ -277,7 +277,7 @@ fn keys_of_the_grafana_programs_say_what_they_are_called_here() {
 }
 
 #[test]
-fn files_may_repeat_themselves_by_merge_keys_below_names_of_their_own() {
+fn yaml_merge_keys_and_x_prefixed_extension_keys_are_supported() {
     let text = "x-ring: &ring { num_tokens: 16, heartbeat_period: 5s }\n\
                 node: { id: n, address: '10.0.0.5:9095', x-owner: me }\n\
                 rings:\n  - { <<: *ring, name: a }\n  - { <<: *ring, name: b, key: b, num_tokens: 32 }\n";
@@ -287,7 +287,7 @@ fn files_may_repeat_themselves_by_merge_keys_below_names_of_their_own() {
 }
 
 #[test]
-fn variables_in_files_are_replaced_on_request_only() {
+fn environment_variables_in_files_are_expanded_only_when_enabled() {
     let text = "node: { id: '${POD}', address: '${IP:-10.0.0.5}:9095' }\nmemberlist: { bind_port: ${PORT}, join_members: [${SEED}] }\n";
     let (_dir, path) = written("a.yaml", text);
     let load = |pod: Option<&str>| {
@@ -304,7 +304,7 @@ fn variables_in_files_are_replaced_on_request_only() {
 }
 
 #[test]
-fn a_variable_with_which_a_file_cannot_be_parsed_is_named_and_not_shown() {
+fn parse_error_after_expansion_names_the_variable_but_hides_its_value() {
     let text = "node: { id: n, address: '10.0.0.5:${PORT}' }\nkv:\n  consul:\n    acl_token: ${TOKEN}\n";
     let load = |text: &str, token: &str| {
         let (_dir, path) = written("a.yaml", text);
@@ -321,7 +321,7 @@ fn a_variable_with_which_a_file_cannot_be_parsed_is_named_and_not_shown() {
 }
 
 #[test]
-fn an_interface_may_stand_for_its_address() {
+fn bind_addr_accepts_an_interface_name() {
     if cfg!(target_os = "linux") {
         let bound =
             load_yaml(&format!("{MINIMAL}memberlist: {{bind_addr: [lo]}}\n")).unwrap().config.memberlist.bind_addr;
@@ -330,7 +330,7 @@ fn an_interface_may_stand_for_its_address() {
 }
 
 #[test]
-fn a_value_of_the_wrong_kind_is_refused_with_what_was_expected() {
+fn wrong_value_type_is_rejected_with_the_key_and_actual_value() {
     for (text, key, got) in [
         ("memberlist: {bind_port: many}", "memberlist.bind_port", "the string \"many\""),
         ("memberlist: {bind_port: 70000}", "memberlist.bind_port", "the number 70000"),
@@ -368,7 +368,7 @@ fn a_value_of_the_wrong_kind_is_refused_with_what_was_expected() {
 }
 
 #[test]
-fn combinations_that_cannot_work_are_refused() {
+fn invalid_settings_and_combinations_are_rejected() {
     let long = "x".repeat(256);
     let label = format!("memberlist.cluster_label={long}");
     let id = format!("node.id={long}");
@@ -469,7 +469,7 @@ fn combinations_that_cannot_work_are_refused() {
 }
 
 #[test]
-fn gossip_keys_that_cannot_work_are_refused() {
+fn invalid_gossip_encryption_settings_are_rejected() {
     let key = "MDEyMzQ1Njc4OWFiY2RlZg==";
     let keys = |keys: &[&str]| format!("memberlist.encryption_keys={}", keys.join(","));
     for (assignments, refused) in [
@@ -499,7 +499,7 @@ fn all_problems_are_listed_at_once() {
 }
 
 #[test]
-fn what_works_is_accepted() {
+fn valid_setting_combinations_are_accepted() {
     for assignments in [
         vec![],
         vec!["kv.store=multi"],
@@ -534,7 +534,7 @@ fn what_works_is_accepted() {
 }
 
 #[test]
-fn a_profile_gives_what_is_not_set() {
+fn profile_supplies_defaults_for_unset_keys() {
     let config = sets(&["memberlist.profile=wan", "memberlist.gossip_nodes=9"]).unwrap().config;
     let settings = config.memberlist.settings();
     assert_eq!((settings.gossip_nodes, settings.gossip_interval), (9, Duration::from_millis(500)));
@@ -550,7 +550,7 @@ fn a_profile_gives_what_is_not_set() {
 }
 
 #[test]
-fn unreadable_files_are_told_apart() {
+fn each_file_load_failure_has_a_distinct_error() {
     let dir = TempDir::new().unwrap();
     let load = |path: &Path| Config::loader().file(path).load().unwrap_err();
     assert!(matches!(load(&dir.path().join("none.yaml")), ConfigError::NotFound { .. }));
@@ -589,7 +589,7 @@ fn secrets_are_never_printed() {
 }
 
 #[test]
-fn what_is_printed_loads_to_the_same_configuration() {
+fn printed_config_round_trips() {
     let (_dir, path) = written("all.yaml", ALL_KEYS);
     let loaded = Config::loader()
         .file(&path)
@@ -608,7 +608,7 @@ fn what_is_printed_loads_to_the_same_configuration() {
 }
 
 #[test]
-fn a_configuration_can_be_written_in_code() {
+fn builder_produces_the_same_config_as_yaml() {
     let built = Config::builder("ingester-1")
         .zone("zone-a")
         .address("10.0.0.5:9095")
@@ -640,7 +640,7 @@ fn a_configuration_can_be_written_in_code() {
 }
 
 #[test]
-fn a_host_may_carry_the_configuration_inside_its_own() {
+fn config_deserializes_when_nested_in_a_host_config() {
     #[derive(serde::Deserialize)]
     struct Host {
         annulus: Config,
@@ -717,7 +717,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(400) })]
 
     #[test]
-    fn no_bytes_and_no_fragments_panic(noise in prop::collection::vec(any::<u8>(), 0..200), text in fragments(), set in ".{0,40}") {
+    fn arbitrary_config_input_never_panics(noise in prop::collection::vec(any::<u8>(), 0..200), text in fragments(), set in ".{0,40}") {
         let dir = TempDir::new().unwrap();
         for name in ["a.yaml", "a.toml", "a.json"] {
             let path = dir.path().join(name);
@@ -741,19 +741,19 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) })]
 
     #[test]
-    fn no_bytes_in_a_runtime_file_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_runtime_config_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = runtime(&bytes);
     }
 
     #[test]
-    fn nothing_but_a_store_becomes_the_primary(text in "(multi_kv_config: ?)?[\\[\\]{}&*a-z:,' \\n\\t!|>?#-]{0,60}") {
+    fn runtime_config_never_yields_multi_as_the_primary(text in "(multi_kv_config: ?)?[\\[\\]{}&*a-z:,' \\n\\t!|>?#-]{0,60}") {
         if let Ok(config) = runtime(text.as_bytes()) {
             prop_assert_ne!(config.multi_kv_config.primary, Some(StoreKind::Multi));
         }
     }
 
     #[test]
-    fn what_is_written_of_the_runtime_config_is_read(
+    fn runtime_config_round_trips_through_yaml(
         mirror_enabled in any::<Option<bool>>(),
         primary in prop::option::of(prop::sample::select(vec!["consul", "memberlist", "etcd", "inmemory"])),
     ) {

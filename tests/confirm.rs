@@ -27,7 +27,7 @@ async fn has(node: &Node, entry: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_is_confirmed_by_those_who_have_it() {
+async fn confirm_returns_the_peers_that_have_the_write() {
     let fleet = Fleet::start(5, |_, _| {}).await;
     let key = format!("{JSON_PREFIX}flags");
     let writer = fleet.nodes[0].clone();
@@ -42,7 +42,7 @@ async fn a_write_is_confirmed_by_those_who_have_it() {
         assert!(by.len() >= at_least, "{concern:?}: {by:?}");
         for witness in by {
             let node = fleet.nodes.iter().find(|node| node.id() == witness.node).unwrap();
-            assert!(has(node, &entry).await, "{} said so", witness.node);
+            assert!(has(node, &entry).await, "{} confirmed a write it lacks", witness.node);
             assert!(witness.clock_ahead_ms.abs() < 60_000);
         }
     }
@@ -67,7 +67,7 @@ async fn a_write_is_confirmed_by_those_who_have_it() {
 }
 
 #[test]
-fn who_died_a_moment_ago_is_named_and_the_write_stands() {
+fn confirm_timeout_names_the_dead_peer_and_keeps_the_write() {
     let mut cluster = Cluster::new(5);
     cluster.kill(4);
     let (writer, key) = (cluster.node(0), format!("{JSON_PREFIX}flags"));

@@ -68,7 +68,7 @@ impl Patient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_consul_refuses_connections_lookups_go_on_and_nobody_is_removed() {
+async fn lookups_succeed_and_no_instance_is_removed_while_consul_refuses_connections() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let patient = Patient::start(proxy.host()).await;
@@ -91,7 +91,7 @@ async fn while_consul_refuses_connections_lookups_go_on_and_nobody_is_removed() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_consul_hangs_lookups_go_on_and_nobody_is_removed() {
+async fn lookups_succeed_and_no_instance_is_removed_while_consul_hangs() {
     let Some(consul) = Consul::start() else { return };
     let patient = Patient::start(consul.host()).await;
     let (fleet, workload) = (&patient.fleet, &patient.workload);
@@ -111,7 +111,7 @@ async fn while_consul_hangs_lookups_go_on_and_nobody_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_are_told_clearly_and_nothing_is_lost() {
+async fn consul_error_responses_are_reported_and_lose_no_data() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let patient = Patient::start(proxy.host()).await;
@@ -147,7 +147,7 @@ async fn refusals_are_told_clearly_and_nothing_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_does_not_decode_is_left_alone_and_the_last_ring_serves_on() {
+async fn undecodable_ring_is_not_overwritten_and_lookups_use_the_last_good_ring() {
     let Some(consul) = Consul::start() else { return };
     let fleet = Fleet::start(3, customise(consul.host())).await;
     let workload = Workload::lookups(&fleet.nodes);
@@ -162,7 +162,7 @@ async fn a_value_that_does_not_decode_is_left_alone_and_the_last_ring_serves_on(
     }
     fleet.endure(HEARTBEAT_TIMEOUT * 2).await;
     workload.goes_on().await;
-    assert_eq!(raw(&consul), b"this is not a ring", "nobody may overwrite what he does not understand");
+    assert_eq!(raw(&consul), b"this is not a ring", "an undecodable value must not be overwritten");
 
     // An operator restores the value.
     assert!(consul.request("PUT", &path, &good).trim_end().ends_with("true"));
@@ -193,7 +193,7 @@ async fn nodes_that_start_without_consul_register_when_it_appears() {
             .await;
         let reasons = node.ready().unwrap_err();
         assert!(matches!(&reasons[..], [NotReady::Ring { ring, .. }] if ring == RING), "{reasons:?}");
-        assert!(node.ring(RING).unwrap().get(1, Operation::Write).is_err(), "there is no ring as yet");
+        assert!(node.ring(RING).unwrap().get(1, Operation::Write).is_err(), "the ring should not exist yet");
         let write = node.kv::<LwwMap<Value>>(JSON_PREFIX).cas("k", |old| Ok(Some(old.unwrap_or_default()))).await;
         assert!(write.unwrap_err().to_string().contains("consul is not available"));
     }

@@ -39,7 +39,7 @@ fn invented(index: u64, key: &str, notes: &Notes) -> Fault {
 }
 
 #[tokio::test]
-async fn it_keeps_the_contract_of_a_store() {
+async fn consul_store_passes_the_store_suite() {
     let Some(consul) = Consul::start() else { return };
     let client = || -> SharedStore {
         let config = ConsulOptions { keep_tombstones: true, ..config(consul.host()) };
@@ -49,7 +49,7 @@ async fn it_keeps_the_contract_of_a_store() {
 }
 
 #[tokio::test]
-async fn a_write_tells_its_version_also_when_longer_keys_begin_alike() {
+async fn cas_returns_the_correct_version_when_other_keys_share_the_prefix() {
     let Some(consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     for key in ["ring", "ring-partitions", "ring"] {
@@ -62,14 +62,14 @@ async fn a_write_tells_its_version_also_when_longer_keys_begin_alike() {
 }
 
 #[tokio::test]
-async fn three_writers_of_two_clients_lose_no_increment() {
+async fn concurrent_writers_on_two_clients_lose_no_increment() {
     let Some(consul) = Consul::start() else { return };
     let (a, b) = (open(config(consul.host())), open(config(consul.host())));
     three_writers_lose_no_increment(&a, &b, 100).await;
 }
 
 #[tokio::test]
-async fn a_key_that_vanishes_while_it_is_written_is_created_anew() {
+async fn cas_recreates_a_key_deleted_concurrently() {
     let Some(consul) = Consul::start() else { return };
     let consul = Arc::new(consul);
     let store = open(ConsulOptions { max_cas_retries: 2, ..config(consul.host()) });
@@ -88,7 +88,7 @@ async fn a_key_that_vanishes_while_it_is_written_is_created_anew() {
 }
 
 #[tokio::test]
-async fn a_writer_that_loses_each_time_is_told_so() {
+async fn cas_returns_conflict_after_max_retries() {
     let Some(consul) = Consul::start() else { return };
     let consul = Arc::new(consul);
     let store = open(ConsulOptions { max_cas_retries: 3, cas_retry_delay: Duration::ZERO, ..config(consul.host()) });
@@ -106,7 +106,7 @@ async fn a_writer_that_loses_each_time_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_join_adds_and_never_removes_or_ages() {
+async fn join_adds_entries_and_never_removes_or_reverts_them() {
     let Some(consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     let join = async |notes: Notes| store.join("key", Value::new(notes)).await.unwrap();
@@ -121,7 +121,7 @@ async fn a_join_adds_and_never_removes_or_ages() {
 }
 
 #[tokio::test]
-async fn a_join_costs_a_read_and_a_write_also_one_that_only_changes_what_is_there() {
+async fn join_and_cas_join_each_cost_one_get_and_one_put() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
@@ -130,7 +130,7 @@ async fn a_join_costs_a_read_and_a_write_also_one_that_only_changes_what_is_ther
         requests.iter().map(|request| request.split(' ').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
     set(&store, "key", "a", "x").await.unwrap();
-    assert_eq!(asked(), ["GET", "PUT", "GET"], "Consul does not tell the version that it gave to a write");
+    assert_eq!(asked(), ["GET", "PUT", "GET"], "Consul's PUT response has no version, so a GET follows");
 
     let before = asked().len();
     store.join("key", Value::new(Notes::dated("b", "y", 100))).await.unwrap();
@@ -145,7 +145,7 @@ async fn a_join_costs_a_read_and_a_write_also_one_that_only_changes_what_is_ther
     assert_eq!(Notes::of(Some(delta)), Notes::dated("c", "z", 100));
     assert_eq!(asked()[before..], ["GET", "PUT", "GET", "PUT"]);
 
-    assert!(matches!(store.cas("key", join(50)).await, Ok(CasOutcome::Unchanged)), "nothing is aged");
+    assert!(matches!(store.cas("key", join(50)).await, Ok(CasOutcome::Unchanged)), "an older entry must not win");
     assert!(matches!(store.cas("absent", join(100)).await, Ok(CasOutcome::Unchanged)));
     assert_eq!(asked()[before + 4..], ["GET", "GET"]);
     let notes = read(&store, "key").await;
@@ -153,7 +153,7 @@ async fn a_join_costs_a_read_and_a_write_also_one_that_only_changes_what_is_ther
 }
 
 #[tokio::test]
-async fn tombstones_are_left_out_or_kept_for_their_time() {
+async fn tombstones_are_dropped_by_default_or_kept_until_they_expire() {
     let Some(consul) = Consul::start() else { return };
     let plain = open(config(consul.host()));
     let keeping = open(ConsulOptions { keep_tombstones: true, ..config(consul.host()) });
@@ -174,11 +174,11 @@ async fn tombstones_are_left_out_or_kept_for_their_time() {
     assert!(read(&keeping, "kept").await.is_removed("a"));
     keeping.join("kept", Value::new(Notes::removed("ancient", 1000))).await.unwrap();
     assert!(read(&keeping, "kept").await.is_removed("a"));
-    assert!(!read(&keeping, "kept").await.is_removed("ancient"), "it is older than the left timeout");
+    assert!(!read(&keeping, "kept").await.is_removed("ancient"), "a tombstone older than the left timeout is dropped");
 }
 
 #[tokio::test]
-async fn keys_with_strange_characters_are_what_they_seem_and_bad_ones_are_refused() {
+async fn keys_with_special_characters_round_trip_and_invalid_keys_are_rejected() {
     let Some(consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     let strange = ["ring/a b", "ring/ü?x=1&cas=0#f", "ring/100%", "ring/a+b;c", "ring/.hidden", "ring/dir/"];
@@ -204,7 +204,7 @@ async fn keys_with_strange_characters_are_what_they_seem_and_bad_ones_are_refuse
 }
 
 #[tokio::test]
-async fn every_refusal_and_failure_is_told_apart() {
+async fn http_failures_map_to_distinct_store_errors() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
@@ -247,7 +247,7 @@ async fn every_refusal_and_failure_is_told_apart() {
 }
 
 #[tokio::test]
-async fn a_value_that_is_too_large_is_not_even_sent() {
+async fn oversized_value_is_rejected_before_sending() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
@@ -260,7 +260,7 @@ async fn a_value_that_is_too_large_is_not_even_sent() {
 }
 
 #[tokio::test]
-async fn a_connection_that_is_reset_says_nothing_of_the_size() {
+async fn connection_reset_on_a_large_write_is_unavailable_not_too_large() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
@@ -268,13 +268,13 @@ async fn a_connection_that_is_reset_says_nothing_of_the_size() {
     proxy.set(Fault::Torn { method: "PUT" });
     let torn = set(&store, "key", "a", &large).await;
     assert!(matches!(torn, Err(StoreError::Unavailable { .. })), "{torn:?}");
-    assert_eq!(read(&store, "key").await.get("a"), Some(&*large), "this one had happened");
+    assert_eq!(read(&store, "key").await.get("a"), Some(&*large), "the write should have been applied");
     proxy.set(Fault::None);
     set(&store, "key", "b", "x").await.unwrap();
 }
 
 #[tokio::test]
-async fn a_consul_that_takes_less_than_usual_says_so_of_a_value_of_any_size() {
+async fn lowered_server_size_limit_is_reported_for_any_oversized_value() {
     const LIMIT: usize = 1000;
     let Some(consul) = Consul::start_taking(LIMIT) else { return };
     let store = open(config(consul.host()));
@@ -288,7 +288,7 @@ async fn a_consul_that_takes_less_than_usual_says_so_of_a_value_of_any_size() {
 }
 
 #[tokio::test]
-async fn a_late_answer_is_a_timeout_and_the_write_may_have_happened() {
+async fn late_response_times_out_although_the_write_was_applied() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let short = Duration::from_millis(300);
@@ -306,7 +306,7 @@ async fn a_late_answer_is_a_timeout_and_the_write_may_have_happened() {
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_is_a_timeout_until_it_goes_on() {
+async fn reads_time_out_while_the_server_hangs_and_then_recover() {
     let Some(consul) = Consul::start() else { return };
     set(&open(config(consul.host())), "key", "a", "x").await.unwrap();
     let store = open(ConsulOptions { http_client_timeout: Duration::from_millis(300), ..config(consul.host()) });
@@ -318,12 +318,12 @@ async fn a_server_that_hangs_is_a_timeout_until_it_goes_on() {
 }
 
 #[tokio::test]
-async fn a_watch_that_gets_no_answer_grows_old_and_one_that_gets_no_news_does_not() {
+async fn watch_age_grows_when_the_server_hangs_but_not_when_the_key_is_idle() {
     let Some(consul) = Consul::start() else { return };
     set(&open(config(consul.host())), "key", "a", "x").await.unwrap();
     let store = open(ConsulOptions { http_client_timeout: Duration::from_millis(400), ..config(consul.host()) });
     let mut watch = store.watch_key("key");
-    assert_eq!(store.watch_age(Now::read()), None, "nobody has read a watch yet");
+    assert_eq!(store.watch_age(Now::read()), None, "no watch has been polled yet");
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("x"));
     // Each blocking query times out and returns the unchanged value.
     for _ in 0..3 {
@@ -344,7 +344,7 @@ async fn a_watch_that_gets_no_answer_grows_old_and_one_that_gets_no_news_does_no
 }
 
 #[tokio::test]
-async fn a_value_that_does_not_decode_stays_as_it_is() {
+async fn undecodable_value_is_not_overwritten() {
     let Some(consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     consul.request("PUT", "/v1/kv/key", b"not notes");
@@ -365,7 +365,7 @@ async fn a_value_that_does_not_decode_stays_as_it_is() {
 }
 
 #[tokio::test]
-async fn a_watch_begins_with_what_is_there_and_follows_changes_and_deletion() {
+async fn watch_yields_the_current_value_then_updates_and_deletions() {
     let Some(consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     let mut missing = store.watch_key("key");
@@ -385,7 +385,7 @@ async fn a_watch_begins_with_what_is_there_and_follows_changes_and_deletion() {
 }
 
 #[tokio::test]
-async fn a_prefix_watch_shows_each_key_below_it() {
+async fn prefix_watch_yields_only_keys_under_the_prefix() {
     let Some(consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     for key in ["ring/a", "ring/b", "other/c"] {
@@ -408,7 +408,7 @@ async fn a_prefix_watch_shows_each_key_below_it() {
 }
 
 #[tokio::test]
-async fn a_watch_of_a_missing_key_waits_for_the_index_it_was_given() {
+async fn watch_of_a_missing_key_blocks_on_the_returned_consul_index() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
@@ -423,7 +423,7 @@ async fn a_watch_of_a_missing_key_waits_for_the_index_it_was_given() {
 }
 
 #[tokio::test]
-async fn reads_are_as_consistent_as_configured_and_writes_and_moves_always_read_the_leader() {
+async fn reads_use_the_configured_consistency_but_cas_and_latest_reads_use_the_leader() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     for (consistent_reads, parameter) in [(false, "stale"), (true, "consistent")] {
@@ -455,7 +455,7 @@ async fn reads_are_as_consistent_as_configured_and_writes_and_moves_always_read_
 }
 
 #[tokio::test]
-async fn a_store_that_is_out_of_reach_at_first_is_watched_when_it_appears() {
+async fn watch_starts_once_an_unreachable_store_becomes_available() {
     let Some(consul) = Consul::start() else { return };
     set(&open(config(consul.host())), "key", "a", "x").await.unwrap();
     let proxy = FaultProxy::start(consul.addr()).await;
@@ -489,7 +489,7 @@ async fn an_outage_in_the_middle_of_a_watch_is_reported_and_loses_nothing() {
             }
         } else {
             let lost = next(&mut watch).await;
-            assert!(!lost.fresh && notes(&lost).get("a").is_some(), "the last known value goes with the report");
+            assert!(!lost.fresh && notes(&lost).get("a").is_some(), "the outage report carries the last known value");
             assert!(!next(&mut quiet).await.fresh);
         }
         let text = format!("after {round}");
@@ -499,13 +499,13 @@ async fn an_outage_in_the_middle_of_a_watch_is_reported_and_loses_nothing() {
         assert!(back.fresh);
         assert_eq!(notes(&back).get("a"), Some(text.as_str()));
         let back = next(&mut quiet).await;
-        assert!(back.fresh, "that the store is back is news, even if nothing changed");
+        assert!(back.fresh, "recovery is reported even if the value is unchanged");
         assert_eq!(notes(&back).get("a"), Some("same"));
     }
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_with_a_consul_that_lost_everything_and_never_shows_less() {
+async fn watch_survives_consul_data_loss_without_regressing() {
     let Some(mut consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     a_watch_never_shows_less(&store, async || {
@@ -517,7 +517,7 @@ async fn a_watch_goes_on_with_a_consul_that_lost_everything_and_never_shows_less
 }
 
 #[tokio::test]
-async fn an_answer_from_the_past_is_never_shown() {
+async fn watch_ignores_responses_with_an_older_index() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
@@ -528,7 +528,10 @@ async fn an_answer_from_the_past_is_never_shown() {
     let mut texts = Vec::new();
     let asked = proxy.requests().len();
     assert!(wait_until(PATIENCE, async || proxy.requests().len() >= asked + 4).await);
-    assert!(proxy.requests()[asked..].iter().any(|r| r.starts_with("GET /v1/kv/key HTTP")), "the leader was not asked");
+    assert!(
+        proxy.requests()[asked..].iter().any(|r| r.starts_with("GET /v1/kv/key HTTP")),
+        "the leader was not queried"
+    );
     proxy.set(invented(51, "key", &Notes::dated("a", "newest", 2000)));
     next_where(&mut watch, |change| {
         texts.push(notes(change).get("a").unwrap().to_owned());
@@ -586,7 +589,7 @@ fn a_timeout_is_printed_briefly() {
 }
 
 #[tokio::test]
-async fn the_size_that_is_told_is_the_size_that_is_taken() {
+async fn size_of_matches_the_enforced_size_limit() {
     let Some(consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     let of = |length: usize| {
@@ -659,7 +662,7 @@ async fn the_acl_token_is_sent_and_never_logged() {
 }
 
 #[test]
-fn settings_that_cannot_work_are_refused_at_once() {
+fn invalid_options_are_rejected_on_construction() {
     let bad = [
         ConsulOptions { host: String::new(), ..ConsulOptions::default() },
         ConsulOptions { host: "user@host:8500".to_owned(), ..ConsulOptions::default() },
@@ -676,7 +679,7 @@ fn settings_that_cannot_work_are_refused_at_once() {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_socket_takes_the_place_of_an_address_and_data_centre_and_namespace_are_asked_for() {
+async fn unix_socket_datacenter_and_namespace_options_are_applied() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("consul.sock");
     let Some(consul) = Consul::start_at_socket(&socket) else { return };
@@ -703,7 +706,7 @@ async fn a_socket_takes_the_place_of_an_address_and_data_centre_and_namespace_ar
 
 /// Only Consul Enterprise has partitions. Other editions ignore the parameter.
 #[tokio::test]
-async fn a_partition_is_asked_for() {
+async fn admin_partition_is_sent_as_a_query_parameter() {
     use tokio::io::{AsyncBufReadExt as _, BufReader};
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -47,7 +47,7 @@ async fn reason(host: String, tls: ConsulTls) -> String {
 }
 
 #[tokio::test]
-async fn a_ring_can_be_kept_in_a_consul_behind_tls() {
+async fn store_operations_work_over_tls() {
     let Some(ours) = certificates() else { return };
     let Some(consul) = Consul::start_tls(ours.path(), false) else { return };
     let store = open(consul.https_host(), knows(ours.path())).unwrap();
@@ -55,7 +55,7 @@ async fn a_ring_can_be_kept_in_a_consul_behind_tls() {
     assert!(next(&mut watch).await.entry.is_none());
     set(&store, "key", "a", "1").await.unwrap();
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("1"));
-    assert!(consul.request("GET", "/v1/kv/key?raw", b"").contains('1'), "it is in that Consul");
+    assert!(consul.request("GET", "/v1/kv/key?raw", b"").contains('1'), "the value should be in Consul");
 
     // The scheme alone enables TLS. The server also verifies under the name in its certificate.
     let named = ConsulTls { server_name: Some("server.dc1.consul".to_owned()), ..knows(ours.path()) };
@@ -66,7 +66,7 @@ async fn a_ring_can_be_kept_in_a_consul_behind_tls() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_with_what_to_do() {
+async fn tls_errors_state_the_cause_and_the_fix() {
     let (Some(ours), Some(theirs)) = (certificates(), certificates()) else { return };
     let Some(consul) = Consul::start_tls(ours.path(), true) else { return };
     let host = || consul.https_host();
@@ -119,7 +119,7 @@ async fn replaced_certificates_are_used_for_the_next_connection() {
 }
 
 #[test]
-fn settings_that_cannot_work_are_refused_at_once_and_keys_are_not_shown() {
+fn invalid_tls_options_are_rejected_and_debug_hides_the_private_key() {
     let Some(ours) = certificates() else { return };
     let good = || client(ours.path());
     let host = || "consul.example:8501".to_owned();
@@ -135,7 +135,7 @@ fn settings_that_cannot_work_are_refused_at_once_and_keys_are_not_shown() {
         let refused = open(host(), unusable.clone()).unwrap_err().to_string();
         assert!(refused.contains(says), "{unusable:?}: {refused}");
     }
-    assert!(open(format!("http://{}", host()), good()).is_err(), "TLS settings and no TLS");
+    assert!(open(format!("http://{}", host()), good()).is_err(), "TLS options with http:// must fail");
     let key = std::fs::read_to_string(file("dc1-client-consul-0-key.pem").unwrap()).unwrap();
     let secret = key.lines().nth(1).unwrap();
     let shown = format!("{:?}", open(host(), good()).unwrap());
@@ -143,7 +143,7 @@ fn settings_that_cannot_work_are_refused_at_once_and_keys_are_not_shown() {
 }
 
 #[tokio::test]
-async fn the_example_does_what_it_says() {
+async fn consul_tls_example_joins_the_ring() {
     let (Some(ours), Some(program)) = (certificates(), example("consul_tls")) else { return };
     let Some(consul) = Consul::start_tls(ours.path(), false) else { return };
     let authority = ours.path().join("consul-agent-ca.pem");

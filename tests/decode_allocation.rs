@@ -69,7 +69,7 @@ fn lzw(plain: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn no_packet_makes_more_than_the_budget() {
+fn packet_decoding_stays_within_the_allocation_budget() {
     let bombs = [("lzw bomb", lzw(&vec![8; 4 << 20])), ("lzw at the limit", lzw(&vec![8; 512 << 10]))];
     for (name, bomb) in bombs {
         let len = bomb.len();
@@ -99,7 +99,7 @@ fn no_packet_makes_more_than_the_budget() {
 }
 
 #[test]
-fn a_stream_that_claims_makes_nothing() {
+fn stream_decoding_does_not_allocate_for_declared_lengths() {
     let key = Key::new(&[7; 16]).and_then(|key| Keyring::new([key])).unwrap_or_default();
     let (plain, keyed) = (PacketOptions::default(), PacketOptions { keyring: key, ..PacketOptions::default() });
     for (name, bytes, options) in [
@@ -121,7 +121,7 @@ fn a_stream_that_claims_makes_nothing() {
 }
 
 #[test]
-fn what_a_stream_makes_of_compressed_data_and_of_members_is_bounded() {
+fn stream_decoding_bounds_allocation_for_compressed_data_and_member_lists() {
     let plain = PacketOptions::default();
     let bomb = lzw(&vec![8; (40 << 20) + 2]);
     let peak = stream("lzw bomb", &bomb, &plain);
@@ -139,7 +139,7 @@ fn what_a_stream_makes_of_compressed_data_and_of_members_is_bounded() {
 }
 
 #[test]
-fn a_packet_in_order_makes_its_message_and_nothing_else() {
+fn valid_packet_allocates_only_for_its_messages() {
     let alive = |meta: &'static [u8]| {
         let addr = WireIp::from_slice(&[10, 0, 0, 1]).unwrap_or_default();
         let meta = Bytes::from_static(meta);

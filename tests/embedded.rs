@@ -41,7 +41,7 @@ async fn proxy(to: SocketAddr) -> SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_to_begin_from_share_a_ring_and_show_it() {
+async fn embedding_examples_share_a_ring_and_serve_its_page() {
     let programs = ["embed_axum", "embed_actix_web", "embed_hyper"].map(example);
     let [Some(axum), Some(actix), Some(hyper)] = programs else { return };
     let ports = PortLease::new(6).release();
@@ -103,7 +103,7 @@ fn promised(name: &str) -> String {
 }
 
 #[test]
-fn small_examples_print_what_they_promise() {
+fn small_examples_print_their_documented_output() {
     for name in ["own_value", "sharded_actors", "quorum_write", "plain_thread", "host_metrics", "events"] {
         let Some(program) = example(name) else { return };
         let done = unconfigured(program.to_str().unwrap()).output().unwrap();

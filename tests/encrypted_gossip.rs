@@ -30,7 +30,7 @@ async fn stranger(fleet: &Fleet, number: usize, customise: impl Fn(&mut Config))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_with_the_same_key_share_a_ring_and_strangers_stay_outside() {
+async fn only_nodes_with_the_same_encryption_key_can_join() {
     let fleet = Fleet::start(3, |_, config| with_key(config, KEY)).await;
     let members = || fleet.nodes.iter().map(|node| node.gossip_addr().unwrap()).collect::<Vec<_>>();
 
@@ -63,7 +63,7 @@ async fn nodes_with_the_same_key_share_a_ring_and_strangers_stay_outside() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_cluster_moves_to_encryption_node_by_node_and_loses_nobody() {
+async fn rolling_switch_to_encryption_marks_no_member_failed() {
     let step = Arc::new(AtomicUsize::new(0));
     let mut fleet = Fleet::start(3, {
         let step = step.clone();
@@ -104,7 +104,7 @@ async fn a_running_cluster_moves_to_encryption_node_by_node_and_loses_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_key_is_refused_at_the_start_and_not_shown() {
+async fn invalid_key_fails_startup_without_leaking_the_key() {
     let fleet = Fleet::empty(|_, _| {});
     let mut config = fleet.config(1);
     config.memberlist.encryption_keys = vec![Secret::new("aHVudGVyMg==")];
@@ -113,7 +113,7 @@ async fn a_wrong_key_is_refused_at_the_start_and_not_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_cluster_changes_its_key_under_load_though_actors_die_over_it() {
+async fn key_rotation_under_load_survives_actor_crashes() {
     const NEW_KEY: &str = OTHER_KEY;
     let mut fleet = Fleet::start(4, |_, config| {
         with_key(config, KEY);
@@ -173,7 +173,7 @@ async fn a_running_cluster_changes_its_key_under_load_though_actors_die_over_it(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_key_does_not_fall_silent_by_its_first() {
+async fn installing_a_key_on_an_unencrypted_node_is_rejected() {
     let fleet = Fleet::start(2, |_, _| {}).await;
     let key = Key::from_base64(KEY).unwrap();
     assert_eq!(fleet.nodes[0].install_key(key).await, Err(KeyChangeError::NotEncrypted));

@@ -38,17 +38,17 @@ async fn suite(version: &str) {
 }
 
 #[tokio::test]
-async fn it_keeps_the_contract_of_a_store_in_etcd_3_5() {
+async fn etcd_3_5_passes_the_store_suite() {
     suite("etcd-3.5").await;
 }
 
 #[tokio::test]
-async fn it_keeps_the_contract_of_a_store_in_etcd_3_4() {
+async fn etcd_3_4_passes_the_store_suite() {
     suite("etcd-3.4").await;
 }
 
 #[tokio::test]
-async fn a_write_tells_its_revision_and_removed_entries_are_absent() {
+async fn cas_returns_the_revision_and_stores_no_tombstones() {
     let Some(etcd) = Etcd::start() else { return };
     let store = open(config(etcd.host()));
     for text in ["1", "2"] {
@@ -61,14 +61,14 @@ async fn a_write_tells_its_revision_and_removed_entries_are_absent() {
 }
 
 #[tokio::test]
-async fn three_writers_of_two_clients_lose_no_increment() {
+async fn concurrent_writers_on_two_clients_lose_no_increment() {
     let Some(etcd) = Etcd::start() else { return };
     let (a, b) = (open(config(etcd.host())), open(config(etcd.host())));
     three_writers_lose_no_increment(&a, &b, 50).await;
 }
 
 #[tokio::test]
-async fn a_key_that_was_deleted_and_created_in_between_is_not_the_key_that_was_read() {
+async fn cas_detects_a_key_deleted_and_recreated_since_the_read() {
     let Some(etcd) = Etcd::start() else { return };
     let etcd = Arc::new(etcd);
     let store = open(config(etcd.host()));
@@ -91,7 +91,7 @@ async fn a_key_that_was_deleted_and_created_in_between_is_not_the_key_that_was_r
 }
 
 #[tokio::test]
-async fn a_key_that_vanishes_while_it_is_written_is_created_anew_and_one_that_appears_is_kept() {
+async fn cas_retries_when_the_key_is_concurrently_deleted_or_created() {
     let Some(etcd) = Etcd::start() else { return };
     let etcd = Arc::new(etcd);
     let store = open(EtcdOptions { max_retries: 2, ..config(etcd.host()) });
@@ -115,7 +115,7 @@ async fn a_key_that_vanishes_while_it_is_written_is_created_anew_and_one_that_ap
 }
 
 #[tokio::test]
-async fn a_writer_that_loses_each_time_is_told_so() {
+async fn cas_returns_conflict_after_max_retries() {
     let Some(etcd) = Etcd::start() else { return };
     let etcd = Arc::new(etcd);
     let store = open(EtcdOptions { max_retries: 3, cas_retry_delay: Duration::ZERO, ..config(etcd.host()) });
@@ -130,7 +130,7 @@ async fn a_writer_that_loses_each_time_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_value_that_is_too_large_is_told_before_and_by_the_server() {
+async fn oversized_value_is_rejected_by_the_client_or_the_server() {
     let Some(etcd) = Etcd::start() else { return };
     let store = open(config(etcd.host()));
     let refused = set(&store, "key", "a", &"x".repeat(REQUEST_LIMIT)).await;
@@ -153,7 +153,7 @@ async fn a_value_that_is_too_large_is_told_before_and_by_the_server() {
 }
 
 #[tokio::test]
-async fn strange_keys_are_what_they_seem_and_an_empty_one_is_refused() {
+async fn keys_with_special_characters_round_trip_and_the_empty_key_is_rejected() {
     let Some(etcd) = Etcd::start() else { return };
     let store = open(config(etcd.host()));
     assert_eq!(store.list("").await.unwrap(), Vec::<String>::new());
@@ -172,7 +172,7 @@ async fn strange_keys_are_what_they_seem_and_an_empty_one_is_refused() {
 }
 
 #[tokio::test]
-async fn a_value_that_does_not_decode_stays_as_it_is() {
+async fn undecodable_value_is_not_overwritten() {
     let Some(etcd) = Etcd::start() else { return };
     let store = open(config(etcd.host()));
     etcd.put("key", b"not notes");
@@ -180,14 +180,14 @@ async fn a_value_that_does_not_decode_stays_as_it_is() {
     assert!(matches!(set(&store, "key", "a", "x").await, Err(StoreError::Decode { .. })));
     assert_eq!(etcd.bytes("key").unwrap().0, b"not notes");
     let mut watch = store.watch_key("key");
-    assert!(!next(&mut watch).await.fresh, "no news must not look like nothing happened");
+    assert!(!next(&mut watch).await.fresh, "an undecodable value must mark the watch stale");
     etcd.put("key", &text("a", "repaired", 1));
     let repaired = next_where(&mut watch, |change| change.fresh).await;
     assert_eq!(notes(&repaired).get("a"), Some("repaired"));
 }
 
 #[tokio::test]
-async fn a_watch_begins_with_what_is_there_and_follows_changes_and_deletion() {
+async fn watch_yields_the_current_value_then_updates_and_deletions() {
     let Some(etcd) = Etcd::start() else { return };
     let store = open(config(etcd.host()));
     let mut missing = store.watch_key("key");
@@ -209,11 +209,11 @@ async fn a_watch_begins_with_what_is_there_and_follows_changes_and_deletion() {
     etcd.put("other", &text("a", "x", 1));
     etcd.put("key", &text("a", "2", 2));
     assert_eq!(notes(&next(&mut existing).await).get("a"), Some("2"));
-    assert_eq!(&*next(&mut prefix).await.key, "key", "and not the key outside of the prefix");
+    assert_eq!(&*next(&mut prefix).await.key, "key", "keys outside the prefix are skipped");
 }
 
 #[tokio::test]
-async fn a_watch_whose_history_was_compacted_reads_again_and_goes_on() {
+async fn watch_rereads_and_resumes_after_compaction() {
     let Some(etcd) = Etcd::start() else { return };
     etcd.put("watched-key", &text("a", "1", 1));
     // The key is sent first in the read and then in the watch. The relay delays the watch.
@@ -228,18 +228,18 @@ async fn a_watch_whose_history_was_compacted_reads_again_and_goes_on() {
     etcd.compact();
     relay.release();
     let change = next_where(&mut watch, |change| {
-        assert!(change.fresh, "compaction is no outage: {change:?}");
+        assert!(change.fresh, "compaction is not an outage: {change:?}");
         notes(change).get("a") == Some("5")
     })
     .await;
     assert_eq!(change.entry.unwrap().version, etcd.bytes("watched-key").unwrap().2);
-    assert!(relay.occurrences() >= 3, "without another read the compacted write cannot be known");
+    assert!(relay.occurrences() >= 3, "a compacted write requires another read");
     etcd.put("watched-key", &text("a", "6", 6));
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("6"));
 }
 
 #[tokio::test]
-async fn a_watch_whose_connection_is_cut_again_and_again_loses_nothing() {
+async fn watch_loses_no_update_across_repeated_disconnects() {
     let Some(etcd) = Etcd::start() else { return };
     let relay = Relay::start(etcd.addr()).await;
     let store = open(config(relay.host()));
@@ -272,13 +272,13 @@ async fn a_watch_whose_connection_is_cut_again_and_again_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_is_a_timeout_and_watches_say_that_they_lost_it() {
+async fn hung_server_times_out_writes_and_marks_watches_stale() {
     let Some(etcd) = Etcd::start() else { return };
     etcd.put("key", &text("a", "before", 1));
     let relay = Relay::start(etcd.addr()).await;
     let store = open(EtcdOptions { request_timeout: Duration::from_secs(1), ..config(relay.host()) });
     let (mut watch, mut quiet) = (store.watch_key("key"), store.watch_prefix("none/"));
-    assert_eq!(store.watch_age(Now::read()), None, "nobody has read a watch yet");
+    assert_eq!(store.watch_age(Now::read()), None, "no watch has been polled yet");
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("before"));
     let heard = Now::read();
     relay.set(Line::Stuck);
@@ -288,20 +288,20 @@ async fn a_server_that_hangs_is_a_timeout_and_watches_say_that_they_lost_it() {
     assert!(!lost.fresh && notes(&lost).get("a") == Some("before"), "{lost:?}");
     assert!(!next_where(&mut quiet, |change| !change.fresh).await.fresh);
     let age = store.watch_age(Now::read()).expect("two watches");
-    assert!(age >= Duration::from_secs(1), "a report of the outage is no answer of etcd: {age:?}");
+    assert!(age >= Duration::from_secs(1), "an outage report must not reset the watch age: {age:?}");
     etcd.put("key", &text("a", "meanwhile", 2));
     relay.set(Line::Open);
     let back = next_where(&mut watch, |change| change.fresh).await;
     assert_eq!(notes(&back).get("a"), Some("meanwhile"));
     assert!(next_where(&mut quiet, |change| change.fresh).await.entry.is_none());
     let now = Now::read();
-    assert!(store.watch_age(now).expect("two watches") < now.mono - heard.mono, "both were answered since");
+    assert!(store.watch_age(now).expect("two watches") < now.mono - heard.mono, "both watches got a new response");
     drop((watch, quiet));
     assert!(wait_until(PATIENCE, async || store.watch_age(Now::read()).is_none()).await);
 }
 
 #[tokio::test]
-async fn a_store_that_is_out_of_reach_at_first_is_watched_when_it_appears() {
+async fn watch_starts_once_an_unreachable_store_becomes_available() {
     let Some(etcd) = Etcd::start() else { return };
     etcd.put("key", &text("a", "x", 1));
     let relay = Relay::start(etcd.addr()).await;
@@ -310,7 +310,7 @@ async fn a_store_that_is_out_of_reach_at_first_is_watched_when_it_appears() {
 }
 
 #[tokio::test]
-async fn a_restart_of_etcd_is_an_outage_and_nothing_more() {
+async fn watch_and_writes_recover_after_an_etcd_restart() {
     let Some(mut etcd) = Etcd::start() else { return };
     let store = open(config(etcd.host()));
     set(&store, "key", "a", "before").await.unwrap();
@@ -324,7 +324,7 @@ async fn a_restart_of_etcd_is_an_outage_and_nothing_more() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_with_an_etcd_that_lost_everything_and_never_shows_less() {
+async fn watch_survives_etcd_data_loss_without_regressing() {
     let Some(mut etcd) = Etcd::start() else { return };
     let store = open(config(etcd.host()));
     a_watch_never_shows_less(&store, async || {
@@ -336,7 +336,7 @@ async fn a_watch_goes_on_with_an_etcd_that_lost_everything_and_never_shows_less(
 }
 
 #[tokio::test]
-async fn the_next_server_is_asked_when_one_fails() {
+async fn client_fails_over_to_the_next_endpoint() {
     let Some(etcd) = Etcd::start() else { return };
     let (first, second) = (Relay::start(etcd.addr()).await, Relay::start(etcd.addr()).await);
     let endpoints = vec!["127.0.0.1:1".to_owned(), first.host(), second.host()];
@@ -344,12 +344,12 @@ async fn the_next_server_is_asked_when_one_fails() {
     set(&store, "key", "a", "1").await.unwrap();
     let mut watch = store.watch_key("key");
     next(&mut watch).await;
-    assert_eq!((first.connections(), second.connections()), (1, 0), "one that works is kept");
+    assert_eq!((first.connections(), second.connections()), (1, 0), "a working endpoint is reused");
     first.set(Line::Closed);
     assert_eq!(read(&store, "key").await.get("a"), Some("1"));
     etcd.put("key", &text("a", "2", i64::MAX - 1));
     next_where(&mut watch, |change| {
-        assert!(change.fresh, "there was a server all the time: {change:?}");
+        assert!(change.fresh, "failover must not mark the watch stale: {change:?}");
         notes(change).get("a") == Some("2")
     })
     .await;
@@ -357,7 +357,7 @@ async fn the_next_server_is_asked_when_one_fails() {
 }
 
 #[tokio::test]
-async fn an_account_logs_in_and_again_when_its_token_is_gone() {
+async fn client_authenticates_and_reauthenticates_when_its_token_is_invalidated() {
     for version in annulus_testkit::etcd::VERSIONS {
         // etcd keeps auth tokens in memory, so a restart invalidates them.
         let Some(mut etcd) = Etcd::start_version(version) else { continue };
@@ -403,7 +403,7 @@ async fn an_account_logs_in_and_again_when_its_token_is_gone() {
     }
 }
 #[tokio::test]
-async fn tls_is_proven_both_ways_and_strangers_get_nowhere() {
+async fn mutual_tls_works_and_rejects_untrusted_peers() {
     use annulus::stores::etcd::EtcdTls;
     use annulus_testkit::consul::certificates;
 
@@ -457,7 +457,7 @@ async fn tls_is_proven_both_ways_and_strangers_get_nowhere() {
 }
 
 #[tokio::test]
-async fn the_size_that_is_told_is_the_size_that_is_taken() {
+async fn size_of_matches_the_enforced_size_limit() {
     let Some(etcd) = Etcd::start_with("etcd-3.5", &["--max-request-bytes=600000".to_owned()]) else { return };
     let of = |length: usize| {
         let mut notes = Notes::default();
@@ -474,7 +474,7 @@ async fn the_size_that_is_told_is_the_size_that_is_taken() {
         let fits = store.size_of("key", &of(largest)).unwrap();
         assert!(!fits.is_over() && fits.is_near(), "{fits:?}");
         store.join("key", of(largest)).await.unwrap();
-        assert_eq!(etcd.bytes("key").unwrap().0.len(), fits.size, "as it is stored");
+        assert_eq!(etcd.bytes("key").unwrap().0.len(), fits.size, "size_of matches the stored size");
         etcd.delete("key");
         let over = store.size_of("key", &of(largest + 100)).unwrap();
         assert!(over.is_over(), "{over:?}");
@@ -520,7 +520,7 @@ async fn a_value_far_above_the_servers_limit_is_too_large_and_not_an_outage() {
 }
 
 #[test]
-fn settings_that_cannot_work_are_refused_at_once() {
+fn invalid_options_are_rejected_on_construction() {
     let good = || config("host:2379".to_owned());
     let bad = [
         EtcdOptions::default(),

@@ -82,7 +82,7 @@ async fn json(node: &Node, path: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_mistyped_label_says_that_it_is_alone_and_its_cluster_says_who_it_is() {
+async fn mistyped_label_reports_alone_on_the_node_and_foreign_label_on_its_seeds() {
     let network = MemoryNetwork::new();
     let prod = |memberlist: &mut MemberlistConfig| memberlist.cluster_label = "prod".into();
     let one = start(&network, 1, &[], prod).await;
@@ -125,7 +125,7 @@ async fn a_node_with_a_mistyped_label_says_that_it_is_alone_and_its_cluster_says
     assert_eq!(
         refused.to_string(),
         "10.0.0.1:7946: the peer closed the connection without an answer",
-        "the address stands there once"
+        "the address appears only once"
     );
 
     // The nodes that reject it identify it, and stay healthy themselves.
@@ -148,7 +148,7 @@ async fn a_node_with_a_mistyped_label_says_that_it_is_alone_and_its_cluster_says
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_cluster_went_on_under_another_label_knows_which_one_its_seeds_have() {
+async fn node_restarted_with_another_label_reports_the_label_of_its_seeds() {
     let network = MemoryNetwork::new();
     let start_as = async |number: u8, seeds: &[SocketAddr], label: &str| {
         start(&network, number, seeds, |memberlist| memberlist.cluster_label = label.into()).await
@@ -169,7 +169,7 @@ async fn a_node_whose_cluster_went_on_under_another_label_knows_which_one_its_se
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_must_have_seeds_is_not_ready_without_them_at_the_start_and_later() {
+async fn ready_without_seeds_never_blocks_readiness_at_startup_and_after_seed_loss() {
     let network = MemoryNetwork::new();
     let never = |memberlist: &mut MemberlistConfig| {
         memberlist.ready_without_seeds = ReadyWithoutSeeds::Never;
@@ -203,7 +203,7 @@ async fn a_node_that_must_have_seeds_is_not_ready_without_them_at_the_start_and_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_seed_beside_one_that_answers_and_a_name_that_means_nothing_are_told_of() {
+async fn unreachable_and_unresolvable_seeds_are_reported_although_another_seed_responds() {
     let network = MemoryNetwork::new();
     // The DNS label is too long, so the resolver fails without sending a query.
     let nowhere = format!("dns+{}.invalid:7946", "n".repeat(64));
@@ -234,7 +234,7 @@ fn firewalled(inner: MemoryTransport, largest: &Arc<AtomicUsize>) -> Arc<Lossy> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_port_takes_no_packets_is_named_and_finds_out_itself() {
+async fn blocked_udp_is_reported_by_the_affected_member_and_its_peers() {
     let network = MemoryNetwork::new();
     let one = start(&network, 1, &[], |_| {}).await;
     let two = start(&network, 2, &[addr(1)], |_| {}).await;
@@ -244,13 +244,13 @@ async fn a_member_whose_port_takes_no_packets_is_named_and_finds_out_itself() {
     for (node, other) in [(&one, &two), (&two, &one)] {
         let problem = until_problem(node, "udp_blocked", &id(3)).await;
         assert!(problem.text.contains("over TCP only") && problem.text.contains(&id(3)), "{problem}");
-        assert!(live_members(node).contains(&id(3)), "it counts as alive");
+        assert!(live_members(node).contains(&id(3)), "the member stays alive");
         assert!(node.metrics().contains("annulus_probes_tcp_only_total "), "{}", node.metrics());
         until_reached(node, &id(3), "stream").await;
         until_reached(node, other.id(), "packets").await;
         let shown = json(node, "/api/v1/members").await;
         let of_itself = shown["members"].as_array().unwrap().iter().find(|one| one["name"] == node.id()).unwrap();
-        assert!(of_itself["reached_by"].is_null(), "of itself there is nothing to tell: {shown}");
+        assert!(of_itself["reached_by"].is_null(), "the local member has no reached_by: {shown}");
     }
     // The blocked member sees the same symptom for all peers, so it reports itself as the cause.
     let own = until_problem(&deaf, "udp_blocked", &id(3)).await;
@@ -269,7 +269,7 @@ async fn a_member_whose_port_takes_no_packets_is_named_and_finds_out_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_to_which_only_small_packets_come_finds_that_broadcasts_are_lost() {
+async fn node_that_receives_only_small_packets_reports_broadcasts_lost() {
     let network = MemoryNetwork::new();
     let often = |memberlist: &mut MemberlistConfig| {
         memberlist.pull_push_interval = Some(Duration::from_millis(700));
@@ -290,7 +290,7 @@ async fn a_node_to_which_only_small_packets_come_finds_that_broadcasts_are_lost(
     two.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_etcd_server_that_is_down_is_told_of_though_the_next_one_answers() {
+async fn failed_etcd_endpoint_is_reported_although_failover_succeeds() {
     let Some(etcd) = annulus_testkit::etcd::Etcd::start() else { return };
     let nowhere = annulus_testkit::PortLease::new(1).release()[0];
     let nowhere = format!("127.0.0.1:{nowhere}");
@@ -307,7 +307,7 @@ async fn an_etcd_server_that_is_down_is_told_of_though_the_next_one_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_between_which_no_packets_pass_are_named_though_others_pass_the_answer_on() {
+async fn lost_direct_path_is_reported_although_indirect_probes_succeed() {
     let network = MemoryNetwork::new();
     let one = start(&network, 1, &[], |_| {}).await;
     let two = start(&network, 2, &[addr(1)], |_| {}).await;
@@ -316,7 +316,7 @@ async fn members_between_which_no_packets_pass_are_named_though_others_pass_the_
     network.partition(&[addr(1)], &[addr(2)]);
     until_problem(&one, "direct_path_lost", &id(2)).await;
     until_problem(&two, "direct_path_lost", &id(1)).await;
-    assert!(live_members(&one).contains(&id(2)), "it counts as alive");
+    assert!(live_members(&one).contains(&id(2)), "the member stays alive");
     until_reached(&one, &id(2), "helpers").await;
     assert!(problems(&three).is_empty(), "{:?}", problems(&three));
     network.heal();
@@ -327,7 +327,7 @@ async fn members_between_which_no_packets_pass_are_named_though_others_pass_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_announcement_of_an_address_that_nobody_can_dial_is_refused_and_named() {
+async fn alive_message_with_an_undialable_address_is_rejected_and_reported() {
     let network = MemoryNetwork::new();
     let node = start(&network, 1, &[], |_| {}).await;
     let stranger = network.endpoint(addr(7));
@@ -365,7 +365,7 @@ async fn an_announcement_of_an_address_that_nobody_can_dial_is_refused_and_named
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_tells_others_a_loopback_address_is_warned_when_its_seeds_are_elsewhere() {
+async fn advertising_loopback_with_remote_seeds_raises_a_warning() {
     let network = MemoryNetwork::new();
     let here: SocketAddr = "127.0.0.1:7946".parse().unwrap();
     let node = start_on(with(2, &[addr(1)], |_| {}), Arc::new(network.endpoint(here))).await;
@@ -379,7 +379,7 @@ async fn a_node_that_tells_others_a_loopback_address_is_warned_when_its_seeds_ar
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_ring_has_a_mistyped_key_says_so_and_names_that_of_the_others() {
+async fn mistyped_ring_key_reports_unknown_ring_and_the_key_that_peers_use() {
     let network = MemoryNetwork::new();
     let one = start(&network, 1, &[], |_| ()).await;
     let two = start(&network, 2, &[addr(1)], |_| ()).await;

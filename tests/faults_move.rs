@@ -28,7 +28,7 @@ fn gate(node: &Node, name: &str) -> annulus::migration::Gate {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_reads_and_takes_no_writes_makes_nobody_look_dead_and_is_told() {
+async fn read_only_primary_is_reported_and_marks_no_instance_unhealthy() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
@@ -56,11 +56,11 @@ async fn a_primary_that_reads_and_takes_no_writes_makes_nobody_look_dead_and_is_
     for node in &fleet.nodes {
         let problem = told(node, "primary_refuses_writes").await;
         assert!(problem.text.contains("Permission denied") && problem.subject == RING, "{problem}");
-        assert_eq!(problem.severity, Severity::Warning, "lookups go on: {problem}");
+        assert_eq!(problem.severity, Severity::Warning, "lookups still work: {problem}");
         let gate = gate(node, "primary");
         assert!(!gate.open && gate.reason.contains("Permission denied"), "{gate:?}");
         assert!(!node.preflight().unwrap().safe);
-        assert!(matches!(node.migration().unwrap().rollback, Rollback::Stale { .. }), "no way back into it");
+        assert!(matches!(node.migration().unwrap().rollback, Rollback::Stale { .. }), "rollback must be unsafe");
         node.ready().unwrap();
     }
     // Consul has no leader or no disk space.
@@ -85,7 +85,7 @@ async fn a_primary_that_reads_and_takes_no_writes_makes_nobody_look_dead_and_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_writes_alone_are_refused_finds_out_the_dead_and_is_not_ready() {
+async fn only_node_with_rejected_writes_is_not_ready_and_still_detects_dead_instances() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let (all, refused) = (consul.host(), proxy.host());
@@ -176,7 +176,7 @@ async fn crash(fleet: &mut Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_that_was_killed_at_once_gets_back_what_consul_has_before_its_first_write() {
+async fn fleet_restores_from_consul_before_its_first_write_after_a_full_crash() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
@@ -209,7 +209,7 @@ async fn a_fleet_that_was_killed_at_once_gets_back_what_consul_has_before_its_fi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_that_was_killed_at_once_while_consul_is_away_goes_on_says_so_and_gets_it_back_later() {
+async fn full_crash_during_a_consul_outage_reports_restore_waits_and_restores_later() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
@@ -220,7 +220,7 @@ async fn a_fleet_that_was_killed_at_once_while_consul_is_away_goes_on_says_so_an
     let first = fleet.add(1).await;
     let problem = told(&first, "restore_waits").await;
     assert!(problem.text.contains("consul"), "{problem}");
-    assert!(!has(&first, "before").await, "it goes on without");
+    assert!(!has(&first, "before").await, "the node runs without the restored keys");
     let gate = gate(&first, "parity");
     assert!(!gate.open && gate.reason.contains("restoring from consul into memberlist"), "{gate:?}");
     set(&first, "meanwhile").await;
@@ -235,7 +235,7 @@ async fn a_fleet_that_was_killed_at_once_while_consul_is_away_goes_on_says_so_an
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_gossip_has_of_a_joiner_closes_the_gate_although_its_heartbeats_are_young() {
+async fn joiner_tokens_only_in_gossip_close_the_parity_gate_despite_fresh_heartbeats() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
@@ -283,7 +283,7 @@ async fn what_only_gossip_has_of_a_joiner_closes_the_gate_although_its_heartbeat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joiner_without_the_section_in_its_runtime_file_is_told_that_the_fleet_is_elsewhere() {
+async fn joiner_without_multi_kv_config_reports_fleet_on_other_store() {
     let Some(consul) = Consul::start() else { return };
     let (runtime, without) = (RuntimeFile::new(FLIPPED), RuntimeFile::new("overrides: {}\n"));
     let (host, path, other) = (consul.host(), runtime.path(), without.path());
@@ -308,7 +308,7 @@ async fn a_joiner_without_the_section_in_its_runtime_file_is_told_that_the_fleet
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_consul_lost_that_comes_back_empty_is_told_by_all_who_were_shown_it() {
+async fn keys_lost_in_a_consul_restart_are_reported_until_restored() {
     let Some(mut consul) = Consul::start() else { return };
     let host = consul.host();
     let fleet = Fleet::start(2, move |_, config| {
@@ -326,7 +326,7 @@ async fn what_a_consul_lost_that_comes_back_empty_is_told_by_all_who_were_shown_
     for node in &fleet.nodes {
         let problem = told(node, "only_in_other_store").await;
         assert!(problem.text.contains("once") && problem.text.contains("annulus migrate restore"), "{problem}");
-        assert!(!gate(node, "parity").open && !in_consul(&consul, "once"), "nothing comes back by itself");
+        assert!(!gate(node, "parity").open && !in_consul(&consul, "once"), "keys are not restored automatically");
     }
     assert!(fleet.nodes[0].restore().await);
     for node in &fleet.nodes {
@@ -337,7 +337,7 @@ async fn what_a_consul_lost_that_comes_back_empty_is_told_by_all_who_were_shown_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mirror_that_does_not_take_what_is_written_is_a_problem_until_it_does() {
+async fn failing_mirror_writes_report_mirror_behind_until_resolved() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
@@ -363,7 +363,7 @@ async fn a_mirror_that_does_not_take_what_is_written_is_a_problem_until_it_does(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_that_was_killed_at_once_without_a_mirror_says_what_consul_still_has() {
+async fn full_crash_without_mirroring_reports_keys_that_remain_only_in_consul() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
@@ -374,7 +374,7 @@ async fn a_fleet_that_was_killed_at_once_without_a_mirror_says_what_consul_still
     let first = fleet.add(1).await;
     let problem = told(&first, "only_in_other_store").await;
     assert!(problem.text.contains("before") && problem.text.contains("annulus migrate restore"), "{problem}");
-    assert!(!has(&first, "before").await, "nothing comes back by itself");
+    assert!(!has(&first, "before").await, "keys are not restored automatically");
     assert!(first.restore().await);
     until("it is back", async || has(&first, "before").await && has(&first, "after").await).await;
     over(&first, "only_in_other_store").await;

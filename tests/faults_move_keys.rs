@@ -64,7 +64,7 @@ fn seeds(node: &Node) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_beside_a_ring_is_no_ring() {
+async fn keys_that_share_the_ring_key_prefix_are_not_treated_as_rings() {
     let memory = Memory::new();
     let config = config("n1", &[], |config| {
         config.kv.store = StoreKind::Multi;
@@ -99,7 +99,7 @@ async fn a_key_beside_a_ring_is_no_ring() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_that_consul_can_never_hold_are_refused_named_and_cleared() {
+async fn keys_invalid_in_consul_are_rejected_and_close_the_keys_gate_until_deleted() {
     let Some(consul) = Consul::start() else { return };
     let bad = ["a//b", "x/../y", "no\u{a0}print"];
     // Before the migration, gossip is the only store and accepts any key.
@@ -155,7 +155,7 @@ async fn keys_that_consul_can_never_hold_are_refused_named_and_cleared() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_refused_as_too_large_appears_nowhere() {
+async fn write_rejected_as_too_large_is_not_mirrored() {
     let Some(consul) = Consul::start_taking(8 * 1024) else { return };
     let runtime = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(runtime.path(), "multi_kv_config: {mirror_enabled: true}\n").unwrap();

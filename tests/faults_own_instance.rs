@@ -66,11 +66,11 @@ async fn share_the_ring(nodes: &[Node], files: &[String]) {
         let own = || snapshot.instance(node.id()).unwrap().tokens.to_vec();
         until_seen("the tokens are saved", || saved_tokens(file), async || saved_tokens(file) == own()).await;
     }
-    assert!(nodes.iter().any(|node| problem(node, "tokens_redrawn").is_some()), "somebody drew others and said so");
+    assert!(nodes.iter().any(|node| problem(node, "tokens_redrawn").is_some()), "no node reported tokens_redrawn");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_start_with_copies_of_one_tokens_file_draw_tokens_of_their_own_when_they_meet() {
+async fn nodes_with_copied_tokens_files_regenerate_conflicting_tokens_on_join() {
     let directory = tempfile::tempdir().unwrap();
     let files = copies(directory.path(), 3);
     let paths = files.clone();
@@ -96,7 +96,7 @@ async fn nodes_that_start_with_copies_of_one_tokens_file_draw_tokens_of_their_ow
     fleet.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_start_at_once_in_consul_with_copies_of_one_tokens_file_draw_tokens_of_their_own() {
+async fn nodes_with_copied_tokens_files_regenerate_tokens_on_concurrent_start_in_consul() {
     let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
     let directory = tempfile::tempdir().unwrap();
     let files = copies(directory.path(), 3);
@@ -116,7 +116,7 @@ async fn nodes_that_start_at_once_in_consul_with_copies_of_one_tokens_file_draw_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_living_instance_that_owns_nothing_is_told_of_everywhere_and_is_not_ready() {
+async fn live_instance_that_owns_no_tokens_is_reported_and_not_ready() {
     let directory = tempfile::tempdir().unwrap();
     let file = copies(directory.path(), 1).remove(0);
     let path = file.clone();
@@ -167,7 +167,7 @@ fn forgetful(config: &mut Config) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_one_of_three_that_is_killed_is_forgotten_and_so_are_all_three_that_are_replaced() {
+async fn auto_forget_removes_one_killed_instance_and_a_fully_replaced_fleet() {
     let mut fleet = Fleet::start(3, |_, config| forgetful(config)).await;
     fleet.take("node-3").stop().await;
     fleet.complete().await;
@@ -187,7 +187,7 @@ async fn the_one_of_three_that_is_killed_is_forgotten_and_so_are_all_three_that_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_and_without_gossip_nobody_is_forgotten_at_once_and_why_is_told() {
+async fn auto_forget_is_delayed_and_reported_without_a_majority_or_gossip() {
     let mut fleet = Fleet::start(4, |_, config| {
         in_memory(config);
         forgetful(config);
@@ -211,7 +211,7 @@ async fn without_a_majority_and_without_gossip_nobody_is_forgotten_at_once_and_w
             }
         }
     };
-    let text = tokio::time::timeout(fleet::PATIENCE, told).await.expect("nobody is told");
+    let text = tokio::time::timeout(fleet::PATIENCE, told).await.expect("auto_forget_held_back was not reported");
     assert!(text.contains("node-") && text.contains("ring forget"), "{text}");
     // The problem lasts until the node has seen no such write for long enough.
     fleet.complete().await;
@@ -274,17 +274,17 @@ async fn two_with_one_id(customise: impl Fn(usize, &mut Config) + Clone + Send +
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_processes_with_one_id_are_told_of_in_a_store() {
+async fn duplicate_instance_id_is_reported_in_the_memory_store() {
     two_with_one_id(|_, config| in_memory(config)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_processes_with_one_id_are_told_of_over_gossip() {
+async fn duplicate_instance_id_is_reported_over_gossip() {
     two_with_one_id(|_, _| ()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_processes_with_one_id_are_told_of_over_gossip_with_heartbeats_that_time_out_between_push_pulls() {
+async fn duplicate_instance_id_is_reported_when_heartbeats_expire_between_push_pulls() {
     two_with_one_id(|_, config| {
         config.rings[0].heartbeat_timeout = Duration::from_secs(4);
         config.memberlist.pull_push_interval = Some(Duration::from_secs(8));
@@ -293,7 +293,7 @@ async fn two_processes_with_one_id_are_told_of_over_gossip_with_heartbeats_that_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_processes_with_one_id_are_told_of_in_consul() {
+async fn duplicate_instance_id_is_reported_in_consul() {
     let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
     let host = consul.host();
     two_with_one_id(move |_, config| {
@@ -312,7 +312,7 @@ fn obstruct(file: &Path) -> std::path::PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_runtime_config_that_cannot_be_saved_is_told_saved_later_and_its_older_copy_is_not_believed() {
+async fn failed_runtime_config_save_is_reported_and_retried_and_the_stale_cache_is_unused() {
     let data = tempfile::tempdir().unwrap();
     let cache = data.path().join(CACHE_FILE);
     let file = RuntimeFile::new(MIRROR);
@@ -332,7 +332,7 @@ async fn a_runtime_config_that_cannot_be_saved_is_told_saved_later_and_its_older
     fleet.primary(StoreKind::Memberlist).await;
     let text = told(&node, "not_saved").await.text;
     assert!(text.contains(CACHE_FILE), "{text}");
-    assert!(!cache.exists(), "the old copy names another primary");
+    assert!(!cache.exists(), "the stale cache must be removed");
     node.stop().await;
     fleet.take("node-1");
 
@@ -365,7 +365,7 @@ async fn a_runtime_config_that_cannot_be_saved_is_told_saved_later_and_its_older
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_that_cannot_be_saved_are_told_and_saved_later() {
+async fn failed_tokens_file_save_is_reported_and_retried() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");
     let obstacle = obstruct(&file);
@@ -396,7 +396,7 @@ async fn tokens_that_cannot_be_saved_are_told_and_saved_later() {
     fleet.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_not_ready_before_its_own_ring_shows_it() {
+async fn node_is_not_ready_until_its_ring_snapshot_contains_it() {
     use annulus_testkit::proxy::{Fault, FaultProxy};
     let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
@@ -426,7 +426,7 @@ async fn a_node_is_not_ready_before_its_own_ring_shows_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_in_fewer_zones_than_bear_a_failure_are_told_of() {
+async fn too_few_zones_for_the_replication_factor_is_reported() {
     let mut fleet = Fleet::empty(|_, config| {
         in_memory(config);
         config.rings[0].zone_awareness_enabled = true;

@@ -54,7 +54,7 @@ fn polled(store: &mut GossipStore) -> usize {
 }
 
 #[test]
-fn what_a_value_costs_grows_with_its_entries_and_not_with_their_square() {
+fn value_operations_scale_linearly_with_entry_count() {
     println!("| what | n: time | growth |");
     assert_near_linear("a large value merged, and again", [500, 1000, 2000], |size| {
         let now = Now::read();
@@ -90,13 +90,13 @@ fn what_a_value_costs_grows_with_its_entries_and_not_with_their_square() {
         let update = update("m/x", removed);
         Box::new(move || {
             store.handle(long_ago + MINUTE * 60, Input::UserMessage(update));
-            assert_eq!(polled(&mut store), 1, "it is passed on whole");
+            assert_eq!(polled(&mut store), 1, "the update is forwarded in full");
         })
     });
 }
 
 #[test]
-fn what_a_store_costs_grows_with_its_keys_and_not_with_their_square() {
+fn store_operations_scale_linearly_with_key_count() {
     let full = |size: usize, now: Now| {
         let mut store = store();
         (0..size).for_each(|key| {
@@ -136,7 +136,7 @@ fn what_a_store_costs_grows_with_its_keys_and_not_with_their_square() {
 }
 
 #[test]
-fn what_a_ring_costs_grows_with_its_instances_and_not_with_their_square() {
+fn ring_operations_scale_linearly_with_instance_count() {
     let ring = |size: u32, timestamp: i64| {
         let instance = |number: u32| {
             let tokens: Vec<u32> = (0..8).map(|token: u32| number.wrapping_mul(2_654_435_761) ^ token << 28).collect();
@@ -208,7 +208,7 @@ fn suspicions(event: &NodeEvent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_map_that_is_written_twice_in_a_row_makes_nobody_suspect_its_writer() {
+async fn consecutive_large_map_writes_cause_no_suspicion() {
     let fleet = two_nodes().await;
     let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
     let key = format!("{JSON_PREFIX}x");
@@ -224,7 +224,7 @@ async fn a_large_map_that_is_written_twice_in_a_row_makes_nobody_suspect_its_wri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_updates_of_a_stranger_do_not_keep_a_node_from_answering() {
+async fn large_updates_from_an_unknown_peer_cause_no_suspicion() {
     let fleet = two_nodes().await;
     let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
     let key = format!("{JSON_PREFIX}x");
@@ -261,7 +261,7 @@ async fn blob(node: &Node, key: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_that_are_too_much_for_a_push_pull_are_left_out_by_name_and_the_ring_and_the_others_go() {
+async fn push_pull_over_the_size_limit_omits_and_reports_only_the_largest_value() {
     const MIB: usize = 1 << 20;
     let mut fleet = Fleet::empty(|_, config| config.memberlist.pull_push_interval = Some(Duration::from_millis(500)));
     let start = async |fleet: &mut Fleet, number| {
@@ -342,20 +342,20 @@ async fn endures(fleet: Fleet, hang: impl FnOnce(), go_on: impl FnOnce()) {
     fleet.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_etcd_that_hangs_is_noticed_before_an_instance_looks_dead() {
+async fn hung_etcd_is_detected_before_any_instance_turns_unhealthy() {
     let Some(etcd) = annulus_testkit::etcd::Etcd::start() else { return };
     let fleet = fleet_in(StoreKind::Etcd, etcd.host()).await;
     endures(fleet, || etcd.pause(), || etcd.resume()).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consul_that_hangs_is_noticed_before_an_instance_looks_dead() {
+async fn hung_consul_is_detected_before_any_instance_turns_unhealthy() {
     let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
     let fleet = fleet_in(StoreKind::Consul, consul.host()).await;
     endures(fleet, || consul.pause(), || consul.resume()).await;
 }
 
 #[test]
-fn a_heartbeat_timeout_that_no_hanging_store_is_noticed_within_is_refused() {
+fn heartbeat_timeout_too_short_to_detect_a_hung_store_is_rejected() {
     for (store, rate, seconds, good) in [
         (StoreKind::Memberlist, 1.0, 16, true),
         (StoreKind::Etcd, 1.0, 17, false),

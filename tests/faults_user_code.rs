@@ -173,7 +173,7 @@ fn named(node: &Node, key: &str) -> bool {
 
 /// If these panics killed actors, thirty writes of each kind would stop every receiver.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_over_which_the_code_of_every_receiver_panics_end_nobody_and_leave_other_keys_alone() {
+async fn user_code_panics_on_receivers_stop_no_node_and_affect_no_other_key() {
     let mut fleet = Fleet::empty(|_, _| {});
     for number in 1..=5 {
         start(&mut fleet, number).await;
@@ -226,7 +226,7 @@ async fn values_over_which_the_code_of_every_receiver_panics_end_nobody_and_leav
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_panic_of_ones_own_type_is_an_error_of_ones_own_write_and_the_stored_value_stays() {
+async fn panic_in_a_user_type_fails_the_local_write_and_keeps_the_stored_value() {
     for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
         let mut fleet = Fleet::empty(move |_, config| stores(config, store));
         let node = start(&mut fleet, 2).await;
@@ -254,7 +254,7 @@ fn stores(config: &mut Config, store: StoreKind) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_in_consul_that_panic_end_nobody_also_at_the_start_and_are_passed_over() {
+async fn consul_values_that_panic_user_code_are_skipped_at_startup_and_runtime() {
     let Some(consul) = Consul::start() else { return };
     for (key, value) in [("decode", "decode"), ("join", "join"), ("drop", "drop"), ("fine", "first")] {
         consul.request("PUT", &format!("/v1/kv/notes/{key}"), json!({ value: 1 }).to_string().as_bytes());
@@ -310,7 +310,7 @@ fn json_map(node: &Node) -> Kv<LwwMap<serde_json::Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_callback_runs_in_its_callers_task_and_may_wait_read_the_store_and_panic() {
+async fn cas_callback_runs_in_the_calling_task_and_may_block_read_or_panic() {
     for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
         let mut fleet = Fleet::empty(move |_, config| stores(config, store));
         let node = start(&mut fleet, 2).await;
@@ -341,10 +341,10 @@ async fn a_callback_runs_in_its_callers_task_and_may_wait_read_the_store_and_pan
         let mut ran = 0;
         let callback = |old: Option<LwwMap<serde_json::Value>>| {
             ran += 1;
-            assert_eq!(std::thread::current().id(), thread, "it runs where it is awaited");
+            assert_eq!(std::thread::current().id(), thread, "the callback runs on the caller's thread");
             let (answer, answered) = mpsc::channel();
             ask.send(answer).unwrap();
-            assert!(answered.recv_timeout(PATIENCE).unwrap(), "the store can be read meanwhile");
+            assert!(answered.recv_timeout(PATIENCE).unwrap(), "the store is readable during the callback");
             let mut map = old.unwrap_or_default();
             map.insert(Now::read(), &name, json!(1));
             Ok(Some(map))
@@ -358,7 +358,7 @@ async fn a_callback_runs_in_its_callers_task_and_may_wait_read_the_store_and_pan
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_who_write_one_key_all_get_through() {
+async fn concurrent_writers_to_one_key_all_succeed() {
     for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
         let mut fleet = Fleet::empty(move |_, config| stores(config, store));
         let node = start(&mut fleet, 2).await;
@@ -379,7 +379,7 @@ async fn many_who_write_one_key_all_get_through() {
             })
         });
         for writer in writers.collect::<Vec<_>>() {
-            tokio::time::timeout(PATIENCE, writer).await.expect("nobody starves").unwrap();
+            tokio::time::timeout(PATIENCE, writer).await.expect("no writer should starve").unwrap();
         }
         // Each update saw the result of the previous one, so none is lost.
         assert_eq!(count(&node, "hot", "total").await, Some(160), "{store:?}");
@@ -432,7 +432,7 @@ async fn assert_ended(node: &Node, exit: &Exit) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_waits_is_told_when_the_node_has_left_or_was_stopped() {
+async fn pending_waits_return_when_the_node_leaves_or_stops() {
     for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
         for leaves in [true, false] {
             let mut fleet = Fleet::empty(move |_, config| stores(config, store));
@@ -453,7 +453,7 @@ async fn whoever_waits_is_told_when_the_node_has_left_or_was_stopped() {
 
 /// The shared runtime outlives the node, so its shutdown cannot be what ends the waits.
 #[tokio::test]
-async fn whoever_waits_is_told_on_a_thread_that_many_nodes_share_too() {
+async fn pending_waits_return_when_a_node_on_a_local_set_stops() {
     let local = tokio::task::LocalSet::new();
     let test = async {
         for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
@@ -480,7 +480,7 @@ async fn whoever_waits_is_told_on_a_thread_that_many_nodes_share_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_waits_is_told_that_the_node_failed_and_why() {
+async fn pending_waits_return_the_cause_when_the_node_fails() {
     let fleet = Fleet::empty(|_, config| {
         // Nothing listens at this address.
         config.memberlist.join_members = vec!["127.0.0.1:1".to_owned()];

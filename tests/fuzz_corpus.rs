@@ -175,7 +175,7 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>> {
 }
 
 #[test]
-fn the_golden_bytes_hold_in_every_target() -> Result<()> {
+fn every_fuzz_target_passes_on_its_seed_corpus() -> Result<()> {
     let seeds = seeds()?;
     for (name, target) in TARGETS {
         let seeds = seeds.0.get(name).with_context(|| format!("no seeds for {name}"))?;
@@ -194,7 +194,7 @@ fn the_golden_bytes_hold_in_every_target() -> Result<()> {
 }
 
 #[test]
-fn what_was_found_stays_fixed() -> Result<()> {
+fn fuzz_regression_inputs_pass() -> Result<()> {
     for (name, target) in TARGETS {
         for file in files(&root("fuzz/regressions").join(name))? {
             println!("{}", file.display());

@@ -25,7 +25,7 @@ async fn run(fleet: &Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_gossip_keep_the_contract() {
+async fn two_gossip_nodes_pass_the_store_suite() {
     let fleet = two_nodes(|_, _| {}).await;
     assert_eq!(fleet.nodes[0].store().kind(), StoreKind::Memberlist);
     run(&fleet).await;
@@ -33,7 +33,7 @@ async fn two_nodes_that_gossip_keep_the_contract() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_that_gossips_with_nobody_keeps_the_contract() {
+async fn single_gossip_node_passes_the_store_suite() {
     let fleet = Fleet::start(1, |_, _| {}).await;
     let node = &fleet.nodes[0];
     node.codecs().register("suite/", Arc::new(Map::codec()));
@@ -44,7 +44,7 @@ async fn one_node_that_gossips_with_nobody_keeps_the_contract() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_memory_into_gossip_keep_the_contract() {
+async fn mirroring_memory_to_gossip_passes_the_store_suite() {
     let fleet = two_nodes(|_, config| {
         two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
         config.kv.multi.mirror_enabled = true;
@@ -57,7 +57,7 @@ async fn two_nodes_that_mirror_from_memory_into_gossip_keep_the_contract() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_gossip_into_memory_keep_the_contract() {
+async fn mirroring_gossip_to_memory_passes_the_store_suite() {
     let fleet = two_nodes(|_, config| {
         two_stores(config, StoreKind::Memberlist, StoreKind::InMemory);
         config.kv.multi.mirror_enabled = true;
@@ -69,7 +69,7 @@ async fn two_nodes_that_mirror_from_gossip_into_memory_keep_the_contract() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_have_flipped_to_gossip_keep_the_contract() {
+async fn nodes_flipped_to_gossip_pass_the_store_suite() {
     let file = RuntimeFile::new(MIRROR);
     let path = file.path();
     let fleet = two_nodes(move |_, config| {
@@ -123,27 +123,27 @@ async fn pair(primary: StoreKind, secondary: StoreKind) {
     }
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_consul_into_gossip_keep_the_contract() {
+async fn mirroring_consul_to_gossip_passes_the_store_suite() {
     pair(StoreKind::Consul, StoreKind::Memberlist).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_gossip_into_consul_keep_the_contract() {
+async fn mirroring_gossip_to_consul_passes_the_store_suite() {
     pair(StoreKind::Memberlist, StoreKind::Consul).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_etcd_into_gossip_keep_the_contract() {
+async fn mirroring_etcd_to_gossip_passes_the_store_suite() {
     pair(StoreKind::Etcd, StoreKind::Memberlist).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_gossip_into_etcd_keep_the_contract() {
+async fn mirroring_gossip_to_etcd_passes_the_store_suite() {
     pair(StoreKind::Memberlist, StoreKind::Etcd).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_memory_into_etcd_keep_the_contract_without_gossip() {
+async fn mirroring_memory_to_etcd_passes_the_store_suite() {
     pair(StoreKind::InMemory, StoreKind::Etcd).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_the_other_store_does_not_take_is_told_and_never_counts_as_copied() {
+async fn value_too_large_for_the_secondary_is_reported_and_blocks_backfill_verification() {
     use annulus::kv::{CasAction, Value};
     use annulus_testkit::fleet::{PATIENCE, until_seen};
 
@@ -191,19 +191,19 @@ async fn a_value_that_the_other_store_does_not_take_is_told_and_never_counts_as_
     fleet.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_consul_into_etcd_keep_the_contract_without_gossip() {
+async fn mirroring_consul_to_etcd_passes_the_store_suite() {
     pair(StoreKind::Consul, StoreKind::Etcd).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_etcd_into_consul_keep_the_contract_without_gossip() {
+async fn mirroring_etcd_to_consul_passes_the_store_suite() {
     pair(StoreKind::Etcd, StoreKind::Consul).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_mirror_from_memory_into_consul_keep_the_contract_without_gossip() {
+async fn mirroring_memory_to_consul_passes_the_store_suite() {
     pair(StoreKind::InMemory, StoreKind::Consul).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_with_consul_alone_keep_what_a_store_without_tombstones_can_keep() {
+async fn consul_only_nodes_see_each_others_writes_and_deletes() {
     let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
     let host = consul.host();
     let fleet = two_nodes(move |_, config| {

@@ -60,7 +60,7 @@ fn state(node: &Node, id: &str) -> Option<(InstanceState, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn annulus_and_dskit_are_one_ring_whoever_joins_whom() {
+async fn annulus_and_dskit_share_one_ring_in_either_join_direction() {
     let lzw: &[&str] = &["-memberlist.compression-enabled=true", "-memberlist.compression-algorithm=lzw"];
     let Some(first) = peer("dskit-1", "zone-a", LABEL, lzw).await else { return };
     let mut one = config(1, &[first.gossip()]);
@@ -135,7 +135,7 @@ async fn annulus_and_dskit_are_one_ring_whoever_joins_whom() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_of_either_keeps_its_tokens() {
+async fn annulus_and_dskit_instances_keep_their_tokens_across_restarts() {
     let directory = tempfile::tempdir().unwrap();
     let tokens = format!("-tokens-file={}", directory.path().join("tokens").display());
     let stays: &[&str] = &["-leave-ring=false", &tokens];
@@ -172,7 +172,7 @@ async fn a_restart_of_either_keeps_its_tokens() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_instance_that_dskit_takes_for_gone_comes_back_without_waiting_for_its_heartbeat() {
+async fn instance_removed_by_dskit_reregisters_before_its_next_heartbeat() {
     let Some(dskit) = peer("dskit-1", "zone-a", LABEL, &["-heartbeat-timeout=1h"]).await else { return };
     let mut config = config(1, &[dskit.gossip()]);
     config.rings[0].heartbeat_period = Duration::from_secs(600);
@@ -200,12 +200,12 @@ async fn an_instance_that_dskit_takes_for_gone_comes_back_without_waiting_for_it
     })
     .await;
     one_ring(&[&node], &[&dskit], &["dskit-1", "node-1"]).await;
-    assert_eq!(ours(&node), before, "the same tokens, and registered when it was");
+    assert_eq!(ours(&node), before, "tokens and registration time are unchanged");
     node.leave().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_label_keeps_annulus_and_dskit_apart_and_both_count_it() {
+async fn label_mismatch_keeps_annulus_and_dskit_apart_and_both_report_it() {
     let Some(dskit) = peer("dskit-1", "zone-a", "another.label", &[]).await else { return };
     let mut config = config(1, &[dskit.gossip()]);
     // After that, the node continues alone and retries periodically.

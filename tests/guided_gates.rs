@@ -43,7 +43,7 @@ fn held(cluster: &Cluster, node: &str, gate: &str) -> Objection {
 }
 
 #[test]
-fn a_clock_that_is_off_holds_the_flip_until_it_is_set() {
+fn clock_skew_blocks_the_flip_until_corrected() {
     let cluster = before_the_flip(guided::fleet(4, 1));
     cluster.skew(2, -1500);
     order(&cluster, flip_despite(&[]));
@@ -71,7 +71,7 @@ fn the_leader_counts_down_until_the_ring_is_steady_and_rejects_an_early_strict_s
 }
 
 #[test]
-fn a_node_that_is_not_ready_holds_the_flip() {
+fn unready_node_blocks_the_flip() {
     let cluster = before_the_flip(guided::fleet(4, 8));
     // Another process has held the same id for longer and writes the same entry.
     let rival = || {
@@ -98,7 +98,7 @@ fn a_node_that_is_not_ready_holds_the_flip() {
 }
 
 #[test]
-fn a_change_of_size_holds_the_flip_until_the_ring_is_steady() {
+fn ring_size_change_blocks_the_flip_until_the_ring_is_steady() {
     let mut cluster = before_the_flip(guided::fleet_with(4, 2, |config| config.migration.steady_for = 120 * SECOND));
     cluster.advance(120 * SECOND);
     cluster.leave(3);
@@ -111,7 +111,7 @@ fn a_change_of_size_holds_the_flip_until_the_ring_is_steady() {
 }
 
 #[test]
-fn a_node_that_only_the_old_store_hears_of_holds_the_flip_until_it_is_back() {
+fn node_partitioned_from_gossip_blocks_the_flip_until_it_reconnects() {
     let cluster = before_the_flip(guided::fleet(4, 3));
     cluster.cut(&[3], &[0, 1, 2]);
     order(&cluster, flip_despite(&["members", "parity", "heartbeats", "mirroring"]));
@@ -122,7 +122,7 @@ fn a_node_that_only_the_old_store_hears_of_holds_the_flip_until_it_is_back() {
 }
 
 #[test]
-fn beacons_are_measured_during_a_move_without_being_configured_and_late_ones_hold_it() {
+fn beacons_run_automatically_during_migration_and_slow_ones_block_the_flip() {
     let cluster = before_the_flip(guided::fleet(4, 4));
     // The clock skew makes every beacon appear this late to the node.
     cluster.skew(1, 6000);
@@ -137,7 +137,7 @@ fn beacons_are_measured_during_a_move_without_being_configured_and_late_ones_hol
 }
 
 #[test]
-fn a_canary_that_sees_others_turn_unhealthy_sends_the_fleet_back_and_it_stays_there() {
+fn canary_that_sees_unhealthy_instances_triggers_a_lasting_rollback() {
     let mut cluster = before_the_flip(guided::fleet(5, 5));
     let canary = BTreeSet::from(["node-1".to_owned()]);
     order(&cluster, GuideOrder { canary, soak_ms: Some(300_000), ..flip_despite(&["members"]) });
@@ -155,7 +155,7 @@ fn a_canary_that_sees_others_turn_unhealthy_sends_the_fleet_back_and_it_stays_th
 }
 
 #[test]
-fn after_a_flip_nodes_say_what_they_would_object_to_a_seal() {
+fn nodes_report_seal_blockers_after_the_flip() {
     let cluster = before_the_flip(guided::fleet(4, 6));
     order(&cluster, flip_despite(&[]));
     wait_for(&cluster, 0, Stage::Flipped);
@@ -172,7 +172,7 @@ fn after_a_flip_nodes_say_what_they_would_object_to_a_seal() {
 }
 
 #[test]
-fn a_write_that_only_the_old_store_has_holds_the_seal_until_it_is_restored_or_given_up() {
+fn write_only_in_the_old_store_blocks_the_seal_until_restored_or_overridden() {
     for restores in [true, false] {
         let mut cluster = before_the_flip(guided::fleet(4, 7));
         order(&cluster, flip_despite(&[]));

@@ -24,7 +24,7 @@ fn primary(node: &Node) -> StoreKind {
 }
 
 #[test]
-fn one_node_leads_all_others_there_and_back_and_a_canary_goes_first() {
+fn guided_migration_flips_the_canary_first_and_rolls_back() {
     let cluster = guided::fleet(NODES, 1);
     cluster.run(cluster.node(0).guide(order(Stage::Shadow))).unwrap();
     wait_for(&cluster, 0, Stage::Shadow);
@@ -37,7 +37,7 @@ fn one_node_leads_all_others_there_and_back_and_a_canary_goes_first() {
     cluster.until("the canary reads gossip", || primary(cluster.node(2)) == StoreKind::Memberlist);
     cluster.advance(20 * SECOND);
     let flipped = || cluster.nodes().filter(|node| primary(node) == StoreKind::Memberlist).count();
-    assert_eq!(flipped(), 1, "the others wait and see");
+    assert_eq!(flipped(), 1, "only the canary has flipped");
     wait_for(&cluster, 3, Stage::Flipped);
     assert_eq!(flipped(), NODES);
 
@@ -62,7 +62,7 @@ fn one_node_leads_all_others_there_and_back_and_a_canary_goes_first() {
 }
 
 #[test]
-fn when_the_old_store_is_given_up_every_node_says_so_and_what_is_left_to_do() {
+fn sealed_and_clean_stages_are_reported_with_next_steps_on_every_node() {
     let cluster = guided::fleet(NODES, 2);
     assert!(cluster.nodes().all(|node| node.guided_move().is_none() && node.stage() == Some(Stage::Wired)));
     cluster.run(cluster.node(0).guide(order(Stage::Shadow))).unwrap();
@@ -87,7 +87,7 @@ fn when_the_old_store_is_given_up_every_node_says_so_and_what_is_left_to_do() {
 }
 
 #[test]
-fn when_the_leader_dies_anybody_goes_on_and_nothing_is_lost() {
+fn another_node_resumes_the_migration_without_data_loss_when_the_leader_dies() {
     for seed in 0..6 {
         let mut cluster = guided::fleet(NODES, seed);
         let write = async |node: &Node, number: u64| {
@@ -120,7 +120,7 @@ fn when_the_leader_dies_anybody_goes_on_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_does_not_take_itself_for_the_fleet_and_says_so() {
+fn partitioned_leader_waits_for_a_majority_and_reports_it() {
     let cluster = guided::fleet(NODES, 3);
     cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
     wait_for(&cluster, 0, Stage::Flipped);
@@ -135,13 +135,13 @@ fn a_leader_that_is_cut_off_does_not_take_itself_for_the_fleet_and_says_so() {
     assert!(status.leads && status.waits[0].starts_with("majority: this node sees 1 of 4 nodes"), "{status:#?}");
     assert_eq!((status.fleet.nodes.len(), status.fleet.gone.len()), (1, 3), "{status:#?}");
     let stores = cluster.nodes().map(primary).collect::<Vec<_>>();
-    assert_eq!(stores, [StoreKind::Memberlist; NODES], "nobody went back");
+    assert_eq!(stores, [StoreKind::Memberlist; NODES], "no node rolled back");
     cluster.heal();
     wait_for(&cluster, 0, Stage::Wired);
 }
 
 #[test]
-fn who_leaves_takes_its_answer_along_and_who_lives_says_it_again_when_it_was_removed() {
+fn ack_is_removed_on_leave_and_rewritten_if_deleted_while_the_node_is_live() {
     let mut cluster = guided::fleet(NODES, 4);
     cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
     wait_for(&cluster, 0, Stage::Flipped);
@@ -152,7 +152,7 @@ fn who_leaves_takes_its_answer_along_and_who_lives_says_it_again_when_it_was_rem
     cluster.leave(3);
     cluster.until("the answer of node-3 is gone", || answers(&cluster) == NODES - 1);
     let fleet = cluster.run(cluster.node(0).guide_status()).unwrap().fleet;
-    assert!(fleet.gone.is_empty(), "who left is not missed: {fleet:#?}");
+    assert!(fleet.gone.is_empty(), "a node that left is not listed as gone: {fleet:#?}");
 
     cluster.run(cluster.node(0).store().delete(&format!("{prefix}node-1"))).unwrap();
     cluster.until("node-1 has answered again", || answers(&cluster) == NODES - 1);
@@ -161,7 +161,7 @@ fn who_leaves_takes_its_answer_along_and_who_lives_says_it_again_when_it_was_rem
 }
 
 #[test]
-fn of_two_who_lead_at_once_one_is_told_to_stop() {
+fn one_of_two_concurrent_leaders_is_rejected() {
     let mut cluster = guided::fleet(NODES, 5);
     // Both see that there is no decision yet, then wait for node-3's first answer.
     cluster.leave(3);
@@ -183,7 +183,7 @@ fn of_two_who_lead_at_once_one_is_told_to_stop() {
 }
 
 #[test]
-fn a_node_that_reaches_neither_store_goes_by_its_disk_and_says_when_that_is_damaged() {
+fn isolated_node_restores_its_stage_from_disk_and_reports_a_corrupt_file() {
     let (folder, memory) = (tempfile::tempdir().unwrap(), Memory::default());
     let (disks, shared) = (folder.path().to_owned(), memory.clone());
     let builder = Cluster::builder(NODES).configure(move |number, config| {
@@ -221,7 +221,7 @@ fn a_node_that_reaches_neither_store_goes_by_its_disk_and_says_when_that_is_dama
 }
 
 #[test]
-fn where_it_is_off_nobody_is_led() {
+fn guided_migration_is_rejected_when_disabled() {
     let cluster = Cluster::new(1);
     let refused = cluster.run(cluster.node(0).guide(order(Stage::Dual))).unwrap_err().to_string();
     assert!(refused.contains("migration.enabled"), "{refused}");

@@ -42,7 +42,7 @@ fn state(node: &Node, id: &str) -> Option<InstanceState> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_instance_waits_for_its_data_and_gives_it_away_before_it_goes() {
+async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving() {
     let mut fleet = Fleet::empty(|_, config| config.rings[0].replication_factor = 1);
     let first = fleet.add(1).await;
     let (told, go_on) = (Told::default(), Arc::<Notify>::default());
@@ -61,7 +61,7 @@ async fn an_instance_waits_for_its_data_and_gives_it_away_before_it_goes() {
     until("the second one serves", async || state(&first, "node-2") == Some(InstanceState::Active)).await;
     let ring = first.ring(RING).unwrap();
     let owned: u64 = ring.snapshot().owned("node-2", Operation::Write).iter().map(|range| range.keys()).sum();
-    assert_eq!(owned, gained, "what it was told is what it owns");
+    assert_eq!(owned, gained, "the hand-over ranges match the owned ranges");
     assert_eq!(ring.snapshot().instance("node-2").unwrap().versions, [(7, 3)].into());
 
     // A tenant's shard size is specified in one place.
@@ -82,7 +82,7 @@ async fn an_instance_waits_for_its_data_and_gives_it_away_before_it_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn code_that_panics_or_takes_too_long_is_told_and_ends_nothing() {
+async fn hand_over_panic_or_timeout_is_reported_and_the_instance_becomes_active() {
     let mut fleet = Fleet::empty(|number, config| {
         config.rings[0].replication_factor = 1;
         config.rings[0].hand_over_timeout = Duration::from_secs(if number == 3 { 1 } else { 60 });
@@ -138,7 +138,7 @@ fn keeping(builder: NodeBuilder, rows: &Rows) -> NodeBuilder {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_written_while_instances_come_and_go_is_where_it_is_looked_for() {
+async fn writes_during_joins_and_leaves_end_up_on_their_read_owners() {
     for replication_factor in [1, 2] {
         let mut fleet = Fleet::empty(move |_, config| config.rings[0].replication_factor = replication_factor);
         let rows = Rows::default();
@@ -186,7 +186,7 @@ async fn what_is_written_while_instances_come_and_go_is_where_it_is_looked_for()
         second.leave().await;
         until("it is gone", async || state(&first, "node-2").is_none()).await;
         stop.store(true, Ordering::Relaxed);
-        assert_eq!(writer.await.unwrap(), 0, "somebody takes each write at any moment");
+        assert_eq!(writer.await.unwrap(), 0, "every write must find an owner");
         let lost = || {
             let (rows, ring) = (rows.lock(), ring.snapshot());
             let has = |key: u32| {
@@ -204,7 +204,7 @@ async fn what_is_written_while_instances_come_and_go_is_where_it_is_looked_for()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_leaves_while_another_joins_gives_away_what_it_took_in_its_place() {
+async fn leaving_instance_hands_over_writes_it_accepted_for_a_joining_instance() {
     let mut fleet = Fleet::empty(|_, config| config.rings[0].replication_factor = 1);
     fleet.add(1).await;
     let rows = Rows::default();
@@ -229,8 +229,8 @@ async fn who_leaves_while_another_joins_gives_away_what_it_took_in_its_place() {
         written.iter().filter(|key| !has(**key)).count()
     };
     until("the second one is gone", async || state(&third, "node-2").is_none()).await;
-    assert_eq!(lost(), 0, "of {} while the third one joins", written.len());
+    assert_eq!(lost(), 0, "of {} rows lost while node-3 joins", written.len());
     go_on.notify_one();
     until("the third one serves", async || state(&third, "node-3") == Some(InstanceState::Active)).await;
-    assert_eq!(lost(), 0, "of {} when it serves", written.len());
+    assert_eq!(lost(), 0, "of {} rows lost once node-3 is active", written.len());
 }

@@ -98,7 +98,7 @@ async fn looking_at(consul: &Consul, ages: &mut Ages, what: &str, mut done: impl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_is_left_when_answers_of_consul_are_late_while_nodes_join() {
+async fn late_consul_responses_during_joins_mark_no_instance_left() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
@@ -146,7 +146,7 @@ async fn nobody_is_left_when_answers_of_consul_are_late_while_nodes_join() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_ages_in_consul_when_gossip_does_not_reach_a_node() {
+async fn gossip_isolated_node_does_not_write_stale_heartbeats_to_consul() {
     let Some(consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let (host, path) = (consul.host(), runtime.path());
@@ -167,7 +167,7 @@ async fn nothing_ages_in_consul_when_gossip_does_not_reach_a_node() {
     let looker = Looker::start(&fleet.nodes);
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
-    assert_eq!(fleet.nodes[4].members().list.len(), 1, "it is alone");
+    assert_eq!(fleet.nodes[4].members().list.len(), 1, "the node should have no peers");
 
     let mut ages = Ages::default();
     let begin = ring_in_consul::ring(&consul).unwrap();

@@ -96,7 +96,7 @@ async fn cost(instances: usize, mirror: bool) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_allocated_for_a_heartbeat_does_not_grow_with_the_ring() {
+async fn heartbeat_allocation_does_not_grow_with_ring_size() {
     let small = cost(100, false).await;
     let large = cost(10_000, false).await;
     assert!(large <= small + LEVELS, "{small} bytes among 100 instances, {large} among 10 000");

@@ -165,7 +165,7 @@ async fn the_index_names_the_node_and_every_route() {
 }
 
 #[tokio::test]
-async fn ready_says_yes_or_why_not() {
+async fn ready_returns_200_or_503_with_the_reason() {
     let served = served(config()).await;
     let ready = async || {
         let response = served.client.get(served.url("/ready")).send().await.unwrap();
@@ -178,12 +178,12 @@ async fn ready_says_yes_or_why_not() {
     assert_eq!(ready().await, (503, "the node has stopped".to_owned()));
     assert!(served.node.ready().is_err());
     assert_eq!(served.ok("/").await["state"], "stopped");
-    assert_eq!(live().await, 200, "it did as it was told");
+    assert_eq!(live().await, 200, "a requested stop is not a failure");
     served.end().await;
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_ready_gives_one_reason_a_line() {
+async fn ready_lists_one_reason_per_line() {
     let patient = |name| ring(name).with(|ring| ring.min_ready_duration = Duration::from_secs(3600));
     let base = Config::builder("n1").store(StoreKind::InMemory).address("10.0.0.5:9095");
     let served = served(base.ring_with(patient("one")).ring_with(patient("two"))).await;
@@ -196,7 +196,7 @@ async fn a_node_that_is_not_ready_gives_one_reason_a_line() {
 }
 
 #[tokio::test]
-async fn metrics_come_in_the_form_that_was_asked_for() {
+async fn metrics_format_follows_the_accept_header() {
     let served = served(config()).await;
     let page = async |accept: Option<&str>| {
         let request = served.client.get(served.url("/metrics"));
@@ -231,7 +231,7 @@ async fn metrics_come_in_the_form_that_was_asked_for() {
 }
 
 #[tokio::test]
-async fn metrics_tell_the_phase_and_how_long_a_watch_has_heard_nothing() {
+async fn metrics_report_the_migration_phase_and_watch_age() {
     let served = served(config()).await;
     let page = || served.node.metrics();
     let age = || -> Option<f64> {
@@ -287,7 +287,7 @@ async fn members_are_shown_with_their_state() {
 }
 
 #[tokio::test]
-async fn the_latest_messages_are_shown_with_what_was_in_them_and_can_be_forgotten() {
+async fn message_history_shows_contents_and_can_be_cleared() {
     let network = MemoryNetwork::new();
     let start = async |name: &str, seeds: &[&str], port: u16, history: u64| {
         let endpoint = network.endpoint(format!("10.0.0.1:{port}").parse().unwrap());
@@ -324,7 +324,7 @@ async fn the_latest_messages_are_shown_with_what_was_in_them_and_can_be_forgotte
 }
 
 #[tokio::test]
-async fn metrics_have_the_prefix_that_others_dashboards_expect() {
+async fn metrics_prefix_applies_only_to_dskit_metrics() {
     let served = served(config().with(|config| config.http.metrics_prefix = "cortex_".to_owned())).await;
     let response = served.client.get(served.url("/metrics")).send().await.unwrap().text().await.unwrap();
     for name in ["cortex_ring_members{name=\"ingester\",state=\"ACTIVE\"} 1\n", "\nannulus_build_info{"] {
@@ -342,7 +342,7 @@ async fn metrics_have_the_prefix_that_others_dashboards_expect() {
 }
 
 #[tokio::test]
-async fn rings_are_shown_under_both_names() {
+async fn rings_are_served_under_both_the_api_and_page_paths() {
     let served = served(config().ring_with(ring("a/b"))).await;
     let rings = served.ok("/api/v1/rings").await;
     assert_eq!(rings["rings"].as_array().unwrap().len(), 2);
@@ -385,7 +385,7 @@ async fn a_lookup_names_the_owners() {
 }
 
 #[tokio::test]
-async fn an_instance_is_switched_to_reads_only_and_back() {
+async fn read_only_mode_can_be_set_and_cleared() {
     let served = served(config().ring_with(ring("seen").with(|ring| {
         ring.join = false;
         ring.key = "ring-ingester".to_owned();
@@ -464,7 +464,7 @@ async fn partitions_are_shown_and_their_states_changed() {
 }
 
 #[tokio::test]
-async fn a_tenant_has_its_part_of_the_ring() {
+async fn shard_endpoint_returns_the_instances_of_a_tenant() {
     let served = served(config()).await;
     let owner = json!([{ "id": "n1", "address": "10.0.0.5:9095", "zone": "", "state": "ACTIVE" }]);
     for query in ["size=1", "size=0", "size=3&lookback=12h"] {
@@ -493,7 +493,7 @@ async fn a_lookup_in_an_empty_ring_is_unavailable() {
 }
 
 #[tokio::test]
-async fn an_instance_that_will_not_come_back_is_forgotten() {
+async fn forget_endpoint_removes_a_stopped_instance() {
     let served = served(config()).await;
     let mut other = config().build().unwrap();
     other.node.id = "n/2".to_owned();
@@ -540,7 +540,7 @@ async fn a_map_is_written_entry_by_entry_and_read() {
 }
 
 #[tokio::test]
-async fn a_write_on_a_condition_needs_the_version_to_be_current() {
+async fn conditional_write_requires_the_current_version() {
     let served = served(config()).await;
     let (status, created) = served.put(&format!("{KEY}?version=0"), r#"{"a": 1}"#).await;
     assert_eq!(status, 200);
@@ -557,7 +557,7 @@ async fn a_write_on_a_condition_needs_the_version_to_be_current() {
 }
 
 #[tokio::test]
-async fn of_many_writers_with_one_version_one_wins() {
+async fn exactly_one_concurrent_conditional_write_succeeds() {
     let served = served(config()).await;
     let (_, created) = served.put(KEY, r#"{"a": 0}"#).await;
     let path = format!("{KEY}?version={}", created["version"]);
@@ -587,7 +587,7 @@ async fn values_that_cannot_be_stored_are_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_store_out_of_reach_is_unavailable() {
+async fn unreachable_store_returns_503() {
     let served = served(config()).await;
     served.memory.set_available(false);
     assert_eq!(served.get(KEY).await.0, 503);
@@ -617,7 +617,7 @@ async fn a_body_that_is_too_large_is_refused() {
 }
 
 #[tokio::test]
-async fn a_watch_begins_with_the_present_value_and_ends_with_the_node() {
+async fn watch_starts_with_the_current_value_and_ends_when_the_node_stops() {
     let served = served(config()).await;
     let mut events = Events::open(&served, &format!("{KEY}?watch=true")).await;
     let key = json!("annulus/kv/colours/1");
@@ -660,7 +660,7 @@ async fn events_are_streamed_as_they_happen() {
 }
 
 #[tokio::test]
-async fn steps_of_a_migration_are_events_with_the_names_that_the_log_has() {
+async fn migration_steps_are_streamed_as_events_with_documented_names() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = dir.path().join("runtime.yaml");
     std::fs::write(&runtime, "multi_kv_config: {}\n").unwrap();
@@ -710,7 +710,7 @@ async fn migration_of_a_node_with_one_store_is_solo() {
 }
 
 #[tokio::test]
-async fn migration_of_a_multi_store_is_told_with_its_runtime_config() {
+async fn multi_store_node_reports_migration_status_and_runtime_config() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("runtime.yaml");
     std::fs::write(&file, MIRROR).unwrap();
@@ -740,7 +740,7 @@ async fn reads_as<T: DeserializeOwned + Serialize>(served: &Served, path: &str) 
 }
 
 #[tokio::test]
-async fn every_answer_is_what_its_type_says_and_nothing_is_lost() {
+async fn responses_round_trip_through_their_api_types() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("runtime.yaml");
     std::fs::write(&file, MIRROR).unwrap();
@@ -767,7 +767,7 @@ async fn every_answer_is_what_its_type_says_and_nothing_is_lost() {
 }
 
 #[tokio::test]
-async fn actors_are_shown_and_drilled_only_when_that_is_allowed() {
+async fn actors_are_listed_and_fault_injection_requires_drills_enabled() {
     let served_without = served(config()).await;
     let tree = served_without.ok("/actors").await;
     assert!(tree["uptime_ms"].is_u64());
@@ -803,7 +803,7 @@ async fn the_configuration_is_shown_without_its_secrets() {
 }
 
 #[tokio::test]
-async fn with_an_admin_token_every_change_needs_it_and_reading_does_not() {
+async fn admin_token_is_required_for_writes_but_not_reads() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
     std::fs::write(&file, "s3cret\n").unwrap();
@@ -823,7 +823,7 @@ async fn with_an_admin_token_every_change_needs_it_and_reading_does_not() {
 }
 
 #[tokio::test]
-async fn an_admin_token_that_cannot_be_read_is_an_error_and_nobody_may_change_anything() {
+async fn unreadable_admin_token_fails_serve_and_denies_all_writes() {
     let config = config().with(|config| config.http.admin_token_file = "/nonexistent/token".to_owned());
     let node = Node::builder(config.build().unwrap()).start().await.unwrap();
     let mut request = in_process(Method::DELETE, KEY, "").unwrap();
@@ -835,7 +835,7 @@ async fn an_admin_token_that_cannot_be_read_is_an_error_and_nobody_may_change_an
 }
 
 #[tokio::test]
-async fn without_an_admin_token_only_this_host_and_no_foreign_page_may_change_anything() {
+async fn without_an_admin_token_only_local_same_origin_writes_are_allowed() {
     let served = served(config()).await;
     let api = Api::new(served.node.clone());
     for (peer, expected) in [(Some("10.1.2.3"), 403), (None, 403), (Some("::1"), 200)] {
@@ -854,7 +854,7 @@ async fn without_an_admin_token_only_this_host_and_no_foreign_page_may_change_an
 }
 
 #[tokio::test]
-async fn by_a_name_that_is_not_its_own_a_node_answers_probes_only() {
+async fn unknown_host_header_is_allowed_only_for_probes_and_metrics() {
     let named = config().with(|config| config.http.allowed_hosts = vec!["ring.example.com".to_owned()]);
     let served = served(named).await;
     let status = async |line: &str, headers: &str| {
@@ -898,7 +898,7 @@ async fn by_a_name_that_is_not_its_own_a_node_answers_probes_only() {
 }
 
 #[tokio::test]
-async fn without_an_admin_token_nothing_counts_as_local_that_a_proxy_may_have_handed_on() {
+async fn without_an_admin_token_possibly_proxied_writes_are_denied() {
     let named = config().with(|config| config.http.allowed_hosts = vec!["ring.example.com".to_owned()]);
     let served = served(named).await;
     let delete = async |line: &str, headers: &str| {
@@ -956,7 +956,7 @@ async fn trailing_slashes_work_and_streams_disable_proxy_buffering() {
 }
 
 #[tokio::test]
-async fn wrong_methods_and_unknown_paths_are_told_so() {
+async fn unknown_paths_return_404_and_wrong_methods_405() {
     let served = served(config()).await;
     for path in ["/nope", "/api/v1/nope", "/api", "/ready//", "/api/v1/rings/ingester/nope", "//", "/ring/a/b"] {
         assert_eq!(served.get(path).await.0, 404, "{path}");
@@ -974,7 +974,7 @@ async fn wrong_methods_and_unknown_paths_are_told_so() {
 }
 
 #[tokio::test]
-async fn hostile_requests_get_an_error_and_the_server_goes_on() {
+async fn malformed_requests_return_4xx_and_the_server_keeps_serving() {
     let served = served(config()).await;
     let lines: &[&[u8]] = &[
         b"GET /api/v1/kv/%ff HTTP/1.1",
@@ -1051,5 +1051,5 @@ fn the_reference_describes_every_route() {
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
         std::fs::write(&path, &expected).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(&path).unwrap(), expected, "the table in docs/reference/http.md is an old one");
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), expected, "the table in docs/reference/http.md is out of date");
 }

@@ -99,7 +99,7 @@ const CORE: &str = "core";
 const CORE_ROOMS: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migration", "guide"];
 
 #[test]
-fn every_room_imports_only_what_lies_below_it() {
+fn modules_import_only_from_lower_layers() {
     let (mut faults, mut imports) = (Vec::new(), 0);
     for (folder, rooms) in MAY_IMPORT {
         let root = annulus_testkit::root().join(folder);
@@ -112,8 +112,8 @@ fn every_room_imports_only_what_lies_below_it() {
             faults.extend(wrong.into_iter().map(|fault| format!("{folder}/{fault}")));
         }
     }
-    assert!(imports > 400, "only {imports} imports were found: this test does not see them any more");
-    assert!(faults.is_empty(), "{} imports against the rules:\n{}", faults.len(), faults.join("\n"));
+    assert!(imports > 400, "only {imports} imports were found: the import scanner is probably broken");
+    assert!(faults.is_empty(), "{} imports violate the layering:\n{}", faults.len(), faults.join("\n"));
 }
 
 fn collect(folder: &Path, into: &mut Vec<PathBuf>) {
@@ -174,7 +174,7 @@ fn names_from_the_root(tokens: TokenStream, found: &mut Vec<(usize, String)>) {
 }
 
 #[test]
-fn an_import_upwards_is_found_in_every_form_it_can_take() {
+fn layering_check_detects_every_form_of_upward_import() {
     let (_, core) = MAY_IMPORT[0];
     for text in [
         "use crate::migration::Flip;",
@@ -198,7 +198,7 @@ fn an_import_upwards_is_found_in_every_form_it_can_take() {
 
 /// The root package has `autotests = false`, so a test file that no target includes would never run.
 #[test]
-fn every_file_of_tests_belongs_to_a_program() {
+fn every_test_file_belongs_to_a_test_binary() {
     let root = annulus_testkit::root();
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
     let (library, manifest) = (read("tests/library.rs"), read("tests/Cargo.toml"));

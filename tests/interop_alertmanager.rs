@@ -211,7 +211,7 @@ async fn other_labels_are_refused_on_both_sides() {
         }
         // A server with another label tries to join at startup and then every second.
         let stranger = Alertmanager::start(version, &d, &[label("two"), peer(ours.addr())]).await.unwrap();
-        assert!(ours.join(stranger.addr()).await.is_err(), "we joined the stranger");
+        assert!(ours.join(stranger.addr()).await.is_err(), "Annulus joined a server with another label");
         until("the stranger was refused", async || stranger.log(), |log| log.contains("memberlist: Failed to join"))
             .await;
         assert_eq!(stranger.members().await, [stranger.addr().to_string()]);
@@ -221,7 +221,7 @@ async fn other_labels_are_refused_on_both_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_versions_and_annulus_live_in_one_cluster() {
+async fn all_alertmanager_versions_and_annulus_form_one_cluster() {
     let [a, b, c, d, e] = std::array::from_fn(|_| Loopback::lease());
     let [ours, third] = [("ours", &a), ("third", &b)].map(|(name, at)| core(name, at, swim_config()));
     third.join(ours.addr()).await.unwrap();

@@ -75,7 +75,7 @@ impl Batch {
                 async move { answered.await.unwrap() }
             })
             .client_errors(|status| status / 100 == 4);
-        assert_eq!(answers.len(), order.len(), "all who have a key are asked, and nobody twice");
+        assert_eq!(answers.len(), order.len(), "each owner of a key is called exactly once");
         for id in order {
             let answer = self.errors.get(id).map_or(Ok(()), |status| Err(*status));
             let _ = answers.remove(id).unwrap().send(answer);
@@ -89,12 +89,12 @@ impl Batch {
                 Some((Err(error), _)) => panic!("{error}"),
             }
         }
-        panic!("all have answered, and the batch goes on");
+        panic!("the batch is still pending after all responses");
     }
 }
 
 #[test]
-fn a_batch_ends_as_dskit_ends_it() {
+fn batch_outcomes_match_dskit() {
     let Some(program) = go::build("dskit-batch", "dskit-batch", &[]) else {
         return skip_or_fail("Go is not installed, so interop/ cannot be built");
     };
@@ -124,5 +124,5 @@ fn a_batch_ends_as_dskit_ends_it() {
         }
     }
     assert_eq!(outcomes.lines().count(), batches.len());
-    assert!(failed > 500 && earlier * 4 < failed, "{failed} failed, {earlier} of them earlier than by dskit");
+    assert!(failed > 500 && earlier * 4 < failed, "{failed} failed, {earlier} of them earlier than in dskit");
 }

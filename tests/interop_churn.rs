@@ -136,7 +136,7 @@ async fn churn(start: impl AsyncFn(usize, Option<SocketAddr>) -> Member) -> Dura
         }
         tokio::time::sleep(Duration::from_millis(random.random_range(200..1_200))).await;
     }
-    assert!(left > 0 && killed > 0 && started > 0, "{left} left, {killed} were killed, {started} came");
+    assert!(left > 0 && killed > 0 && started > 0, "{left} left, {killed} were killed, {started} started");
 
     let end = Instant::now();
     let alive: Vec<&Member> = members.iter().flatten().collect();

@@ -63,7 +63,7 @@ async fn members_join_both_ways_and_are_one_ring() {
     let key = format!("{JSON_PREFIX}flags");
     one.confirm(&key, &written, Concern::Nodes(2), fleet::PATIENCE).await.unwrap();
     let unconfirmed = one.confirm(&key, &written, Concern::Nodes(3), Duration::from_secs(1)).await.unwrap_err();
-    assert!(unconfirmed.silent.contains(&"theirs-1".to_owned()), "it never counts: {unconfirmed}");
+    assert!(unconfirmed.silent.contains(&"theirs-1".to_owned()), "a dskit peer never confirms: {unconfirmed}");
     until("the other one has it", async || two.kv::<Flags>(JSON_PREFIX).get("flags").await.unwrap().is_some()).await;
     let beats = || figure(&two.metrics(), "annulus_compact_heartbeats_total");
     until("heartbeats come in few bytes", async || beats() > 10.0).await;
@@ -111,7 +111,7 @@ async fn states_are_exchanged_both_ways_also_large_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_either_removes_is_gone_and_stays_gone() {
+async fn instances_and_keys_removed_by_either_side_stay_removed() {
     let Some(first) = dskit("theirs-1", &[]).await else { return };
     let one = node(1, &[first.gossip()], |_| {}).await;
     let (id_1, id_2) = ("x-forgotten-by-dskit", "x-forgotten-by-us");
@@ -154,7 +154,7 @@ async fn what_either_removes_is_gone_and_stays_gone() {
         assert_eq!(rings(node).list().await.unwrap(), ["ring"], "{}", node.id());
     }
     for (peer, key) in [&first, &second].into_iter().flat_map(|peer| keys.map(|key| (peer, key))) {
-        assert!(deleted(peer, key).await, "{key} is back");
+        assert!(deleted(peer, key).await, "deleted key {key} reappeared");
     }
     record(Scenario::Removal, removal);
     record(Scenario::KeyDeletion, deletion);
@@ -163,7 +163,7 @@ async fn what_either_removes_is_gone_and_stays_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere() {
+async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address() {
     let Some(witness) = dskit("witness", &[]).await else { return };
     let one = node(1, &[witness.gossip()], |_| {}).await;
     let through = format!("-memberlist.join={}", gossip(&one));
@@ -301,8 +301,8 @@ async fn another_label_or_none_is_refused_on_both_sides() {
         // Joins fail in both directions.
         assert!(stranger.join(vec![peer.gossip()]).await.is_err(), "we joined dskit with {label:?}");
         assert!(peer.join(&stranger).await.is_err(), "dskit joined us with {label:?}");
-        assert!(one.join(vec![their_stranger.gossip()]).await.is_err(), "we joined a stranger with {label:?}");
-        assert!(their_stranger.join(&one).await.is_err(), "a stranger joined us with {label:?}");
+        assert!(one.join(vec![their_stranger.gossip()]).await.is_err(), "Annulus joined a foreign peer with {label:?}");
+        assert!(their_stranger.join(&one).await.is_err(), "a foreign peer joined Annulus with {label:?}");
         until("we count the stranger's label", async || one.labels().unwrap().refused.contains_key(label)).await;
         until("the stranger counts ours", async || stranger.labels().unwrap().refused.contains_key(LABEL)).await;
         assert_eq!(live_members(&stranger), [fleet::id(number)]);

@@ -3,7 +3,7 @@
 use annulus_testkit::interop::matrix::{self, Peer, Scenario};
 
 #[test]
-fn the_page_has_a_result_for_everything_that_is_tested_and_for_nothing_else() {
+fn matrix_page_has_results_for_exactly_the_tested_combinations() {
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
         // The table is being regenerated.
         return;
@@ -31,7 +31,7 @@ fn the_page_has_a_result_for_everything_that_is_tested_and_for_nothing_else() {
 }
 
 #[test]
-fn every_test_that_holds_a_scenario_of_theirs_exists() {
+fn every_test_cited_for_an_upstream_scenario_exists() {
     let page = std::fs::read_to_string(matrix::page()).unwrap();
     let section = page.split_once("\n## Their own scenarios\n").unwrap().1.split("\n## ").next().unwrap();
     let named: Vec<&str> = section.split('`').skip(1).step_by(2).filter(|code| code.contains("::")).collect();

@@ -17,7 +17,7 @@ use base64::Engine as _;
 for_each_version! {
     [hashicorp: super::Library::Hashicorp, grafana: super::Library::Grafana] {
         members_join_both_ways_and_tell_each_other_everything
-        a_goodbye_is_believed_and_the_name_may_return_elsewhere
+        member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address
         a_killed_member_is_noticed_as_soon_as_among_peers
         a_suspected_member_that_lives_refutes
         other_labels_are_refused_on_both_sides
@@ -139,7 +139,7 @@ async fn members_join_both_ways_and_tell_each_other_everything(library: Library)
     record(Scenario::PushPull, exchange_states(&ours, &peer, "1").await);
 }
 
-async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere(library: Library) {
+async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address(library: Library) {
     let [a, b, c] = [Loopback::lease(), Loopback::lease(), Loopback::lease()];
     // Only a member that left frees its name immediately.
     let Some(witness) = GoPeer::start(library, "witness", &a, Settings::fast().with("dead-reclaim-time", "0s")).await
@@ -310,9 +310,9 @@ async fn other_labels_are_refused_on_both_sides(library: Library) {
         assert_eq!(outsider.alive(), [name]);
     }
     let refused = stranger.join(ours.addr()).await;
-    assert!(refused.is_err(), "the stranger joined us");
+    assert!(refused.is_err(), "the foreign peer joined Annulus");
     let refused = ours.join(stranger.addr()).await;
-    assert!(refused.is_err(), "we joined the stranger");
+    assert!(refused.is_err(), "Annulus joined the foreign peer");
     assert_eq!(stranger.names().await, ["stranger"]);
     assert_eq!(peer.names().await, ["ours", "theirs"]);
     passed(library.peer(), peer.version(), Scenario::Label, begin.elapsed());
@@ -428,7 +428,7 @@ async fn compressed_and_plain_members_understand_each_other(library: Library) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_libraries_and_annulus_live_in_one_cluster() {
+async fn both_memberlist_libraries_and_annulus_form_one_cluster() {
     let [a, b, c, d] = std::array::from_fn(|_| Loopback::lease());
     let Some(hashicorp) = GoPeer::start(Library::Hashicorp, "hashicorp", &a, Settings::fast()).await else { return };
     let Some(grafana) = GoPeer::start(Library::Grafana, "grafana", &b, Settings::fast()).await else { return };

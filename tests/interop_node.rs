@@ -130,13 +130,13 @@ async fn with_go(library: Library, settings: Settings, customise: impl Fn(&mut C
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ring_lives_in_a_cluster_of_hashicorps_memberlist() {
+async fn ring_works_in_a_hashicorp_memberlist_cluster() {
     with_go(Library::Hashicorp, Settings::fast(), |_| {}).await;
 }
 
 /// Enables every configurable layer around gossip.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ring_lives_in_a_cluster_of_grafanas_memberlist_under_a_label_encrypted_and_compressed() {
+async fn ring_works_in_a_labelled_encrypted_compressed_grafana_memberlist_cluster() {
     const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
     let settings = Settings::fast().with("label", "prod").with("keys", KEY).with("compress", true);
     with_go(Library::Grafana, settings.with("compression-algorithm", "snappy"), |config| {
@@ -192,7 +192,7 @@ async fn nodes_change_their_keys_while_they_run(library: Library) {
     passed(library.peer(), peer.version(), Scenario::NodeKeyRotation, begin.elapsed());
     let late = node(4, &e, peer.addr(), with_key(OLD_KEY)).await;
     for seed in [peer.addr(), first.gossip_addr().unwrap()] {
-        assert!(late.join(vec![seed]).await.is_err(), "the old key still opens {seed}");
+        assert!(late.join(vec![seed]).await.is_err(), "{seed} still accepts the old key");
     }
     peer.sees(&["node-1", "node-2", "node-3", "theirs"]).await;
     for events in &mut events {
@@ -206,12 +206,12 @@ async fn nodes_change_their_keys_while_they_run(library: Library) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_change_their_keys_while_they_run_beside_hashicorps_memberlist() {
+async fn live_key_rotation_works_with_hashicorp_memberlist() {
     nodes_change_their_keys_while_they_run(Library::Hashicorp).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_change_their_keys_while_they_run_beside_grafanas_memberlist() {
+async fn live_key_rotation_works_with_grafana_memberlist() {
     nodes_change_their_keys_while_they_run(Library::Grafana).await;
 }
 
@@ -222,16 +222,16 @@ async fn with_alertmanager(version: Release) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ring_lives_in_a_cluster_of_alertmanager_0_25() {
+async fn ring_works_in_an_alertmanager_0_25_cluster() {
     with_alertmanager(alertmanager::V025).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ring_lives_in_a_cluster_of_alertmanager_0_28() {
+async fn ring_works_in_an_alertmanager_0_28_cluster() {
     with_alertmanager(alertmanager::V028).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ring_lives_in_a_cluster_of_the_newest_alertmanager() {
+async fn ring_works_in_a_cluster_of_the_newest_alertmanager() {
     with_alertmanager(alertmanager::SID).await;
 }

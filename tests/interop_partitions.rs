@@ -12,7 +12,7 @@ fn seen<const N: usize>(all: [(i32, &str, &str); N]) -> Seen {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn partitions_of_both_are_one_ring() {
+async fn annulus_and_dskit_share_one_partition_ring() {
     let Some(third) = dskit(3).await else { return };
     let Some(fourth) = dskit(4).await else { return };
     let one = node(1, &[third.gossip()], true).await;
@@ -55,7 +55,7 @@ async fn partitions_of_both_are_one_ring() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_partitions_passes_them_on_and_shows_them() {
+async fn node_without_a_partition_ring_stores_and_relays_partitions() {
     let Some(first) = dskit(1).await else { return };
     let stranger = node(7, &[first.gossip()], false).await;
     let kept = async || {

@@ -51,13 +51,13 @@ async fn only_goes_forward(node: &Node, peer: &DskitPeer, id: &str) {
             let before = *last;
             let now = match seen {
                 Some((state, beat)) => {
-                    let state = STATES.iter().position(|it| **it == state).expect("a state of the living");
+                    let state = STATES.iter().position(|it| **it == state).expect("a live instance state");
                     Some((state, beat))
                 }
                 None => before.map(|(_, beat)| (STATES.len(), beat)),
             };
             if let (Some(before), Some(now)) = (before, now) {
-                assert!(now.0 >= before.0 && now.1 >= before.1, "{id} went back from {before:?} to {now:?}");
+                assert!(now.0 >= before.0 && now.1 >= before.1, "{id} regressed from {before:?} to {now:?}");
             }
             *last = now;
         }
@@ -66,7 +66,7 @@ async fn only_goes_forward(node: &Node, peer: &DskitPeer, id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn states_of_either_are_seen_in_their_order_and_no_older_one_comes_back() {
+async fn instance_states_propagate_in_order_both_ways_and_never_regress() {
     let Some(first) = dskit("theirs-1", &[]).await else { return };
     let one = node(1, &[first.gossip()], |_| {}).await;
     one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
@@ -160,7 +160,7 @@ async fn they_remove(peer: &DskitPeer, part: &Part) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_lost_of_what_all_write_at_once_while_others_join_through_a_large_state() {
+async fn concurrent_writes_are_not_lost_while_nodes_join_with_a_large_state() {
     let Some(first) = dskit("theirs-1", &[]).await else { return };
     let one = node(1, &[first.gossip()], |_| {}).await;
     let two = node(2, &[first.gossip()], |_| {}).await;
@@ -213,7 +213,7 @@ async fn entry(peer: &DskitPeer, key: &str) -> Value {
 /// dskit ignores writes to a deleted key while it remembers the deletion, which is one second here. Annulus remembers
 /// deletions for longer, because it rejects a deletion that arrives after that period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_key_may_be_written_again_by_either() {
+async fn deleted_key_can_be_recreated_by_annulus_or_dskit() {
     let Some(first) = dskit("theirs-1", &["-memberlist.obsolete-entries-timeout=1s"]).await else { return };
     let soon = Duration::from_secs(3);
     let one = node(1, &[first.gossip()], |config| config.memberlist.obsolete_entries_timeout = soon).await;
@@ -250,7 +250,7 @@ async fn a_deleted_key_may_be_written_again_by_either() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_that_is_used_twice_is_told_and_stays_with_the_first() {
+async fn duplicate_member_name_is_reported_and_the_first_member_keeps_it() {
     let Some(witness) = dskit("witness", &[]).await else { return };
     let one = node(1, &[witness.gossip()], |_| {}).await;
     let two = node(2, &[witness.gossip()], |_| {}).await;
@@ -276,7 +276,7 @@ async fn a_name_that_is_used_twice_is_told_and_stays_with_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn seeds_that_start_again_with_nothing_get_everything_back_from_the_others() {
+async fn seeds_restarted_empty_recover_all_state_from_peers() {
     let Some(first) = dskit("theirs-1", &[]).await else { return };
     let one = node(1, &[first.gossip()], |_| {}).await;
     let seeds = [first.gossip(), gossip(&one)];

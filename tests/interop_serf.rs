@@ -23,7 +23,7 @@ use base64::Engine as _;
 for_each_version! {
     [serf_0_9: super::V09, serf_0_10: super::V010] {
         members_join_both_ways_and_tell_each_other_everything
-        a_goodbye_is_believed_and_the_name_may_return_elsewhere
+        member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address
         a_killed_member_is_noticed_as_soon_as_among_agents
         a_suspected_member_that_lives_refutes
         keys_of_all_sizes_work_and_other_keys_are_refused_on_both_sides
@@ -137,7 +137,7 @@ async fn members_join_both_ways_and_tell_each_other_everything(version: Release)
     version.passed(Scenario::PushPull, begin.elapsed());
 }
 
-async fn a_goodbye_is_believed_and_the_name_may_return_elsewhere(version: Release) {
+async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address(version: Release) {
     let [a, b, c] = std::array::from_fn(|_| Loopback::lease());
     let Some(witness) = Serf::start(version, "witness", &a, PORT, &[]).await else { return };
     let theirs = Serf::start(version, "theirs", &b, PORT, &[]).await.unwrap();
@@ -368,7 +368,7 @@ async fn compressed_and_plain_members_understand_each_other(version: Release) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_versions_and_annulus_live_in_one_cluster() {
+async fn both_serf_versions_and_annulus_form_one_cluster() {
     let [a, b, c, d] = std::array::from_fn(|_| Loopback::lease());
     let Some(old) = Serf::start(V09, "old", &a, PORT, &[]).await else { return };
     let Some(new) = Serf::start(V010, "new", &b, PORT, &[]).await else { return };

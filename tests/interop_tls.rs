@@ -65,7 +65,7 @@ async fn apart(node: &Node, peer: &DskitPeer) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_one_authority_are_one_ring_and_all_others_are_refused() {
+async fn tls_peers_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     let (authority, another) = (Authority::new("ours"), Authority::new("theirs"));
     let files = MemberFiles::of(&authority);
     let begin = Instant::now();

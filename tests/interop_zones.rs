@@ -89,7 +89,7 @@ async fn put(Theirs(peer, _): &Theirs, id: &str) {
 
 /// Removes an instance through an Annulus node.
 async fn forget(Ours(node, _): &Ours, id: &str) {
-    assert!(node.ring(RING).unwrap().forget(id).await.unwrap(), "{id} is there");
+    assert!(node.ring(RING).unwrap().forget(id).await.unwrap(), "{id} should be in the ring");
 }
 
 /// Returns how often dskit selected peers, and how often it ignored zones when doing so.
@@ -102,7 +102,7 @@ async fn choices(Theirs(peer, _): &Theirs) -> [f64; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn zones_are_told_alike_by_both_and_nothing_is_lost_with_a_bridge_or_a_zone() {
+async fn zone_aware_routing_with_dskit_survives_bridge_loss_and_zone_partition() {
     let lines = ZoneLines::default();
     let Some(b_bridge) = dskit("b-bridge", "zone-b", Bridge, None, &lines).await else { return };
     let seed = b_bridge.1.addr();

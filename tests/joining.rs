@@ -49,17 +49,17 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 async fn cause(node: &Node) -> String {
     match tokio::time::timeout(Duration::from_secs(60), node.closed()).await {
         Ok(Exit::Failed { cause, .. }) => cause,
-        other => panic!("it goes on: {other:?}"),
+        other => panic!("the node did not fail: {other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_must_join_at_once_ends_when_too_few_seeds_answer() {
+async fn fast_join_aborts_the_node_when_too_few_seeds_respond() {
     let work = async {
         let network = MemoryNetwork::new();
         let first = start(&network, 1, &[1], fast(1));
         first.joined().await.unwrap();
-        assert_eq!(live_members(&first).len(), 1, "the first of a cluster finds itself among its seeds");
+        assert_eq!(live_members(&first).len(), 1, "the first node may be its own only seed");
 
         let alone = start(&network, 2, &[2, 8, 9], fast(1));
         let said = cause(&alone).await;
@@ -119,7 +119,7 @@ async fn a_node_that_waits_for_its_seeds_does_not_blame_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn seeds_for_later_are_contacted_once_the_first_join_is_over() {
+async fn rejoin_seeds_are_contacted_after_the_initial_join() {
     let work = async {
         let network = MemoryNetwork::new();
         let later = |seeds: &'static [u8]| {
@@ -144,7 +144,7 @@ async fn seeds_for_later_are_contacted_once_the_first_join_is_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_may_have_a_new_name_among_the_members_at_each_start() {
+async fn randomized_node_name_changes_on_each_start_and_keeps_the_instance_id() {
     let work = async {
         let network = MemoryNetwork::new();
         let random = |config: &mut Config| config.memberlist.randomize_node_name = true;
@@ -179,7 +179,7 @@ async fn a_node_may_have_a_new_name_among_the_members_at_each_start() {
 }
 
 #[tokio::test]
-async fn names_in_the_place_of_addresses_are_looked_up_at_the_start() {
+async fn host_and_interface_names_are_resolved_at_startup() {
     let named = |change: &dyn Fn(&mut Config)| {
         Config::builder("n")
             .address(":9095")
@@ -205,5 +205,5 @@ async fn names_in_the_place_of_addresses_are_looked_up_at_the_start() {
         node.stop().await;
     }
     let local = LocalSet::new().run_until(async { Node::builder(named(&|_| ())).start_local().map(drop) }).await;
-    assert!(local.unwrap_err().to_string().contains("Node::start resolves"), "which a simulation does not");
+    assert!(local.unwrap_err().to_string().contains("Node::start resolves"), "start_local does not resolve names");
 }

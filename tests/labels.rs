@@ -105,7 +105,7 @@ async fn a_cluster_changes_its_label_and_never_accepts_any_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plan_names_the_node_that_was_forgotten() {
+async fn label_plan_names_the_node_that_missed_a_round() {
     let fleet = Fleet::start(3, |number, config| {
         // The third node missed the first round.
         config.memberlist.cluster_label_verification_disabled = number != 3;
@@ -120,12 +120,12 @@ async fn a_plan_names_the_node_that_was_forgotten() {
             && fleet.nodes[2].metrics().contains(r#"annulus_foreign_label_total{label="prod"}"#)
     })
     .await;
-    assert_eq!(live_members(&fleet.nodes[2]).len(), 3, "to be asked is no reason to be suspected");
+    assert_eq!(live_members(&fleet.nodes[2]).len(), 3, "a label probe must not cause suspicion");
     fleet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_clusters_that_meet_stay_two_whichever_calls_the_other() {
+async fn clusters_with_different_labels_stay_separate_in_either_join_direction() {
     let ours = Fleet::start(2, |_, config| config.memberlist.cluster_label = "ours".into()).await;
     // The other cluster is in the middle of a rollout and accepts any label.
     let theirs = Fleet::empty(|number, config| {

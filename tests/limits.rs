@@ -46,7 +46,7 @@ async fn a_node_outside_the_allowed_networks_does_not_become_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_its_own_list_does_not_allow_does_not_start() {
+async fn node_outside_its_own_cidrs_allowed_fails_to_start() {
     let fleet = Fleet::empty(|_, config: &mut Config| config.memberlist.cidrs_allowed = vec!["10.0.0.0/8".into()]);
     let error = fleet.builder(1).start().await.err().unwrap().to_string();
     assert!(error.contains("memberlist.cidrs_allowed") && error.contains("127.0.0.1"), "{error}");
@@ -71,7 +71,7 @@ async fn streams_that_are_refused_are_counted_by_reason_and_do_not_stay_open() {
         let mut answer = Vec::new();
         // A connection reset counts as a close.
         let _ = socket.read_to_end(&mut answer).await;
-        assert_eq!(answer, *told, "strangers learn nothing, and who has our label what was wrong");
+        assert_eq!(answer, *told, "only peers with the right label get an error reply");
     }
     until("all three are counted", async || {
         refused("label_mismatch") == 1.0 && refused("silent") == 1.0 && refused("unknown_type") == 1.0
@@ -83,7 +83,7 @@ async fn streams_that_are_refused_are_counted_by_reason_and_do_not_stay_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_strangers_who_say_nothing_do_not_keep_a_member_from_joining() {
+async fn a_hundred_idle_connections_do_not_block_a_join() {
     let mut fleet = Fleet::start(1, |_, _| {}).await;
     let to = fleet.nodes[0].gossip_addr().unwrap();
     let mut silent = Vec::new();
@@ -97,7 +97,7 @@ async fn a_hundred_strangers_who_say_nothing_do_not_keep_a_member_from_joining()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_all_join_through_one_at_the_same_moment_are_refused_for_nothing() {
+async fn simultaneous_joins_through_one_seed_hit_no_limit() {
     let fleet = Fleet::start(1, |_, _| {}).await;
     let seed = &fleet.nodes[0];
     let starts = (2..=25).map(|number| fleet.builder(number).start());

@@ -11,7 +11,7 @@ use annulus_testkit::fleet::{self, Fleet, RING_KEY, until};
 use annulus_testkit::large_ring;
 
 #[test]
-fn a_look_up_allocates_nothing_also_when_an_instance_is_dead() {
+fn lookups_do_not_allocate_even_with_a_dead_instance() {
     let mut cluster = Cluster::new(5);
     let ring = cluster.node(0).ring(RING).unwrap();
     let allocations = || {
@@ -59,7 +59,7 @@ fn arranged_on_the_nodes_thread(tokens: usize) -> u64 {
 }
 
 #[test]
-fn a_large_ring_is_arranged_on_another_thread() {
+fn large_ring_snapshot_is_built_off_the_node_thread() {
     let (small, large) = (arranged_on_the_nodes_thread(490), arranged_on_the_nodes_thread(510));
     println!("{small} bytes for 49 000 tokens, {large} for 51 000");
     assert!(large < small / 2, "{small} bytes for 49 000 tokens, {large} for 51 000");

@@ -10,13 +10,13 @@ use annulus_testkit::store_suite::{self, Map, codecs};
 use futures_util::StreamExt;
 
 #[tokio::test]
-async fn the_memory_store_keeps_the_contract() {
+async fn memory_store_passes_the_store_suite() {
     let memory = Memory::new();
     store_suite::run_linearizable(memory.store(codecs()), memory.store(codecs())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn the_memory_store_keeps_the_contract_with_threads() {
+async fn memory_store_passes_the_store_suite_multi_threaded() {
     let memory = Memory::new();
     store_suite::run_linearizable(memory.store(codecs()), memory.store(codecs())).await;
 }
@@ -31,7 +31,7 @@ async fn put(store: &SharedStore, key: &str, value: i64) {
 }
 
 async fn next(watch: &mut Watch) -> KeyChange {
-    tokio::time::timeout(Duration::from_secs(10), watch.next()).await.expect("a report").expect("no end")
+    tokio::time::timeout(Duration::from_secs(10), watch.next()).await.expect("a watch event").expect("an open watch")
 }
 
 fn value(change: &KeyChange) -> Option<i64> {
@@ -46,11 +46,11 @@ async fn assert_silent(watch: &mut Watch) {
         std::task::Poll::Ready(())
     })
     .await;
-    assert!(silent, "an unexpected report");
+    assert!(silent, "unexpected watch event");
 }
 
 #[tokio::test]
-async fn out_of_reach_every_operation_fails_and_nothing_is_written() {
+async fn every_operation_fails_while_the_store_is_unavailable() {
     let memory = Memory::new();
     let store = memory.store(codecs());
     assert_eq!(store.kind(), StoreKind::InMemory);
@@ -67,7 +67,7 @@ async fn out_of_reach_every_operation_fails_and_nothing_is_written() {
 }
 
 #[tokio::test]
-async fn a_watch_reports_an_outage_once_and_the_return_with_the_current_value() {
+async fn watch_reports_an_outage_once_and_yields_the_current_value_on_recovery() {
     let memory = Memory::new();
     let store = memory.store(codecs());
     put(&store, "suite/k", 1).await;
@@ -79,7 +79,7 @@ async fn a_watch_reports_an_outage_once_and_the_return_with_the_current_value() 
     memory.set_available(false);
     for watch in [&mut key, &mut prefix] {
         let lost = next(watch).await;
-        assert_eq!((value(&lost), lost.fresh), (Some(1), false), "the last known value, marked as such");
+        assert_eq!((value(&lost), lost.fresh), (Some(1), false), "the last known value, marked stale");
         memory.set_available(false);
         assert_silent(watch).await;
     }
@@ -94,7 +94,7 @@ async fn a_watch_reports_an_outage_once_and_the_return_with_the_current_value() 
 }
 
 #[tokio::test]
-async fn a_watch_that_begins_during_an_outage_says_so() {
+async fn watch_started_during_an_outage_is_marked_stale() {
     let memory = Memory::new();
     let store = memory.store(codecs());
     memory.set_available(false);
@@ -124,7 +124,7 @@ async fn changes_that_come_faster_than_they_are_read_are_coalesced() {
 }
 
 #[tokio::test]
-async fn what_does_not_decode_is_an_error_for_readers_and_no_fresh_news_for_watches() {
+async fn undecodable_value_fails_reads_and_marks_watches_stale() {
     let memory = Memory::new();
     let store = memory.store(codecs());
     put(&store, "suite/k", 1).await;
@@ -136,10 +136,10 @@ async fn what_does_not_decode_is_an_error_for_readers_and_no_fresh_news_for_watc
     let error = store.cas("suite/k", Box::new(|_| CasAction::Keep)).await.unwrap_err();
     assert!(matches!(error, StoreError::Decode { .. }));
     let report = next(&mut watch).await;
-    assert!(!report.fresh && value(&report) == Some(1), "go on from this, but do not expect news: {report:?}");
+    assert!(!report.fresh && value(&report) == Some(1), "expected the last good value, marked stale: {report:?}");
     assert_silent(&mut watch).await;
     let first = next(&mut store.watch_key("suite/k")).await;
-    assert!(!first.fresh, "there is something, but nobody knows what");
+    assert!(!first.fresh, "an undecodable initial value is stale");
     memory.put_bytes("suite/k", good);
     assert_eq!(value(&next(&mut watch).await), Some(1));
 }
@@ -192,7 +192,7 @@ async fn a_write_that_always_loses_the_race_is_a_conflict() {
 }
 
 #[tokio::test]
-async fn who_watches_a_large_value_is_told_which_of_its_entries_changed() {
+async fn watch_changes_yields_the_names_of_changed_entries() {
     let memory = Memory::new();
     let maps: Kv<Map> = Kv::new(memory.store(codecs()), "suite/");
     let change = async |name: &'static str, value: Option<i64>| {

@@ -54,7 +54,7 @@ fn on_page(text: &str) -> BTreeMap<String, Shape> {
             let labels = line.split_once('{').map_or("", |(_, rest)| rest.rsplit_once('}').unwrap().0);
             let labels = names(labels).into_iter().filter(|label| label != "le" && label != "quantile");
             let (name, kind) = family.clone();
-            assert!(line.starts_with(&name), "{line} is no sample of {name}");
+            assert!(line.starts_with(&name), "{line} is not a sample of {name}");
             found.entry(name).or_insert((kind, BTreeSet::new())).1.extend(labels);
         }
     }
@@ -78,7 +78,7 @@ fn names(mut labels: &str) -> Vec<String> {
 }
 
 #[test]
-fn labels_are_found_whatever_their_values_are() {
+fn label_names_are_parsed_despite_escapes_in_values() {
     assert_eq!(names(r#"a="1",b="x\"y,c=\\",d="""#), ["a", "b", "d"]);
     assert_eq!(names(""), Vec::<String>::new());
 }
@@ -123,7 +123,7 @@ async fn node(peer: &DskitPeer, runtime: &RuntimeFile) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_metric_of_dskits_is_in_the_reference_and_those_that_are_here_are_on_both_pages() {
+async fn every_dskit_metric_is_documented_and_shared_metrics_match_in_type_and_labels() {
     let (documented, runtime) = (documented(), RuntimeFile::new(MIRROR));
     assert!(documented.len() > 60, "only {} rows were found", documented.len());
     let Some(peer) = dskit(&runtime).await else { return };
@@ -131,7 +131,7 @@ async fn every_metric_of_dskits_is_in_the_reference_and_those_that_are_here_are_
     // Every metric that dskit can register.
     let described: BTreeMap<String, serde_json::Value> = serde_json::from_value(peer.tell("/described").await).unwrap();
     let (theirs, ours): (BTreeSet<_>, BTreeSet<_>) = (described.keys().collect(), documented.keys().collect());
-    assert_eq!(theirs, ours, "src/node/metrics/upstream.rs must name what dskit has");
+    assert_eq!(theirs, ours, "src/node/metrics/upstream.rs must list dskit's metrics");
     for (name, metric) in &described {
         let ((kind, labels), _) = &documented[name];
         let found: BTreeSet<String> = serde_json::from_value(metric["labels"].clone()).unwrap();
@@ -159,7 +159,7 @@ async fn every_metric_of_dskits_is_in_the_reference_and_those_that_are_here_are_
         lacking = wanted.keys().filter(|name| !ours.contains_key(*name)).cloned().collect();
         lacking.iter().all(may_lack) && node.ready().is_ok()
     });
-    assert!(are_there.await, "not on our page: {lacking:?}; {:?}", node.ready());
+    assert!(are_there.await, "missing from /metrics: {lacking:?}; {:?}", node.ready());
     node.leave().await;
     let ours = ours().await;
     assert!(ours.contains_key(SHUTDOWN));
@@ -178,7 +178,7 @@ fn grows(node: &Node, name: &str, done: impl FnOnce()) -> f64 {
 }
 
 #[test]
-fn whole_states_are_counted_and_exchanged_only_with_those_who_cannot_compare() {
+fn full_state_transfer_metrics_grow_only_without_compact_gossip() {
     for compact in [true, false] {
         let cluster =
             Cluster::builder(3).configure(move |_, config| config.memberlist.compact_gossip = compact).start();
@@ -193,7 +193,7 @@ fn whole_states_are_counted_and_exchanged_only_with_those_who_cannot_compare() {
 }
 
 #[test]
-fn the_metrics_of_the_store_count_what_happens_to_it() {
+fn store_metrics_track_cas_watches_broadcasts_and_tombstones() {
     let second = Duration::from_secs(1);
     let cluster = Cluster::builder(2).configure(move |_, config| {
         config.memberlist.watch_prefix_buffer_size = 2;

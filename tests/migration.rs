@@ -97,7 +97,10 @@ impl Watchers {
     async fn stop(self) {
         self.stop.send_replace(true);
         for task in self.tasks {
-            let steps = tokio::time::timeout(PATIENCE, task).await.expect("a watcher ends").expect("a watch went back");
+            let steps = tokio::time::timeout(PATIENCE, task)
+                .await
+                .expect("the watcher should stop")
+                .expect("a watch regressed");
             assert!(steps > 0, "a watcher saw nothing");
         }
     }
@@ -145,7 +148,7 @@ fn counts(map: Option<Map>) -> Counts {
 fn assert_not_back(before: &Counts, now: &Counts, who: &str) {
     for (name, before) in before {
         let now = now.get(name);
-        assert!(now >= Some(before), "{who} went back: {name} from {before} to {now:?}");
+        assert!(now >= Some(before), "{who} regressed: {name} from {before} to {now:?}");
     }
 }
 
@@ -155,13 +158,13 @@ async fn watch_ring(node: Node, stop: Stop, instances: usize) -> u64 {
     let mut seen = BTreeMap::<Arc<str>, i64>::new();
     let mut steps = 0;
     while let Some(change) = next(&mut watch, &stop).await {
-        assert!(change.fresh, "{}: a store was out of reach", node.id());
+        assert!(change.fresh, "{}: a store was unreachable", node.id());
         let value = change.entry.expect("the ring is there").value;
         let desc = value.downcast_ref::<Desc>().expect("a ring");
         assert!(desc.live().count() >= instances, "{}: an instance is gone: {desc:?}", node.id());
         for (id, instance) in desc.live() {
             let before = seen.insert(id.clone(), instance.timestamp);
-            assert!(before <= Some(instance.timestamp), "{}: the heartbeat of {id} went back", node.id());
+            assert!(before <= Some(instance.timestamp), "{}: the heartbeat of {id} regressed", node.id());
         }
         steps += 1;
     }
@@ -173,14 +176,14 @@ async fn next<T>(watch: &mut (impl futures_util::Stream<Item = T> + Unpin), stop
     let mut stopped = stop.subscribe();
     tokio::select! {
         step = tokio::time::timeout(PATIENCE, watch.next()) => {
-            Some(step.expect("a watch that goes on").expect("a watch that does not end"))
+            Some(step.expect("a watch event in time").expect("the watch should stay open"))
         }
         _ = stopped.wait_for(|stopped| *stopped) => None,
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_nodes_move_their_ring_to_gossip_and_back_and_again_and_nothing_is_lost() {
+async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() {
     let Some(consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(WIRED);
     let mut fleet = Fleet::start(5, customise(&consul, &runtime)).await;
@@ -268,7 +271,7 @@ async fn five_nodes_move_their_ring_to_gossip_and_back_and_again_and_nothing_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_in_the_middle_begins_on_the_right_primary() {
+async fn node_started_mid_migration_uses_the_current_primary() {
     let Some(consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let mut fleet = Fleet::start(3, customise(&consul, &runtime)).await;
@@ -311,7 +314,7 @@ async fn nodes_that_start_when_gossip_is_primary_never_write_to_consul() {
     fleet.stop().await;
     assert!(!in_consul(&consul, RING_KEY));
     let answer = consul.request("GET", "/v1/kv/?recurse", b"");
-    assert!(answer.contains(" 404 ") || answer.ends_with("[]"), "something is in Consul: {answer}");
+    assert!(answer.contains(" 404 ") || answer.ends_with("[]"), "Consul should be empty: {answer}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -345,7 +348,7 @@ async fn nodes_that_flip_at_different_times_stay_one_ring() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_the_flip_consul_may_go_away_for_good() {
+async fn after_the_flip_nodes_keep_working_without_consul() {
     let Some(mut consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let fleet = Fleet::start(3, customise(&consul, &runtime)).await;

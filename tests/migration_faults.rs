@@ -265,7 +265,7 @@ async fn five_steps(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ring_leaves_consul_in_five_steps_through_every_kind_of_trouble() {
+async fn five_step_migration_from_consul_survives_every_fault() {
     let through = async |troubles: &[Trouble]| {
         let Some(mut consul) = Consul::start() else { return };
         let way = Arc::new(Way::Http(FaultProxy::start(consul.addr()).await));
@@ -276,7 +276,7 @@ async fn a_ring_leaves_consul_in_five_steps_through_every_kind_of_trouble() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ring_leaves_etcd_in_five_steps_through_every_kind_of_trouble_and_its_history_is_compacted() {
+async fn five_step_migration_from_etcd_survives_every_fault_and_compaction() {
     let through = async |troubles: &[Trouble]| {
         let Some(etcd) = Etcd::start() else { return };
         let way = Arc::new(Way::Bytes(Relay::start(etcd.addr()).await));
@@ -344,12 +344,12 @@ async fn with_stores_down(old_down: bool, new_down: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ring_moves_from_consul_to_etcd_and_back_while_either_or_both_are_down_at_every_boundary() {
+async fn consul_to_etcd_migration_and_rollback_survive_store_outages_at_every_step() {
     tokio::join!(with_stores_down(true, false), with_stores_down(false, true), with_stores_down(true, true));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consul_that_is_set_back_to_a_snapshot_takes_nothing_away_in_any_phase() {
+async fn consul_snapshot_restore_loses_no_data_in_any_phase() {
     let Some(mut consul) = Consul::start() else { return };
     let way = Arc::new(Way::Http(FaultProxy::start(consul.addr()).await));
     let to = way.clone();

@@ -138,7 +138,7 @@ async fn whole(fleet: &Fleet, peers: &[&DskitPeer], before: &Identities) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
+async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     let Some(mut consul) = Consul::start() else { return };
     if dskit_peer::program().is_none() {
         return;
@@ -299,12 +299,12 @@ async fn annulus_and_dskit_move_their_ring_together_through_the_five_steps() {
     let report = workload.stop().await;
     report.assert_lookups();
     seen.retain(|what| !what.contains(LATE));
-    assert!(seen.is_empty(), "living instances were missing or LEFT: {seen:#?}");
+    assert!(seen.is_empty(), "live instances were missing or LEFT: {seen:#?}");
     fleet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mixed_fleet_goes_back_half_way_while_nodes_of_both_kinds_restart_and_then_gets_there() {
+async fn mixed_fleet_survives_restarts_and_a_rollback_mid_flip_then_completes_the_flip() {
     let Some(consul) = Consul::start() else { return };
     if dskit_peer::program().is_none() {
         return;
@@ -411,7 +411,7 @@ async fn a_mixed_fleet_goes_back_half_way_while_nodes_of_both_kinds_restart_and_
     same_owners(&fleet.nodes[0], &two).await;
     workload.stop().await.assert_lookups();
     seen.extend(witness.stop());
-    assert!(seen.is_empty(), "living instances were missing or LEFT: {seen:#?}");
+    assert!(seen.is_empty(), "live instances were missing or LEFT: {seen:#?}");
     fleet.stop().await;
 }
 

@@ -47,7 +47,7 @@ fn waiting(node: &Node) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_key_stays_deleted_through_a_whole_move_whoever_still_had_it_to_write() {
+async fn deleted_key_is_not_resurrected_by_flips_or_queued_mirror_writes() {
     let Some(consul) = Consul::start() else { return };
     // Each node reaches Consul through its own proxy.
     let ways = [FaultProxy::start(consul.addr()).await, FaultProxy::start(consul.addr()).await];
@@ -87,7 +87,7 @@ async fn a_deleted_key_stays_deleted_through_a_whole_move_whoever_still_had_it_t
     assert!(!in_consul(&consul, "annulus/kv/back"));
     ways[0].set(Fault::None);
     until("the write has nothing to wait for any more", async || waiting(writer) == 0).await;
-    assert!(!in_consul(&consul, "annulus/kv/back"), "a write that waited created a key that was deleted");
+    assert!(!in_consul(&consul, "annulus/kv/back"), "a queued write recreated a deleted key");
     until("it is counted", async || writer.migration().unwrap().mirror_dropped_total > 0).await;
 
     runtime.write(FLIPPED_BACK);
@@ -101,7 +101,7 @@ async fn a_deleted_key_stays_deleted_through_a_whole_move_whoever_still_had_it_t
     fleet.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_consul_does_not_take_is_told_before_the_mirror_starts_and_is_copied_when_it_fits() {
+async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once_it_fits() {
     use annulus::kv::Codecs;
     use annulus::stores::etcd::{EtcdOptions, EtcdStore};
     use annulus_testkit::etcd::Etcd;
@@ -135,7 +135,7 @@ async fn a_value_that_consul_does_not_take_is_told_before_the_mirror_starts_and_
         },
     )
     .await;
-    let warning = gate("size").warning.expect("a warning for what is near the limit");
+    let warning = gate("size").warning.expect("a warning for the value near the limit");
     assert!(warning.contains("annulus/kv/near") && !warning.contains("small"), "{warning}");
     let large = node.migration().unwrap().large_values.clone();
     assert!(large[0].key == "annulus/kv/huge" && large[0].size > 600_000 && large.len() == 2, "{large:?}");
@@ -152,7 +152,7 @@ async fn a_value_that_consul_does_not_take_is_told_before_the_mirror_starts_and_
     .await;
     assert!(in_consul(&consul, "annulus/kv/small") && in_consul(&consul, "annulus/kv/near"));
     assert!(!in_consul(&consul, "annulus/kv/huge"));
-    assert_eq!(waiting(node), 0, "it does not wait in the outbox");
+    assert_eq!(waiting(node), 0, "an oversized value is not queued");
     assert!(node.metrics().contains("annulus_mirror_values_too_large 1\n"), "{}", node.metrics());
 
     set(&values(node), "huge", json!("fits")).await;
@@ -242,7 +242,7 @@ fn log() -> &'static Log {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_tells_the_story_of_a_move_once_and_with_fields() {
+async fn migration_steps_are_logged_once_with_structured_fields() {
     let log = log();
     let runtime = RuntimeFile::new(WIRED);
     let path = runtime.path();

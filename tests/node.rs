@@ -52,13 +52,13 @@ fn owners(node: &Node) -> BTreeSet<String> {
 async fn event<T>(events: &mut (impl Stream<Item = NodeEvent> + Unpin), wanted: impl Fn(NodeEvent) -> Option<T>) -> T {
     let search = async {
         loop {
-            let event = events.next().await.expect("the events of a node that runs do not end");
+            let event = events.next().await.expect("a running node's event stream stays open");
             if let Some(found) = wanted(event) {
                 return found;
             }
         }
     };
-    tokio::time::timeout(PATIENCE, search).await.expect("the event comes")
+    tokio::time::timeout(PATIENCE, search).await.expect("the event should arrive")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,7 +118,7 @@ async fn a_foreign_cluster_on_a_reused_address_changes_nothing() {
     for node in &blue[..2] {
         until("the blue ones notice that theirs is gone", async || live_members(node) == ["node-1", "node-2"]).await;
         let ids: Vec<_> = identities(node).into_keys().collect();
-        assert_eq!(ids, ["node-1", "node-2", "node-3"], "the ring keeps it until its heartbeat runs out");
+        assert_eq!(ids, ["node-1", "node-2", "node-3"], "the instance stays until its heartbeat expires");
     }
     assert_ne!(identities(&blue[0])["node-1"], identities(&green[0])["node-1"]);
     for node in blue.iter().chain(&green) {
@@ -169,7 +169,7 @@ fn named(id: &str, number: usize) -> Config {
 }
 
 #[tokio::test]
-async fn what_keeps_a_node_from_starting_is_said_clearly() {
+async fn startup_errors_name_the_cause() {
     let first = Node::builder(named("first", 1)).start().await.unwrap();
     let port = first.gossip_addr().unwrap().port();
     let start = async |change: &dyn Fn(&mut Config)| {
@@ -201,7 +201,7 @@ async fn what_keeps_a_node_from_starting_is_said_clearly() {
     for (change, told) in cases {
         let error = start(change).await;
         assert!(matches!(error, StartError::Config(_)), "{error:?}");
-        assert!(told.iter().all(|part| error.to_string().contains(part)), "{error} must tell of {told:?}");
+        assert!(told.iter().all(|part| error.to_string().contains(part)), "{error} must mention {told:?}");
     }
     let error = Node::builder(named("fat", 3)).meta(vec![0; 513]).start().await.unwrap_err();
     assert!(error.to_string().contains("513"), "{error}");
@@ -211,7 +211,7 @@ async fn what_keeps_a_node_from_starting_is_said_clearly() {
 }
 
 #[tokio::test]
-async fn a_port_that_needs_permission_is_an_error_that_says_so() {
+async fn binding_a_privileged_port_reports_a_permission_error() {
     // Root can bind a privileged port, and some systems let any user do so.
     if UdpSocket::bind("127.0.0.1:1").is_ok() {
         annulus_testkit::skip("this user may bind privileged ports");
@@ -224,7 +224,7 @@ async fn a_port_that_needs_permission_is_an_error_that_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_leaves_takes_its_instance_out_everywhere() {
+async fn leave_removes_the_instance_on_every_node() {
     let mut fleet = Fleet::start(3, |_, _| {}).await;
     let mut events = fleet.nodes[0].events();
     let leaver = fleet.take("node-3");
@@ -241,7 +241,7 @@ async fn a_node_that_leaves_takes_its_instance_out_everywhere() {
     }
     let left = event(&mut events, |event| match event {
         NodeEvent::MemberLeft { name } => Some(name),
-        NodeEvent::MemberFailed { name } => panic!("{name} said goodbye and is taken for dead"),
+        NodeEvent::MemberFailed { name } => panic!("{name} left gracefully but was marked failed"),
         _ => None,
     });
     assert_eq!(left.await, "node-3");
@@ -253,7 +253,7 @@ async fn a_node_that_leaves_takes_its_instance_out_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_goodbye_reports_what_it_could_not_finish() {
+async fn leave_reports_unfinished_work() {
     let fleet = Fleet::start(1, |_, config| {
         two_stores(config, StoreKind::Memberlist, StoreKind::InMemory);
         config.kv.multi.mirror_enabled = true;
@@ -314,7 +314,7 @@ async fn a_killed_node_is_detected_and_forgotten_and_its_keys_have_new_owners() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_leaves_to_come_back_keeps_tokens_and_registration() {
+async fn restart_without_unregistering_keeps_tokens_and_registration() {
     let mut fleet = Fleet::start(3, |_, config| config.rings[0].unregister_on_shutdown = false).await;
     let before = identities(&fleet.nodes[0]);
     for id in ["node-2", "node-1", "node-3"] {
@@ -359,7 +359,7 @@ async fn a_node_that_crashed_comes_back_at_another_address_as_the_same_instance(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_must_not_live_alone_ends_when_it_joins_nobody() {
+async fn abort_if_cluster_join_fails_stops_a_node_that_reaches_no_seed() {
     let network = MemoryNetwork::new();
     let mut config = config(1);
     config.memberlist.join_members = vec!["10.9.9.9:7946".into()];
@@ -369,14 +369,14 @@ async fn a_node_that_must_not_live_alone_ends_when_it_joins_nobody() {
     config.memberlist.stream_timeout = Some(Duration::from_secs(1));
     let transport = Arc::new(network.endpoint("10.0.0.1:7946".parse().unwrap()));
     let node = Node::builder(config).transport(transport).start().await.unwrap();
-    let exit = tokio::time::timeout(PATIENCE, node.closed()).await.expect("it ends");
+    let exit = tokio::time::timeout(PATIENCE, node.closed()).await.expect("the node should stop");
     let Exit::Failed { actor, cause } = exit else { panic!("{exit:?}") };
     assert!(actor == "membership" && cause.contains("10.9.9.9:7946"), "{actor}: {cause}");
     assert!(node.ring(RING).unwrap().own().unwrap().heartbeats == 0, "it never registered");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_tell_what_happens_in_order() {
+async fn node_events_are_delivered_in_order() {
     let mut fleet = Fleet::start(1, |_, _| {}).await;
     let mut events = fleet.nodes[0].events();
     let mut second = fleet.nodes[0].events();
@@ -409,7 +409,7 @@ async fn events_tell_what_happens_in_order() {
 /// Checks that the event stream ends, as it must when the node's last handle is dropped.
 async fn events_end(mut events: impl Stream<Item = NodeEvent> + Unpin) {
     let end = async { while events.next().await.is_some() {} };
-    tokio::time::timeout(PATIENCE, end).await.expect("the events end");
+    tokio::time::timeout(PATIENCE, end).await.expect("the event stream should end");
 }
 
 fn meta(of: &str, seen_by: &Node) -> Option<Bytes> {
@@ -418,7 +418,7 @@ fn meta(of: &str, seen_by: &Node) -> Option<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_members_are_told_what_a_node_says_about_itself_and_its_changes_also_after_a_crash() {
+async fn node_metadata_updates_reach_peers_and_survive_actor_restarts() {
     let mut fleet = Fleet::empty(|_, _| {});
     for number in [1, 2] {
         let node = fleet.builder(number).meta(format!("first of {number}")).start().await.unwrap();
@@ -457,7 +457,7 @@ async fn the_members_are_told_what_a_node_says_about_itself_and_its_changes_also
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_sees_the_ring_without_being_in_it_and_an_unknown_ring_says_so() {
+async fn non_joining_node_reads_the_ring_and_an_unknown_ring_returns_none() {
     let mut fleet = Fleet::start(2, |_, _| {}).await;
     let mut reader = fleet.config(3);
     reader.rings[0].join = false;
@@ -572,7 +572,7 @@ fn it_works_from_a_runtime_with_many_threads_and_outlives_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_whose_applications_speak_other_versions_refuse_each_other() {
+async fn nodes_with_incompatible_delegate_versions_cannot_join() {
     let fleet = Fleet::start(1, |_, _| {}).await;
     let ours = fleet.nodes[0].gossip_addr().unwrap();
     let start = async |number: usize| {
@@ -593,7 +593,7 @@ async fn nodes_whose_applications_speak_other_versions_refuse_each_other() {
 }
 
 #[tokio::test]
-async fn values_of_two_types_below_each_others_prefixes_keep_apart() {
+async fn value_types_under_nested_prefixes_stay_separate() {
     let config = Config::builder("n").store(StoreKind::InMemory).build().unwrap();
     let node = Node::builder(config).start().await.unwrap();
     let (limits, counts) = (node.kv::<LwwMap<u32>>("app/"), node.kv::<Counter>("app/counts/"));

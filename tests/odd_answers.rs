@@ -93,7 +93,7 @@ async fn ask(node: &Node, method: &str) -> Result<String, StoreError> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_answer_of_a_consul_harms_the_ring_and_each_is_an_error() {
+async fn malformed_consul_responses_return_errors_and_leave_the_ring_intact() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let host = proxy.host();
@@ -110,7 +110,7 @@ async fn no_answer_of_a_consul_harms_the_ring_and_each_is_an_error() {
         for (what, bytes) in answers {
             proxy.set(Fault::Raw { method, bytes });
             let answer = ask(&fleet.nodes[0], method).await;
-            assert!(answer.is_err(), "{what} to {method} was taken for {answer:?}");
+            assert!(answer.is_err(), "{what} in response to {method} was accepted as {answer:?}");
         }
         // The nodes' own watches and heartbeats are sure to see only the last response. They may miss the earlier ones.
         for node in &fleet.nodes {

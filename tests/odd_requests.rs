@@ -129,7 +129,7 @@ async fn status(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
 }
 
 #[tokio::test]
-async fn no_request_does_more_than_get_an_error() {
+async fn malformed_http_requests_never_crash_the_server() {
     let node = Node::builder(config().build().unwrap()).start().await.unwrap();
     node.ring("ingester").unwrap().wait_until(|snapshot| snapshot.instances().len() == 1).await.unwrap();
     let server = http::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();

@@ -85,7 +85,7 @@ async fn answered(response: annulus::http::Response) -> (u16, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_to_answer_somewhere_does_or_does_not_start() {
+async fn http_listen_requires_a_server_and_stop_releases_the_port() {
     let mut config = config();
     config.http.listen = "127.0.0.1:0".to_owned();
     let builder = || Node::builder(config.clone()).memory_store(Memory::new());
@@ -108,7 +108,7 @@ const PAGES: [&str; 9] =
     ["/", "/ring", "/ring/ingester", "/memberlist", "/store", "/migration", "/actors", "/config", "/runtime_config"];
 
 #[tokio::test]
-async fn hostile_names_do_nothing_on_any_page() {
+async fn hostile_names_are_escaped_on_every_page() {
     let mut gossips = config();
     gossips.kv.store = StoreKind::Memberlist;
     gossips.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
@@ -140,14 +140,14 @@ async fn hostile_names_do_nothing_on_any_page() {
 }
 
 #[tokio::test]
-async fn instances_are_forgotten_after_the_number_was_typed() {
+async fn forget_form_checks_the_typed_instance_count() {
     let node = started(config()).await;
     others(&node, (0..3).map(|number| format!("dead {number}")), 600).await;
     let left = async || node.ring("ingester").unwrap().snapshot().instances().len();
     let ring = "/ring/ingester";
     let (_, question) = page(&node, "/ring/ingester?forget=dead%201").await;
     assert!(question.contains("Forget 1 instance") && question.contains("will get a new primary owner"), "{question}");
-    assert_eq!(left().await, 4, "asking changes nothing");
+    assert_eq!(left().await, 4, "the confirmation page changes nothing");
     let (status, refused) = send(&node, ring, "forget=dead+1&number=1&typed=2").await;
     assert!(status == 400 && refused.contains("nothing was forgotten"), "{refused}");
     let (status, to) = send(&node, ring, "forget=dead+1&number=1&typed=1").await;
@@ -161,14 +161,14 @@ async fn instances_are_forgotten_after_the_number_was_typed() {
     let (_, question) = page(&node, "/ring/ingester?forget_unhealthy").await;
     assert!(question.contains("Forget 1 instance") && question.contains("dead 2"), "{question}");
     let (status, _) = send(&node, ring, "forget_unhealthy=2&number=2&typed=2").await;
-    assert_eq!(status, 409, "another number than was shown");
+    assert_eq!(status, 409, "the count differs from the one shown");
     assert_eq!(send(&node, ring, "forget_unhealthy=1&number=1&typed=1").await.0, 303);
     assert!(wait_until(DEADLINE, async || left().await == 1).await);
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_fleet_is_led_on_from_the_page_after_the_stage_was_typed() {
+async fn migration_form_advances_the_fleet_after_the_stage_is_typed() {
     let mut config = config();
     config.kv.store = StoreKind::Multi;
     (config.kv.multi.primary, config.kv.multi.secondary) = (StoreKind::InMemory, StoreKind::Memberlist);
@@ -202,7 +202,7 @@ async fn a_fleet_is_led_on_from_the_page_after_the_stage_was_typed() {
 }
 
 #[tokio::test]
-async fn an_entry_is_changed_on_its_page_if_nobody_else_did() {
+async fn entry_form_rejects_an_edit_with_a_stale_version() {
     let node = started(config()).await;
     let key = format!("/store/{JSON_PREFIX}flags");
     let api = format!("/api/v1/kv/{JSON_PREFIX}flags");
@@ -220,7 +220,7 @@ async fn an_entry_is_changed_on_its_page_if_nobody_else_did() {
 }
 
 #[tokio::test]
-async fn a_thousand_instances_are_less_than_a_megabyte() {
+async fn ring_page_for_a_thousand_instances_is_under_a_megabyte() {
     let node = started(config()).await;
     others(&node, (0..1000).map(|number| format!("ingester-zone-{}-{number}", number % 3)), 0).await;
     let (status, html) = page(&node, "/ring/ingester").await;
@@ -230,7 +230,7 @@ async fn a_thousand_instances_are_less_than_a_megabyte() {
 }
 
 #[tokio::test]
-async fn scripts_for_grafanas_ring_page_find_what_they_know() {
+async fn ring_page_json_is_compatible_with_grafanas() {
     let node = started(config()).await;
     let mut request = in_process(Method::GET, "/ring/ingester", "").unwrap();
     request.headers_mut().insert("accept", "application/json".parse().unwrap());
@@ -245,7 +245,7 @@ async fn scripts_for_grafanas_ring_page_find_what_they_know() {
 }
 
 #[tokio::test]
-async fn who_has_the_token_logs_in_and_only_our_own_forms_use_that() {
+async fn token_login_sets_a_session_cookie_and_forms_require_a_csrf_token() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     std::io::Write::write_all(&mut file, b"s3cret").unwrap();
     let mut config = config();
@@ -276,7 +276,7 @@ async fn who_has_the_token_logs_in_and_only_our_own_forms_use_that() {
     let forget = async |form: String| {
         client.post(url("ring/ingester")).header(COOKIE, &cookie).body(form).send().await.unwrap().status().as_u16()
     };
-    assert_eq!(forget("forget=somebody".to_owned()).await, 403, "a page from elsewhere knows no mark");
+    assert_eq!(forget("forget=somebody".to_owned()).await, 403, "a cross-site form has no CSRF token");
     assert_eq!(forget("forget=somebody&mark=00".to_owned()).await, 403);
     assert_eq!(forget(format!("forget=somebody&mark={mark}")).await, 303);
     // A request with the bearer token needs no further proof.
@@ -328,7 +328,7 @@ async fn serve_bare(node: &Node) -> SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_mount_answers_alike_below_its_path() {
+async fn every_framework_mount_serves_the_same_responses_under_its_prefix() {
     let node = started(config()).await;
     let client = reqwest::Client::builder().no_proxy().timeout(DEADLINE).redirect(Policy::none()).build().unwrap();
     for (mount, address) in
@@ -383,7 +383,7 @@ async fn every_mount_answers_alike_below_its_path() {
 }
 
 #[tokio::test]
-async fn an_asset_is_not_sent_to_a_browser_that_has_the_same_one() {
+async fn asset_with_a_matching_etag_returns_304() {
     let node = started(config()).await;
     let ask = async |file: &str, has: &str| {
         let mut request = in_process(Method::GET, &format!("/assets/{file}"), "").unwrap();

@@ -59,7 +59,7 @@ async fn shadows_agree(fleet: &Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_knows_before_each_step_that_it_is_safe_and_can_go_back() {
+async fn parity_and_preflight_report_safety_through_mirror_flip_and_rollback() {
     let runtime = RuntimeFile::new(WIRED);
     let fleet = fleet(&runtime, false).await;
     let node = &fleet.nodes[0];
@@ -117,7 +117,7 @@ async fn a_fleet_knows_before_each_step_that_it_is_safe_and_can_go_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_have_to_be_sure_stay_until_the_other_store_has_everything() {
+async fn require_parity_defers_the_flip_until_the_secondary_has_all_data() {
     let runtime = RuntimeFile::new(WIRED);
     let fleet = fleet(&runtime, true).await;
     // The operator skips a step.
@@ -152,7 +152,7 @@ fn counted(node: &Node, what: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lookups_that_the_other_store_answers_differently_are_counted_and_shown() {
+async fn shadow_lookup_mismatches_are_counted_and_reported() {
     let runtime = RuntimeFile::new(WIRED);
     let path = runtime.path();
     let fleet = Fleet::start(3, move |_, config| {
@@ -204,7 +204,7 @@ async fn lookups_that_the_other_store_answers_differently_are_counted_and_shown(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_on_gossip_copies_and_compares_only_what_it_has_joined_for() {
+async fn node_started_on_gossip_verifies_its_backfill_only_after_joining() {
     let runtime = RuntimeFile::new(FLIPPED);
     let mut fleet = fleet(&runtime, false).await;
     fleet.primary(StoreKind::Memberlist).await;
@@ -213,7 +213,7 @@ async fn a_node_that_starts_on_gossip_copies_and_compares_only_what_it_has_joine
         let node = fleet.add(number).await;
         until("its backfill is through", async || node.migration().unwrap().backfill.verified).await;
         let backfill = node.migration().unwrap().backfill;
-        assert!(backfill.keys >= 1, "everything of nothing is verified: {backfill:?}");
+        assert!(backfill.keys >= 1, "an empty backfill was verified: {backfill:?}");
     }
     fleet.stop().await;
 }

@@ -93,7 +93,7 @@ struct MergeVector {
 }
 
 #[test]
-fn the_compatible_merge_does_what_dskit_does() {
+fn dskit_compatible_merge_matches_dskit_vectors() {
     let text = read("partition_merge_fuzz.jsonl");
     let vectors: Vec<MergeVector> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(vectors.len() >= 100);
@@ -143,7 +143,7 @@ struct RangesVector {
 }
 
 #[test]
-fn keys_tenants_and_ranges_are_those_of_dskit() {
+fn key_routing_shards_and_ranges_match_dskit() {
     let vector: RingVector = serde_json::from_str(&read("partition_ring.json")).unwrap();
     let listed = vector.partitions.into_iter().map(|one| {
         let partition = Partition {

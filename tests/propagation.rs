@@ -9,20 +9,20 @@ use annulus_testkit::large_cluster::{Heartbeats, LargeCluster};
 use annulus_testkit::propagation::measure;
 
 #[test]
-fn an_update_reaches_fifty_nodes_in_a_moment() {
+fn update_reaches_fifty_nodes_within_two_seconds() {
     let quiet = measure(50, 60, 0.0, 1);
     assert!(quiet.all_p99 <= 600.0 && quiet.all_max <= 2000.0, "{quiet:?}");
 }
 
 #[test]
-fn no_node_is_left_behind_where_a_tenth_of_all_packets_is_lost() {
+fn update_reaches_every_node_with_ten_percent_packet_loss() {
     let lossy = measure(20, 150, 0.1, 2);
     assert!(lossy.all_max <= 2000.0, "{lossy:?}");
 }
 
 /// Takes about ten seconds, because each of sixty nodes processes 3600 heartbeats.
 #[test]
-fn heartbeats_arrive_also_where_they_are_many_more_than_a_packet_holds() {
+fn heartbeats_propagate_when_they_far_exceed_packet_capacity() {
     let secs = Duration::from_secs;
     let mut cluster = LargeCluster::new(60, 1);
     let mut heartbeats = Heartbeats::new(&mut cluster, 3000, 1, secs(5));
@@ -32,7 +32,7 @@ fn heartbeats_arrive_also_where_they_are_many_more_than_a_packet_holds() {
 }
 
 #[test]
-fn a_seed_refuses_nobody_when_more_join_at_once_than_it_may_have_streams() {
+fn seed_refuses_no_join_when_joiners_exceed_its_stream_limit() {
     let cluster = Cluster::builder(200).configure(|_, config| {
         config.rings.clear();
         config.memberlist.join_members.truncate(1);

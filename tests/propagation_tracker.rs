@@ -7,7 +7,7 @@ use annulus_testkit::figure;
 use annulus_testkit::fleet::{self, until_seen};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn beacons_are_read_both_ways() {
+async fn annulus_and_dskit_receive_each_others_beacons() {
     const FLAG: &str = "-memberlist.propagation-delay-tracker";
     let (on, often) = (format!("{FLAG}.enabled=true"), format!("{FLAG}.beacon-interval=1s"));
     let Some(peer) = DskitPeer::start(&["-id=theirs", "-memberlist.cluster-label=beacons", &on, &often]).await else {

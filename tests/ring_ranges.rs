@@ -22,7 +22,7 @@ fn moved<'a>(moves: impl Iterator<Item = &'a RangeMove>) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_is_told_which_keys_it_gains_and_loses_and_who_had_them() {
+async fn range_stream_reports_gained_and_lost_keys_with_previous_owners() {
     let mut fleet = Fleet::start(4, |_, config| config.rings[0].replication_factor = 2).await;
     let node = fleet.nodes[0].clone();
     let (ring, id) = (node.ring(RING).unwrap(), node.id().to_owned());

@@ -105,7 +105,7 @@ struct MergeVector {
 }
 
 #[test]
-fn the_compatible_merge_does_what_dskit_does() {
+fn dskit_compatible_merge_matches_dskit_vectors() {
     let vectors: Vec<MergeVector> = lines("merge_fuzz.jsonl");
     assert!(vectors.len() >= 1000, "{}", vectors.len());
     for (number, vector) in vectors.into_iter().enumerate() {
@@ -119,7 +119,7 @@ fn the_compatible_merge_does_what_dskit_does() {
 /// The lattice keeps a contested token in both entries, while dskit removes it from the loser's, but lookups return the
 /// same owners. The exception is two entries for one instance with the same timestamp, where dskit keeps the first.
 #[test]
-fn the_lattice_and_dskit_name_the_same_owners_for_the_same_inputs() {
+fn lattice_merge_yields_the_same_owners_as_dskit() {
     let vectors: Vec<MergeVector> = lines("merge_fuzz.jsonl");
     let (mut compared, mut contested) = (0, 0);
     for (number, vector) in vectors.into_iter().enumerate().filter(|(_, vector)| !vector.local_cas) {
@@ -188,7 +188,7 @@ struct SpreadVector {
 }
 
 #[test]
-fn instances_have_the_tokens_that_dskit_works_out_for_them() {
+fn spread_minimizing_tokens_match_dskit() {
     let vectors: Vec<SpreadVector> = lines("spread_minimizing.jsonl");
     assert!(vectors.len() >= 9);
     for SpreadVector { zone_id, instance_id, first8, sha256_le_u32 } in vectors {
@@ -231,7 +231,7 @@ struct GetVector {
 }
 
 #[test]
-fn look_ups_select_what_dskit_selects() {
+fn lookups_match_dskit() {
     let mut compared = 0;
     for scenario in lines::<GetScenario>("ring_get.jsonl") {
         let GetScenario { zones, per_zone, tokens_per_instance, states, unhealthy, .. } = &scenario;
@@ -281,7 +281,7 @@ struct SetVector {
 }
 
 #[test]
-fn sets_of_the_whole_ring_are_what_dskit_returns() {
+fn whole_ring_replication_sets_match_dskit() {
     let vectors: Vec<SetVector> = lines("replication_set_for_operation.jsonl");
     for (number, vector) in vectors.iter().enumerate() {
         let desc = reference_ring(&vector.zones, vector.per_zone, 4, &vector.states, &vector.unhealthy);
@@ -351,7 +351,7 @@ impl ShardScenario {
 }
 
 #[test]
-fn tenants_get_the_instances_that_dskit_gives_them() {
+fn shuffle_shards_match_dskit() {
     let mut compared = 0;
     for scenario in lines::<ShardScenario>("shuffle_shard.jsonl") {
         let ring = scenario.ring();
@@ -383,7 +383,7 @@ struct RangeVectors {
 }
 
 #[test]
-fn an_instance_owns_the_ranges_that_dskit_gives_it() {
+fn token_ranges_match_dskit() {
     let vectors: RangeVectors = serde_json::from_str(&read("token_ranges.json")).unwrap();
     let (per_zone, tokens) = (vectors.per_zone, vectors.tokens_per_instance);
     let desc = reference_ring(&vectors.zones, per_zone, tokens, &BTreeMap::new(), &[]);

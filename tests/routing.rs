@@ -76,7 +76,7 @@ fn counted(host: &Host, outcome: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_asked_the_owner_answers_and_the_dead_are_passed_over() {
+async fn any_node_forwards_requests_to_the_owner_and_skips_dead_instances() {
     let memory = Memory::new();
     let (a, b) = (host("a", &memory, true, 1).await, host("b", &memory, true, 1).await);
     let hosts = [a, b, host("c", &memory, true, 1).await];
@@ -96,7 +96,7 @@ async fn whoever_is_asked_the_owner_answers_and_the_dead_are_passed_over() {
             assert_eq!(ask(host, &format!("/users/{user}")).await, (200, owner(&ring, &user)));
         }
     }
-    assert_eq!(ask(&hosts[0], "/").await, (200, "a".to_owned()), "without a key it stays where it is");
+    assert_eq!(ask(&hosts[0], "/").await, (200, "a".to_owned()), "a request without a key is served locally");
     assert!(counted(&hosts[0], "here") && counted(&hosts[0], "forwarded") && counted(&gateway, "forwarded"));
 
     // A body too large to buffer is forwarded too.
@@ -123,7 +123,7 @@ async fn whoever_is_asked_the_owner_answers_and_the_dead_are_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_three_replicas_nothing_that_may_be_repeated_fails_while_one_dies() {
+async fn idempotent_requests_survive_one_node_failure_with_three_replicas() {
     let memory = Memory::new();
     let mut hosts = Vec::new();
     for id in ["a", "b", "c", "d"] {

@@ -79,7 +79,7 @@ const BAD: [Bad; 6] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bad_file_at_any_step_changes_nothing_is_told_and_a_good_one_is_taken_again() {
+async fn invalid_file_is_reported_and_ignored_at_every_step_until_fixed() {
     let file = RuntimeFile::new("multi_kv_config: {}\n");
     let fleet = Fleet::start(2, customise(file.path())).await;
     let workload = Workload::start(&fleet.nodes);
@@ -148,7 +148,7 @@ async fn an_empty_file_and_one_without_the_section_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flip_under_a_mistyped_name_is_passed_over_and_told() {
+async fn misnamed_multi_kv_config_section_is_ignored_and_reported() {
     let file = RuntimeFile::new(MIRROR);
     let fleet = Fleet::start(1, customise(file.path())).await;
     let node = &fleet.nodes[0];
@@ -162,7 +162,7 @@ async fn a_flip_under_a_mistyped_name_is_passed_over_and_told() {
         file.write(&text);
         let told = async || problem().is_some_and(|problem| problem.text.contains(place));
         until(&format!("{place} is told"), told).await;
-        assert_eq!(node.migration().unwrap().primary, StoreKind::InMemory, "the file may be right for somebody else");
+        assert_eq!(node.migration().unwrap().primary, StoreKind::InMemory, "a misnamed section must be ignored");
     }
     file.write(FLIPPED);
     until("it is over", async || problem().is_none()).await;
@@ -201,7 +201,7 @@ async fn the_symlink_swap_of_a_config_map_is_noticed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_is_not_missed_when_the_watcher_dies_over_it() {
+async fn change_is_not_missed_when_the_watcher_crashes_during_reload() {
     let file = RuntimeFile::new(MIRROR);
     let fleet = Fleet::start(1, customise(file.path())).await;
     let node = &fleet.nodes[0];
@@ -218,7 +218,7 @@ async fn a_change_is_not_missed_when_the_watcher_dies_over_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_the_file_read_learns_what_is_in_force_and_may_wait_for_the_flip() {
+async fn reload_returns_the_active_config_and_callers_can_wait_for_the_flip() {
     let file = RuntimeFile::new(MIRROR);
     let fleet = Fleet::start(1, customise(file.path())).await;
     fleet.mirrored().await;
@@ -280,7 +280,7 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
     file.write("multi_kv_config: { primary: zookeeper }\n");
     until("the bad file is told", async || told(&node, "zookeeper")).await;
     assert!(node.migration().unwrap().waiting_for_runtime && !writer.is_finished());
-    assert!(!touched(&fleet.memory), "nothing may be written before it is known where to");
+    assert!(!touched(&fleet.memory), "nothing may be written before the primary is known");
 
     let mut events = node.events();
     file.write("multi_kv_config: { primary: memberlist, mirror_enabled: false }\n");
@@ -289,7 +289,7 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
     problems::over(&node, "runtime_file_awaited").await;
     while let Some(event) = events.next().now_or_never().flatten() {
         let refused = matches!(&event, NodeEvent::ProblemBegan { code, .. } if *code == "primary_refuses_writes");
-        assert!(!refused, "the wait is no refusal when it is over, either: {event:?}");
+        assert!(!refused, "waiting must not be reported as a rejected write: {event:?}");
     }
     assert_eq!(standing(&node), (StoreKind::Memberlist, false, 1));
     assert!(!touched(&fleet.memory), "the static primary is not the one that the file names");
@@ -297,7 +297,7 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_after_its_section_went_away_says_that_it_is_on_another_store_than_before() {
+async fn restart_after_the_section_is_removed_warns_that_the_primary_changed() {
     let data = tempfile::tempdir().unwrap();
     let file = RuntimeFile::new("multi_kv_config: {}\n");
     let (shared, data_dir) = (customise(file.path()), data.path().display().to_string());
@@ -372,7 +372,7 @@ async fn a_node_that_starts_after_its_section_went_away_says_that_it_is_on_anoth
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_with_a_bad_file_goes_by_the_last_good_one_that_it_kept() {
+async fn startup_with_an_invalid_file_uses_the_cached_last_good_config() {
     let data = tempfile::tempdir().unwrap();
     let file = RuntimeFile::new("multi_kv_config: { primary: memberlist, mirror_enabled: false }\n");
     let (path, data_dir) = (file.path(), data.path().display().to_string());

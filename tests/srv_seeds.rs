@@ -25,7 +25,7 @@ async fn know_each_other(nodes: &[&Node]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_name_leads_to_its_members_with_their_ports() {
+async fn srv_seeds_resolve_to_member_addresses_and_ports() {
     let dns = DnsServer::start().await;
     let seeds = Fleet::start(2, |_, _| {}).await;
     let [first, second] = [&seeds.nodes[0], &seeds.nodes[1]];
@@ -51,7 +51,7 @@ async fn a_service_name_leads_to_its_members_with_their_ports() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_answer_is_no_success_and_the_name_is_asked_again() {
+async fn empty_srv_response_fails_the_join_and_is_retried() {
     let dns = DnsServer::start().await;
     dns.set_srv(SERVICE, &[]);
     let seeds = Fleet::start(1, |_, _| {}).await;
@@ -60,7 +60,7 @@ async fn an_empty_answer_is_no_success_and_the_name_is_asked_again() {
     config.memberlist.abort_if_cluster_join_fails = true;
     config.memberlist.max_join_retries = 1;
     let lonely = Node::builder(config).dns_server(dns.addr()).start().await.unwrap();
-    let end = tokio::time::timeout(fleet::PATIENCE, lonely.closed()).await.expect("it gives up");
+    let end = tokio::time::timeout(fleet::PATIENCE, lonely.closed()).await.expect("the node should stop");
     assert!(format!("{end:?}").contains("could not join any seed"), "{end:?}");
 
     // A node that may run alone finds the others once they appear in DNS.
@@ -76,7 +76,7 @@ async fn an_empty_answer_is_no_success_and_the_name_is_asked_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_finds_only_itself_goes_on_looking_for_others_behind_the_name() {
+async fn node_that_resolves_only_itself_keeps_querying_for_peers() {
     let dns = DnsServer::start().await;
     dns.set_a("one.annulus.test.", &["127.0.0.1"]);
     let first = start(1, &format!("dnssrv+{SERVICE}"), &dns).await;

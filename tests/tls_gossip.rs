@@ -58,7 +58,7 @@ fn addresses(fleet: &Fleet) -> Vec<std::net::SocketAddr> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
+async fn members_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
     let (files, foreign) = (MemberFiles::of(&ours), MemberFiles::of(&theirs));
     let own = files.path("ca");
@@ -124,7 +124,7 @@ async fn members_of_one_authority_share_a_ring_and_strangers_stay_outside() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_no_version_or_suite_in_common_is_refused_with_the_settings_to_compare() {
+async fn tls_version_or_cipher_mismatch_is_rejected_and_names_the_settings() {
     let files = Arc::new(MemberFiles::of(&Authority::new("ours")));
     let fleet = Fleet::start(1, move |_, config| files.apply(config)).await;
     let tls12 = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
@@ -156,7 +156,7 @@ async fn who_has_no_version_or_suite_in_common_is_refused_with_the_settings_to_c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_begins_a_handshake_and_does_not_go_on_keeps_nobody_out() {
+async fn stalled_handshakes_do_not_block_joins() {
     let files = MemberFiles::of(&Authority::new("ours"));
     let mut fleet = Fleet::start(2, move |_, config| {
         patient(config);
@@ -180,7 +180,7 @@ async fn who_begins_a_handshake_and_does_not_go_on_keeps_nobody_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_replaced_under_running_members_and_what_is_wrong_changes_nothing() {
+async fn certificates_rotate_without_restart_and_invalid_ones_are_ignored() {
     let (old, new) = (Authority::new("old"), Authority::new("new"));
     let files = Arc::new([(); 3].map(|()| MemberFiles::of(&old)));
     let mut fleet = Fleet::start(2, {
@@ -240,7 +240,7 @@ async fn certificates_are_replaced_under_running_members_and_what_is_wrong_chang
         config.memberlist.tls_server_name = "members".to_owned();
     })
     .await;
-    assert!(late.join(addresses(&fleet)).await.is_err(), "the old authority counts no more");
+    assert!(late.join(addresses(&fleet)).await.is_err(), "the old CA is no longer trusted");
     late.stop().await;
     for events in &mut events {
         while let Some(event) = events.next().now_or_never().flatten() {
@@ -251,7 +251,7 @@ async fn certificates_are_replaced_under_running_members_and_what_is_wrong_chang
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_cluster_moves_to_tls_node_by_node_and_loses_nobody() {
+async fn rolling_switch_to_tls_marks_no_member_failed() {
     let (files, step) = (MemberFiles::of(&Authority::new("ours")), Arc::new(AtomicUsize::new(0)));
     let mut fleet = Fleet::start(3, {
         let step = step.clone();
@@ -284,7 +284,7 @@ async fn a_running_cluster_moves_to_tls_node_by_node_and_loses_nobody() {
         for node in &fleet.nodes {
             let told =
                 node.problems().iter().any(|it| it.code == "configuration" && it.subject == "memberlist.tls_mode");
-            assert_eq!(told, next < 3, "a step in between is told as one");
+            assert_eq!(told, next < 3, "intermediate TLS modes are reported");
         }
         if next == 2 {
             // An operator uses this metric to check that the last step is safe.
@@ -297,7 +297,7 @@ async fn a_running_cluster_moves_to_tls_node_by_node_and_loses_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_that_ends_soon_is_told() {
+async fn certificate_close_to_expiry_is_reported() {
     let authority = Authority::new("ours");
     let files = MemberFiles::of(&authority);
     files.show(authority.certificate(&["127.0.0.1"], in_days(5)));
@@ -308,7 +308,7 @@ async fn a_certificate_that_ends_soon_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_does_not_start_with_files_that_others_would_refuse() {
+async fn invalid_tls_files_or_settings_fail_startup() {
     let authority = Authority::new("ours");
     let fleet = Fleet::empty(|_, _| {});
     let refused = async |change: Change<'_>| {
@@ -316,7 +316,7 @@ async fn a_node_does_not_start_with_files_that_others_would_refuse() {
         let mut config = fleet.config(1);
         files.apply(&mut config);
         change(&files, &mut config);
-        let Err(error) = Node::builder(config).start().await else { panic!("it starts") };
+        let Err(error) = Node::builder(config).start().await else { panic!("startup should fail") };
         error.to_string()
     };
     let show = |files: &MemberFiles, name: &str, end| files.show(authority.certificate(&[name], end));

@@ -18,7 +18,7 @@ fn healthy(node: &Node) -> usize {
 }
 
 #[test]
-fn a_cluster_lives_on_and_notices_the_death_of_a_node() {
+fn cluster_stays_healthy_and_detects_a_killed_node() {
     let mut cluster = Cluster::new(3);
     cluster.advance(900 * SECOND);
     assert!(cluster.nodes().all(|node| healthy(node) == 3));
@@ -35,7 +35,7 @@ fn a_cluster_lives_on_and_notices_the_death_of_a_node() {
 }
 
 #[test]
-fn a_cut_heals_and_a_clock_that_is_off_is_told() {
+fn partition_heals_and_clock_skew_is_reported() {
     let cluster = Cluster::new(4);
     cluster.cut(&[0, 1], &[2, 3]);
     cluster.until("each side sees itself alone", || cluster.nodes().all(|node| healthy(node) == 2));
@@ -47,7 +47,7 @@ fn a_cut_heals_and_a_clock_that_is_off_is_told() {
 }
 
 #[test]
-fn a_zone_that_loses_its_only_bridge_is_told_and_nobody_in_it_looks_dead_to_others() {
+fn loss_of_the_only_zone_bridge_is_reported_and_other_instances_stay_healthy() {
     let in_zones = |number: usize, config: &mut annulus::Config| {
         config.node.zone = format!("zone-{}", number / 3);
         config.memberlist.zone_aware_routing.enabled = true;
@@ -120,7 +120,7 @@ fn follow(cluster: &Cluster, numbers: &[usize]) -> Vec<Arc<Mutex<BTreeSet<u32>>>
 }
 
 #[test]
-fn every_shard_has_one_node_and_only_those_of_the_dead_move() {
+fn every_shard_has_one_owner_and_only_shards_of_a_dead_node_move() {
     let mut cluster = Cluster::new(5);
     let held = follow(&cluster, &[0, 1, 2, 3, 4]);
     cluster.advance(SECOND);
@@ -131,9 +131,9 @@ fn every_shard_has_one_node_and_only_those_of_the_dead_move() {
     cluster.kill(4);
     cluster.advance(120 * SECOND);
     let left: usize = counts()[..4].iter().sum();
-    assert_eq!(left, 512, "its shards are with the others");
+    assert_eq!(left, 512, "the dead node's shards are reassigned");
     for (held, before) in held[..4].iter().zip(&before) {
-        assert!(held.lock().is_superset(before), "nobody else's moved");
+        assert!(held.lock().is_superset(before), "other shards must not move");
     }
 }
 

@@ -99,7 +99,7 @@ fn vectors() -> Result<Vec<Vector>> {
 }
 
 #[test]
-fn what_go_says_is_explained_layer_by_layer() -> Result<()> {
+fn inspect_decodes_go_vectors_layer_by_layer() -> Result<()> {
     let mut explained = 0;
     for vector in vectors()? {
         let (name, rejected) = (vector.text("/name"), vector.text("/direction") == "rejected");
@@ -121,12 +121,12 @@ fn what_go_says_is_explained_layer_by_layer() -> Result<()> {
             explained += 1;
         }
     }
-    ensure!(explained >= 160, "only {explained} were explained");
+    ensure!(explained >= 160, "only {explained} vectors were inspected");
     Ok(())
 }
 
 #[test]
-fn what_is_refused_ends_in_an_error_that_says_where() -> Result<()> {
+fn inspect_reports_the_layer_and_offset_of_rejected_input() -> Result<()> {
     for vector in vectors()? {
         let name = vector.text("/name");
         if FOR_MEMBERSHIP.contains(&name) {

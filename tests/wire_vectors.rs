@@ -170,11 +170,11 @@ impl TryRng for Drawn {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        unreachable!("a nonce is drawn as bytes, never as a number")
+        unreachable!("a nonce is generated as bytes, never as a number")
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        unreachable!("a nonce is drawn as bytes, never as a number")
+        unreachable!("a nonce is generated as bytes, never as a number")
     }
 
     fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), Infallible> {
@@ -206,7 +206,11 @@ fn vectors() -> Result<BTreeMap<String, Vector>> {
         }
         let json: Value = serde_json::from_slice(&std::fs::read(&path)?)?;
         let name = json["name"].as_str().context("a vector without a name")?.to_owned();
-        ensure!(path.file_stem().is_some_and(|stem| *stem == *name), "{} calls itself {name}", path.display());
+        ensure!(
+            path.file_stem().is_some_and(|stem| *stem == *name),
+            "{} declares a different name: {name}",
+            path.display()
+        );
         vectors.insert(name.clone(), Vector { name, json });
     }
     ensure!(vectors.len() > 90, "only {} vectors", vectors.len());
@@ -223,7 +227,7 @@ fn not_for_wire(name: &str) -> bool {
 }
 
 #[test]
-fn every_vector_says_what_go_says() -> Result<()> {
+fn every_vector_decodes_to_the_same_message_as_in_go() -> Result<()> {
     let mut compared = 0;
     for vector in vectors()?.values() {
         let name = &vector.name;
@@ -234,7 +238,7 @@ fn every_vector_says_what_go_says() -> Result<()> {
         let (expected, _) = vector.expected();
         if expected.is_null() {
             // The independent decoder was not run on hand-made vectors. The vector's note explains why.
-            ensure!(not_for_wire(name) || name == "in-dskit-packet-bad-md5", "{name} says nothing");
+            ensure!(not_for_wire(name) || name == "in-dskit-packet-bad-md5", "{name} has no expected value");
             continue;
         }
         let found = match decoded {
@@ -254,7 +258,7 @@ fn every_vector_says_what_go_says() -> Result<()> {
 }
 
 #[test]
-fn what_go_refuses_is_refused_for_the_same_reason() -> Result<()> {
+fn vectors_rejected_by_go_are_rejected_for_the_same_reason() -> Result<()> {
     let vectors = vectors()?;
     for (name, reason) in REFUSED {
         let vector = vectors.get(*name).with_context(|| format!("no vector {name}"))?;
@@ -284,7 +288,7 @@ fn a_bad_part_of_a_compound_does_not_spoil_the_others() -> Result<()> {
 }
 
 #[test]
-fn what_go_wrote_is_written_byte_for_byte() -> Result<()> {
+fn go_vectors_reencode_byte_for_byte() -> Result<()> {
     let (mut exact, mut but_for_nil, mut packed_otherwise) = (0, 0, 0);
     for vector in vectors()?.values() {
         let name = &vector.name;
@@ -438,7 +442,7 @@ fn stream_json(message: &StreamMessage) -> Value {
 }
 
 #[test]
-fn an_address_is_kept_as_it_stood_on_the_wire() {
+fn wire_ip_preserves_ipv4_mapped_encoding() {
     let mapped = WireIp::from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 0, 0, 1]);
     let short = WireIp::from_slice(&[10, 0, 0, 1]);
     assert_ne!(mapped, short);

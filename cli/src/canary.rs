@@ -88,10 +88,10 @@ mod tests {
         assert_eq!(picked("zone=b,a1"), Ok("a1 b1 b2 b3".to_owned()));
         assert_eq!(picked("5%"), Ok("a2".to_owned()));
         assert_eq!(picked("34%"), Ok("a2 a3 b2".to_owned()));
-        assert_eq!(picked("99%"), Ok("a2 a3 b1 b2 b3".to_owned()), "who leads is left");
+        assert_eq!(picked("99%"), Ok("a2 a3 b1 b2 b3".to_owned()), "the leader is excluded");
         assert_eq!(picked("a1,a2,a3,zone=a"), Ok("a1 a2 a3".to_owned()));
         assert!(picked("zone=c").unwrap_err().contains("zones are a, b"));
-        assert!(pick(&[Pick::Share(5.0)], &[], "a", &BTreeMap::new()).is_err(), "nobody first is all at once");
+        assert!(pick(&[Pick::Share(5.0)], &[], "a", &BTreeMap::new()).is_err(), "an empty canary set is an error");
         assert_eq!(pick(&[Pick::Share(5.0)], &["a"], "a", &BTreeMap::new()).map(|picked| picked.len()), Ok(1));
         for wrong in ["0%", "100%", "x%"] {
             assert!(wrong.parse::<Pick>().is_err(), "{wrong}");

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_command_is_well_or_says_why_not() {
+    async fn check_command_succeeds_or_returns_its_exit_status_and_message() {
         assert_eq!(run("true").await, Ok(()));
         assert_eq!(run("echo all; echo 5 % errors >&2; exit 3").await, Err("exit status: 3: 5 % errors".to_owned()));
     }

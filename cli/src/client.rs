@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_whole_in_a_url() {
+    fn names_are_percent_encoded_as_one_url_segment() {
         assert_eq!(encode("annulus/kv/ä b?#%").to_string(), "annulus%2Fkv%2F%C3%A4%20b%3F%23%25");
         assert!(segment("..").is_err() && segment("").is_err());
         assert_eq!(segment("a/..").ok().as_deref(), Some("a%2F.."));

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_a_row_with_who_led_and_what_became_of_it() {
+    fn each_step_is_a_row_with_its_leader_and_outcome() {
         let log = GuideLog { epochs: story(), breaks: Vec::new() };
         let expected = "\
 TIME (UTC)           LEADER          STEP              OUTCOME
@@ -245,7 +245,7 @@ TIME (UTC)           LEADER          STEP              OUTCOME
     }
 
     #[test]
-    fn what_goes_on_and_what_was_called_off_is_told_as_well() {
+    fn in_progress_and_aborted_steps_are_listed() {
         let under_way = rows(&story()[..9]);
         assert_eq!(under_way.last().unwrap()[3], "switching all nodes, node-2 first: the Consul move");
         // The start of the attempt was truncated.

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_writes_is_lost_counted_and_does_not_block() {
+    fn full_log_queue_drops_and_counts_lines_without_blocking() {
         let (lines, waiting) = sync_channel(2);
         let log = Log { lines, lost: Arc::default() };
         for _ in 0..5 {

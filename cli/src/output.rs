@@ -153,13 +153,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_from_the_network_cannot_steer_the_terminal() {
+    fn terminal_control_characters_in_names_are_escaped() {
         assert_eq!(escape("a\u{1b}[31mb\r\n\u{202e}c"), "a\\u{1b}[31mb\\r\\n\\u{202e}c");
         assert_eq!(escape("zürich-\"1\""), "zürich-\"1\"");
     }
 
     #[test]
-    fn what_is_printed_is_json_that_cannot_steer_the_terminal() {
+    fn json_output_escapes_terminal_control_characters() {
         let value = json!({ "a": "\u{9b}31m\u{202e}\u{1b}", "ü": "\"\\" });
         let text = pretty(&value);
         assert!(!text.chars().any(|symbol| symbol != '\n' && (symbol.is_control() || symbol == '\u{202e}')), "{text}");

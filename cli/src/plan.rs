@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grafana_page_is_a_ring() {
+    fn grafana_ring_page_json_parses_as_a_ring() {
         let shard = |id: &str, state: &str, tokens: Value| {
             json!({ "id": id, "state": state, "address": "10.0.0.1:9095", "timestamp": "2026-12-01T00:00:00Z",
                     "zone": "", "tokens": tokens })
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_no_ring_is_refused() {
+    fn input_without_a_ring_is_rejected() {
         for text in ["", "[]", "{}", "{\"shards\": []}", "{\"shards\": [{}]}"] {
             assert!(read(text).is_err(), "{text}");
         }

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fleet_is_as_ready_as_its_last_node() {
+    fn preflight_collects_blockers_and_warnings_from_every_node() {
         let (a, b) = (node("a", true, "consul", &["a", "b"]), node("b", true, "consul", &["a", "b"]));
         let ready = [&a, &b];
         let in_the_way = |nodes: &[&Preflight]| -> Vec<String> {

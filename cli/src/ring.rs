@@ -363,13 +363,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_that_is_dated_ahead_is_not_said_to_be_now() {
+    fn future_heartbeat_is_shown_as_ahead() {
         assert_eq!([heartbeat(0, false), heartbeat(3, false)], ["0s ago", "3s ago"]);
         assert_eq!([heartbeat(-3, false), heartbeat(-7200, true)], ["ahead by 3s", "AHEAD by 2h"]);
     }
 
     #[test]
-    fn changes_are_told_instance_by_instance() {
+    fn ring_changes_are_listed_per_instance() {
         let one = |id: &str, state: &str| {
             json!({
                 "id": id, "state": state, "address": "", "zone": "", "timestamp": 0, "heartbeat_age_s": 0, "healthy": true,

@@ -218,20 +218,20 @@ mod tests {
     }
 
     #[test]
-    fn ready_is_said_once_and_more_time_is_asked_for_while_it_starts_or_leaves() {
+    fn ready_is_sent_once_and_the_timeout_is_extended_while_starting_or_leaving() {
         let more = "EXTEND_TIMEOUT_USEC=30000000";
         assert_eq!(seen(true, false, false).lines(false, true), ["WATCHDOG=1", more]);
         assert_eq!(seen(true, true, false).lines(false, false), ["READY=1"]);
         assert_eq!(seen(true, true, false).lines(true, true), ["WATCHDOG=1"]);
-        assert!(seen(true, false, false).lines(true, false).is_empty(), "one that is not ready any more");
+        assert!(seen(true, false, false).lines(true, false).is_empty(), "a node that is no longer ready");
         assert_eq!(seen(true, false, true).lines(true, false), [more]);
         for (leaving, knows_ready) in [(false, false), (false, true), (true, true)] {
-            assert!(seen(false, false, leaving).lines(knows_ready, true).is_empty(), "one that hangs says nothing");
+            assert!(seen(false, false, leaving).lines(knows_ready, true).is_empty(), "a hung node sends nothing");
         }
     }
 
     #[test]
-    fn a_watchdog_of_another_process_is_not_ours() {
+    fn watchdog_for_another_pid_is_ignored() {
         let text = |text: &str| Some(text.to_owned());
         assert_eq!(watchdog(text("3000000"), None, 7), Some(Duration::from_secs(3)));
         assert_eq!(watchdog(text("3000000"), text("7"), 7), Some(Duration::from_secs(3)));

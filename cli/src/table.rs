@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn one_long_name_does_not_widen_a_table_without_end() {
+    fn column_width_is_capped() {
         let mut table = Table::new(&["NAME", "STATE"]);
         table.row(["ü".repeat(1_000_000), "alive".to_owned()]);
         (0..100).for_each(|_| table.row(["b".to_owned(), "alive".to_owned()]));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_chosen_and_sorted_by_any_column() {
+    fn rows_are_filtered_and_sorted_by_any_column() {
         assert_eq!(shown(&["reached-by=UDP"], None), "NAME  REACHED BY  SINCE\nbern  udp         9\n");
         assert_eq!(shown(&["reached by=!-", "name=z"], None), "NAME    REACHED BY  SINCE\nzürich  tcp         10\n");
         let order = |sort| {

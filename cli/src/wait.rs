@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_are_written_as_the_help_says() {
+    fn wait_conditions_parse_in_the_documented_syntax() {
         assert_eq!("members=3".parse(), Ok(Condition::Members(3)));
         assert_eq!("instances=a:b:3".parse(), Ok(Condition::Instances("a:b".to_owned(), 3)));
         assert_eq!("primary=memberlist".parse(), Ok(Condition::Primary(StoreKind::Memberlist)));

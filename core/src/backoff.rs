@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_longest_and_never_overflow() {
+    fn backoff_doubles_up_to_the_maximum_without_overflow() {
         let (first, longest) = (Duration::from_millis(5), Duration::from_secs(1));
         let mut backoff = Backoff::new(first, longest);
         let pauses: Vec<u128> = (0..10).map(|_| backoff.next_pause().as_millis()).collect();
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longest_pause_below_the_first_is_the_only_one() {
+    fn maximum_backoff_below_the_initial_one_caps_every_delay() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::ZERO);
         assert_eq!((backoff.next_pause(), backoff.next_pause()), (Duration::ZERO, Duration::ZERO));
     }

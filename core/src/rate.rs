@@ -90,7 +90,7 @@ mod tests {
     const RATE: Rate = Rate { per_second: 2.0, burst: 3 };
 
     #[test]
-    fn who_may_wait_gets_the_burst_at_once_and_then_the_rate() {
+    fn acquire_grants_the_burst_immediately_and_then_waits_at_the_rate() {
         let (mut bucket, start) = (TokenBucket::default(), Instant::now());
         let waits: Vec<_> = (0..5).map(|_| bucket.acquire(start, RATE)).collect();
         let half = Duration::from_millis(500);
@@ -99,20 +99,20 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_never_holds_more_than_the_burst_and_is_full_when_all_came_back() {
+    fn bucket_is_capped_at_the_burst_and_refills_to_full() {
         let (mut bucket, start) = (TokenBucket::default(), Instant::now());
         let mut allowed = |now| (0..100).filter(|_| bucket.try_acquire(now, RATE)).count();
         assert_eq!(allowed(start), 3);
         assert_eq!(allowed(start), 0);
         let later = start + Duration::from_secs(3600);
         assert_eq!(allowed(later), 3, "no more than the burst");
-        assert_eq!(allowed(start), 0, "time that went back earns nothing");
+        assert_eq!(allowed(start), 0, "a backward time step adds no tokens");
         assert!(!bucket.is_full(later + Duration::from_secs(1), RATE));
         assert!(bucket.is_full(later + Duration::from_millis(1500), RATE));
     }
 
     #[test]
-    fn a_rate_of_zero_never_gives_a_token_back() {
+    fn zero_rate_never_refills() {
         let (mut bucket, start) = (TokenBucket::default(), Instant::now());
         let once = Rate { per_second: 0.0, burst: 1 };
         assert!(bucket.try_acquire(start, once));
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn several_that_share_a_bucket_have_several_times_the_rate() {
+    fn times_scales_rate_and_burst_with_saturation() {
         assert_eq!(RATE.times(3), Rate { per_second: 6.0, burst: 9 });
         assert_eq!(RATE.times(u32::MAX).burst, u32::MAX);
     }

@@ -168,14 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_comes_later_or_never_and_who_stops_waiting_is_seen() {
+    fn ask_handles_deferred_replies_dropped_replies_and_cancelled_callers() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let slow = Slow::default().start();
             let mut given_up = Box::pin(ask_once(slow.clone(), Question));
             tokio::select! {
                 biased;
-                _ = &mut given_up => panic!("nobody answered it"),
+                _ = &mut given_up => panic!("the request must still be pending"),
                 () = tokio::task::yield_now() => {}
             }
             drop(given_up);

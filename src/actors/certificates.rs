@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_certificate_is_told_when_a_tenth_of_it_is_left_and_two_weeks_before_at_most() {
+    fn expiry_warning_starts_at_a_tenth_of_the_lifetime_capped_at_two_weeks() {
         let day = Duration::from_secs(24 * 3600);
         let late = |days: u32, left: u32| is_late(Span { from: day, until: day * (1 + days) }, day * (1 + days - left));
         assert!(!late(90, 10) && late(90, 9));

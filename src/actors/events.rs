@@ -345,7 +345,7 @@ mod tests {
         let written = (0..1_000).flat_map(|_| [line(suspected(), 0), line(recovered(), 0)]).flatten().count();
         assert_eq!(written, 100);
         assert_eq!(line(suspected(), 50), None);
-        assert_eq!(line(recovered(), 150), Some(1_901), "and how many were left out");
+        assert_eq!(line(recovered(), 150), Some(1_901), "includes the suppressed count");
         // Joins, leaves and local events are not affected by that limit.
         assert_eq!(line(NodeEvent::MemberFailed { name: "n".into() }, 150), Some(0));
         assert_eq!(line(NodeEvent::RingChanged { ring: "r".into(), instances: 1 }, 150), Some(0));
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_logged_still_reaches_the_readers() {
+    fn events_suppressed_from_the_log_still_reach_subscribers() {
         let hub = EventHub::default();
         let mut reader = hub.subscribe();
         for _ in 0..500 {

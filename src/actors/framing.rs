@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told_from_what_was_never_right() {
+    fn damaged_frames_are_distinguished_from_malformed_ones() {
         let from = "127.0.0.1:7946".parse().unwrap();
         let mut damaged = GrafanaFraming.frame(from, b"test");
         damaged[17] ^= 1;

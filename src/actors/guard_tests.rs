@@ -102,7 +102,7 @@ fn a_panic_in_a_timer_and_a_stop_are_both_survived() {
 }
 
 #[test]
-fn an_actor_that_dies_too_often_asks_its_parent() {
+fn actor_exceeding_max_restarts_escalates_to_its_parent() {
     run(|| async {
         let (address, guarded, mut seen, _) = start(RestartPolicy { max_restarts: 2, ..quick() });
         for _ in 0..3 {
@@ -123,7 +123,7 @@ fn an_actor_that_dies_too_often_asks_its_parent() {
 }
 
 #[test]
-fn a_parent_that_says_restart_keeps_the_address() {
+fn restart_decided_by_the_parent_keeps_the_address() {
     run(|| async {
         let (address, _guarded, mut seen, _) = start(RestartPolicy { max_restarts: 0, ..quick() });
         let _ = address.send(Do::Panic).await;

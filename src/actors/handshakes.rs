@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_cannot_be_talked_to_is_reported_once_for_each_reason_and_counted_each_time() {
+    fn handshake_failures_are_reported_once_per_reason_and_always_counted() {
         let events = EventHub::default();
         let handshakes = Handshakes::new(events.clone());
         let with = "[::ffff:10.0.0.7]:40000".parse().unwrap();

@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_node_counts_among_its_seeds_unless_all_others_are_silent() {
+    fn local_node_counts_as_a_reached_seed_unless_all_other_seeds_fail() {
         let of = |joined, ourselves, problems: &[&str]| Attempt {
             joined,
             ourselves,
@@ -274,6 +274,6 @@ mod tests {
         assert!(of(1, false, &["c"]).reaches(1) && !of(1, false, &["c"]).reaches(2));
         assert!(of(1, true, &["c"]).reaches(2));
         assert!(of(0, true, &[]).reaches(1), "the first node of a cluster");
-        assert!(!of(0, true, &["c"]).reaches(1), "the others are there, and not for us");
+        assert!(!of(0, true, &["c"]).reaches(1), "other seeds exist but are unreachable");
     }
 }

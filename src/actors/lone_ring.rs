@@ -98,19 +98,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ring_stands_apart_when_it_is_empty_but_for_us_and_others_have_another_one() {
+    fn lone_ring_is_reported_when_peers_gossip_a_different_ring_key() {
         let foreign = ["collectors/ring".into()];
         let text = apart("colectors/ring", false, 2, &foreign).unwrap();
         for part in [r#""colectors/ring""#, r#""collectors/ring""#, "2 other members", "kv.prefix", "rings[].key"] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        assert_eq!(apart("ring", true, 2, &foreign), None, "others have more rings than we, as in a cluster of Mimir");
-        assert_eq!(apart("ring", false, 0, &foreign), None, "it is alone, which is reported as that");
-        assert_eq!(apart("ring", false, 2, &[]), None, "the others have not begun theirs");
+        assert_eq!(apart("ring", true, 2, &foreign), None, "peers may have additional rings, as in a Mimir cluster");
+        assert_eq!(apart("ring", false, 0, &foreign), None, "an isolated node is reported separately");
+        assert_eq!(apart("ring", false, 2, &[]), None, "peers have no rings yet");
     }
 
     #[test]
-    fn a_text_names_a_few_keys_only() {
+    fn problem_text_lists_a_limited_number_of_keys() {
         let foreign: Vec<Arc<str>> = (0..12).map(|number| format!("ring-{number:02}").into()).collect();
         let text = apart("ring", false, 1, &foreign).unwrap();
         assert!(text.contains("\"ring-07\" and 4 more") && !text.contains("ring-08"), "{text}");

@@ -137,7 +137,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn what_is_sent_and_told_is_in_the_snapshot_before() {
+fn snapshot_is_published_before_packets_and_events_are_sent() {
     run(async {
         let (shared, mut packets) = shared();
         let (queue, mut events) = (shared.queue.clone(), shared.events.subscribe());
@@ -154,7 +154,7 @@ fn what_is_sent_and_told_is_in_the_snapshot_before() {
         let refutation = |message: &Message| matches!(message, Message::Alive(own) if own.incarnation == 8);
         assert!(ack.iter().any(refutation), "{ack:?}");
         let own = shown.list.iter().find(|member| member.name.as_str() == "me").unwrap();
-        assert_eq!(own.incarnation, 8, "a core that took over now would have to know it");
+        assert_eq!(own.incarnation, 8, "a restarted core needs this incarnation");
         let joined = |event: &NodeEvent| matches!(event, NodeEvent::MemberJoined { name } if name == "n");
         while !joined(&events.recv().await.unwrap()) {}
         assert!(shown.list.iter().any(|member| member.name.as_str() == "n"));
@@ -172,14 +172,14 @@ fn refusals_are_logged_once_a_minute_even_while_members_change_all_the_time() {
         membership.publish_changes();
         membership.publisher.logged.0.get("alive_conflict").copied()
     };
-    assert_eq!(change(1, 30), None, "not yet");
+    assert_eq!(change(1, 30), None, "not logged yet");
     assert_eq!(change(2, 60), Some(2));
     assert_eq!(change(3, 30), Some(2));
     assert_eq!(change(4, 61), Some(4));
 }
 
 #[test]
-fn a_goodbye_over_which_the_actor_dies_is_said_again_and_not_reported_before() {
+fn leave_interrupted_by_an_actor_crash_is_retried_and_not_reported_as_done() {
     run(async {
         let (shared, mut packets) = shared();
         let queue = shared.queue.clone();
@@ -194,16 +194,16 @@ fn a_goodbye_over_which_the_actor_dies_is_said_again_and_not_reported_before() {
         // Leaving waits until the message was sent often enough, and the actor crashes in the meantime.
         let (left, died) = futures_util::join!(address.send(LeaveCluster), address.send(Drill(Fault::Panic)));
         assert!(left.is_err() && died.is_err(), "{left:?}");
-        assert!(!leave(&address).await, "its successor says it; nothing is gossiped here, and nobody hears it in time");
+        assert!(!leave(&address).await, "the restarted actor resends the leave, which times out without gossip");
         assert!(matches!(address.send(LeaveCluster).await, Ok(false)));
         guarded.control.send(guard::Control::Stop).unwrap();
         guarded.done.await.unwrap();
-        assert!(!leave(&address).await, "nobody does any more");
+        assert!(!leave(&address).await, "the actor has stopped");
     });
 }
 
 #[test]
-fn the_labels_that_a_check_heard_are_published_with_its_result() {
+fn labels_seen_during_a_check_are_published_with_its_result() {
     run(async {
         let (shared, mut packets) = shared();
         let (queue, members) = (shared.queue.clone(), shared.members.clone());

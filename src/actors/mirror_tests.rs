@@ -172,7 +172,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F) {
 }
 
 #[test]
-fn a_write_whose_caller_is_gone_does_not_run_again_after_a_flip_and_so_not_over_what_came_later() {
+fn cancelled_write_is_not_retried_after_a_flip_and_cannot_overwrite_later_writes() {
     run(|| async {
         let mut bench = Bench::start(false);
         let (ran, mut active) = (Arc::new(AtomicBool::new(false)), sets("state", 1));
@@ -214,20 +214,20 @@ fn a_write_whose_caller_waits_runs_again_after_a_flip() {
 }
 
 #[test]
-fn a_mirrored_write_is_a_join_of_what_is_there() {
+fn mirrored_write_joins_an_existing_value_and_does_not_recreate_a_missing_key() {
     run(|| async {
         let mut bench = Bench::start(true);
         bench.flip(StoreKind::Memberlist).await;
         bench.multi.cas("flags/x", sets("state", 1)).await.unwrap();
         let Asked { mut f, .. } = bench.asked.recv().await.unwrap();
-        assert!(matches!(f(None), CasAction::Keep), "it is not created again without asking whether it was deleted");
+        assert!(matches!(f(None), CasAction::Keep), "a missing key is not recreated without a deletion check");
         let joined = f(Some(&Value::new(Flags::default())));
         assert!(matches!(joined, CasAction::Join(_)), "{joined:?}");
     });
 }
 
 #[test]
-fn a_callback_that_still_runs_when_its_actor_has_died_says_nothing_of_later_operations() {
+fn stale_callback_of_a_dead_actor_does_not_affect_later_operations() {
     run(|| async {
         let mut bench = Bench::start(true);
         let mut before = bench.abandoned("flags/before", sets("before", 1)).await;
@@ -264,7 +264,7 @@ fn a_watch_of_a_prefix_forgets_keys_that_are_deleted() {
 }
 
 #[test]
-fn a_read_that_nobody_can_join_with_what_is_known_is_not_answered_with_less() {
+fn read_fails_as_closed_when_the_mirror_actor_has_stopped() {
     run(|| async {
         let bench = Bench::start(false);
         let mut flags = Flags::default();

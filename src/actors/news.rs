@@ -69,13 +69,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn push_pulls_alone_are_told_of_and_a_broadcast_ends_it() {
+    fn updates_only_via_push_pull_raise_a_problem_that_a_broadcast_clears() {
         let (events, news) = (EventHub::default(), News::new("me"));
         let is_told = || !events.current_problems().is_empty();
         for _ in 0..10 {
             news.by_push_pull(true, &events);
         }
-        assert!(!is_told(), "joins bring news");
+        assert!(!is_told(), "updates from joins do not count");
         for _ in 0..3 {
             for _ in 0..ENOUGH - 1 {
                 news.by_push_pull(false, &events);

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_has_no_other_gets_until_it_ends() {
+    fn node_files_are_locked_exclusively_until_released() {
         let directory = tempfile::tempdir().unwrap();
         let (config, events) = (config(&directory.path().join("not/there/yet")), EventHub::default());
         let first = OwnFiles::take(&config, &events).unwrap();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_locked_is_reported() {
+    fn lock_failures_are_reported_as_problems() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("a file"), "").unwrap();
         let (config, events) = (config(&directory.path().join("a file/below")), EventHub::default());

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_leads_elsewhere_is_told_and_one_with_more_addresses_is_not() {
+    fn hostname_is_reported_only_when_it_no_longer_resolves_to_the_local_address() {
         let ips = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
         assert!(moved("a", ips[0], &ips).is_none() && moved("a", ips[0], &[]).is_none());
         assert!(moved("a", ips[0], &ips[1..]).is_some_and(|text| text.contains("10.0.0.2 now")));

@@ -215,7 +215,7 @@ mod tests {
     const WARNING: Severity = Severity::Warning;
 
     #[test]
-    fn a_problem_is_told_when_it_begins_once_a_minute_and_not_in_between() {
+    fn problem_is_reported_at_onset_and_then_once_a_minute() {
         let (problems, start) = (ProblemBoard::default(), Instant::now());
         let note = |at| problems.note(start + SECOND * at, ("flap", "n"), format!("at {at}"), WARNING, None);
         assert_eq!(note(0), Noted::Begun);
@@ -226,14 +226,14 @@ mod tests {
         assert_eq!(listed.len(), 1);
         assert_eq!((listed[0].text.as_str(), listed[0].for_ms, listed[0].times), ("at 61", 62_000, 4));
         assert!(problems.end("flap", "n"));
-        assert!(!problems.end("flap", "n"), "it is over already");
+        assert!(!problems.end("flap", "n"), "the problem already ended");
         assert!(problems.list(start + SECOND * 62).is_empty());
         assert_eq!(note(63), Noted::Begun);
         assert_eq!(problems.begun().0["flap"], 2);
     }
 
     #[test]
-    fn what_is_not_seen_again_in_its_time_is_over() {
+    fn problem_expires_unless_seen_again_within_its_ttl() {
         let (problems, start) = (ProblemBoard::default(), Instant::now());
         problems.note(start, ("flap", "n"), String::new(), WARNING, Some(SECOND * 90));
         problems.note(start + SECOND * 60, ("flap", "n"), String::new(), WARNING, Some(SECOND * 90));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_a_bounded_number_of_subjects() {
+    fn number_of_problem_subjects_is_bounded() {
         let (problems, start) = (ProblemBoard::default(), Instant::now());
         for number in 0..2 * MOST {
             problems.note(start, ("stranger", &number.to_string()), String::new(), WARNING, None);

@@ -98,10 +98,10 @@ const A: &str = "10.0.0.2:7946";
 const B: &str = "10.0.0.3:7946";
 
 #[test]
-fn a_node_that_joins_nobody_is_not_ready_until_its_attempts_are_used_up_and_says_why_after_that() {
+fn unjoined_node_is_not_ready_until_retries_are_exhausted_and_reports_the_cause() {
     let world = World::new(&[A, B], ReadyWithoutSeeds::AfterRetries);
     world.fails(A, ContactErrorKind::Closed);
-    assert!(world.problems().is_empty(), "those who start together do not find each other at once");
+    assert!(world.problems().is_empty(), "nodes starting together need time to find each other");
     world.book.set_phase(JoinPhase::Retrying);
     world.fails(B, ContactErrorKind::Refused);
     let seeds = [format!("seed_unreachable {A}"), format!("seed_unreachable {B}")];
@@ -151,7 +151,7 @@ fn a_seed_that_is_a_member_needs_no_contact_and_one_that_answers_again_is_cleare
 }
 
 #[test]
-fn what_was_heard_from_a_seed_tells_which_label_it_has() {
+fn rejected_packet_from_a_seed_reveals_its_label() {
     let world = World::new(&[A], ReadyWithoutSeeds::default());
     world.book.set_phase(JoinPhase::Over);
     world.fails(A, ContactErrorKind::Closed);
@@ -164,7 +164,7 @@ fn what_was_heard_from_a_seed_tells_which_label_it_has() {
 }
 
 #[test]
-fn seeds_that_lead_to_nobody_but_the_node_itself_are_told_of() {
+fn seeds_pointing_only_to_the_local_node_are_reported() {
     let world = World::new(&["127.0.0.1:7946"], ReadyWithoutSeeds::default());
     world.book.set_phase(JoinPhase::Over);
     world.book.contacted(world.now, "127.0.0.1:7946".parse().unwrap(), Contact::Ourselves);
@@ -174,7 +174,7 @@ fn seeds_that_lead_to_nobody_but_the_node_itself_are_told_of() {
 }
 
 #[test]
-fn a_name_that_cannot_be_resolved_is_told_of_with_or_without_addresses_of_before() {
+fn unresolvable_seed_is_reported_with_or_without_cached_addresses() {
     let mut world = World::new(&[], ReadyWithoutSeeds::default());
     world.book.set_phase(JoinPhase::Over);
     world.members(&[("me", OWN), ("a", A)]);
@@ -205,5 +205,5 @@ fn many_seeds_make_a_bounded_number_of_problems_and_short_texts() {
     let text = world.text("alone");
     assert!(text.contains("and 197 more") && text.len() < 2_000, "{text}");
     world.book.contacted(world.now + Duration::from_secs(1), "10.9.9.9:1".parse().unwrap(), Contact::Answered);
-    assert_eq!(world.outcomes().len(), 200, "who is no seed is not kept");
+    assert_eq!(world.outcomes().len(), 200, "non-seed addresses are not tracked");
 }

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_are_taken_as_they_are_and_each_once() {
+    async fn literal_addresses_are_parsed_and_deduplicated() {
         let names =
             ["10.0.0.1", "10.0.0.1:7946", "[2001:db8::1]:7000", "2001:db8::2", "[2001:db8::3]", "dns+127.0.0.1:9"];
         let (found, errors) = resolve(&names).await;
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_fails_keeps_what_it_meant_last() {
+    async fn failed_resolution_keeps_the_last_resolved_addresses() {
         let name = "dns+no such host:7946";
         let mut seeds = Seeds::new(vec![name.to_owned()], None);
         seeds.seeds[0].last = vec!["10.0.0.1:1".parse().unwrap()];

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_told_of_with_its_address_its_label_and_ours() {
+    fn foreign_peer_is_reported_with_its_address_and_both_labels() {
         let (events, strangers) = strangers();
         strangers.refused("[::ffff:10.0.0.7]:4711".parse().unwrap(), &wrong("prdo"));
         let problems = events.current_problems();
@@ -107,11 +107,11 @@ mod tests {
         strangers.refused("10.0.0.8:1".parse().unwrap(), &WireError::NotDecrypted);
         strangers.refused("10.0.0.9:1".parse().unwrap(), &WireError::Truncated);
         let codes: Vec<_> = events.current_problems().into_iter().map(|problem| problem.code).collect();
-        assert_eq!(codes, ["foreign_keys", "foreign_label"], "a damaged packet is nobody's configuration");
+        assert_eq!(codes, ["foreign_keys", "foreign_label"], "a damaged packet is not a configuration problem");
     }
 
     #[test]
-    fn strangers_cannot_fill_the_list_of_problems() {
+    fn foreign_peers_cannot_flood_the_problem_list() {
         let (events, strangers) = strangers();
         for number in 0..1_000_u32 {
             let ip = std::net::Ipv4Addr::from_bits(0x0a00_0000 + number);

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn guards_that_were_told_to_end_are_no_failure() {
+    fn requested_guard_shutdown_is_not_a_failure() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let tree = Tree::new(EventHub::default());

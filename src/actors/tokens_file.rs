@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_survive_and_damage_is_told() {
+    fn tokens_round_trip_and_a_corrupt_file_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("tokens");
         assert_eq!(load(&path), Ok(vec![]));
@@ -96,13 +96,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_replaced_is_put_aside_if_it_has_tokens_that_are_not_ours_any_more() {
+    fn unreplaceable_tokens_file_is_moved_aside_if_it_has_outdated_tokens() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("tokens");
         save(&path, &[1, 5]).unwrap();
         std::fs::create_dir(directory.path().join("tokens.tmp")).unwrap();
         assert!(save(&path, &[1, 5, 9]).is_err());
-        assert_eq!(load(&path), Ok(vec![1, 5]), "these are ours");
+        assert_eq!(load(&path), Ok(vec![1, 5]), "the saved tokens are still owned");
         assert!(save(&path, &[1, 9]).is_err());
         assert!(load(&path).unwrap_err().contains("outdated file was moved to"));
         std::fs::remove_dir(directory.path().join("tokens.tmp")).unwrap();

@@ -44,7 +44,7 @@ fn options(label: &str, key: Option<u8>) -> PacketOptions {
 }
 
 #[test]
-fn a_peer_of_our_own_cluster_is_told_why_its_request_cannot_be_read_and_a_stranger_is_not() {
+fn decode_error_is_sent_to_a_peer_with_the_same_label_but_not_to_a_foreign_one() {
     run(async {
         let ping = StreamMessage::Ping(Ping { seq_no: 1, node: "n".into(), source: None });
         let request = |options: &PacketOptions| encode_request(&ping, options, &mut rand::make_rng::<StdRng>());
@@ -80,7 +80,7 @@ fn a_peer_of_our_own_cluster_is_told_why_its_request_cannot_be_read_and_a_strang
 }
 
 #[test]
-fn who_wants_no_answer_does_not_hang_up_before_the_other_side_does() {
+fn one_way_stream_stays_open_until_the_peer_closes_it() {
     run(async {
         let network = MemoryNetwork::new();
         let shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), &PacketOptions::default());
@@ -95,7 +95,7 @@ fn who_wants_no_answer_does_not_hang_up_before_the_other_side_does() {
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
-        assert!(sent.as_mut().now_or_never().is_none(), "over TLS the end of what it sent would be lost");
+        assert!(sent.as_mut().now_or_never().is_none(), "closing early would lose trailing data over TLS");
         drop(stream);
         assert!(sent.await.unwrap().unwrap().is_none());
     });
@@ -157,7 +157,7 @@ impl Transport for Flaky {
 }
 
 #[test]
-fn a_loop_that_fails_is_the_death_of_the_actor_and_its_successor_receives_and_accepts() {
+fn failed_io_loop_restarts_the_actor_which_resumes_receiving_and_accepting() {
     run(async {
         let network = MemoryNetwork::new();
         let inner = network.endpoint(US.parse().unwrap());
@@ -172,10 +172,10 @@ fn a_loop_that_fails_is_the_death_of_the_actor_and_its_successor_receives_and_ac
         let (_address, _guarded) = guard::spawn(&Env::default(), ChildStatus::new("transport"), policy, events, actor);
         let mut next_death = async || match seen.recv().await {
             Some(ChildEvent::Restarted { death, .. }) => death,
-            _ => panic!("it only restarts"),
+            _ => panic!("expected a restart"),
         };
         assert_eq!(next_death().await, Death::Panic("a bug".into()));
-        assert_eq!(next_death().await, Death::Stop, "an error other than that it was closed");
+        assert_eq!(next_death().await, Death::Stop, "an error other than a closed transport");
 
         let peer = network.endpoint("10.0.0.2:7946".parse().unwrap());
         let accepts = [next_death().await, next_death().await];

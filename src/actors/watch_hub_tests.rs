@@ -37,11 +37,11 @@ fn a_change_reaches_those_who_watch_its_key_or_a_prefix_of_it() {
         drop(hub.watch_key(&format!("never changes {number}")));
     }
     let state = hub.lock();
-    assert!(state.of_keys.len() < 100 && state.of_prefixes.len() < 100, "who is gone is forgotten");
+    assert!(state.of_keys.len() < 100 && state.of_prefixes.len() < 100, "dropped watchers are removed");
 }
 
 #[test]
-fn a_key_that_changes_faster_than_it_is_read_keeps_no_other_one_waiting() {
+fn hot_key_does_not_starve_other_keys() {
     let hub = WatchHub::default();
     hub.publish("b".into(), entry(1));
     let mut watch = hub.watch_prefix("");
@@ -78,11 +78,11 @@ fn a_watcher_of_a_prefix_that_is_too_slow_skips_changes_and_they_are_counted() {
     hub.publish("a/1".into(), entry(8));
     assert_eq!(hub.skipped()["a/"], 4);
     let many: Vec<_> = (0..100).map(|number| hub.watch_prefix(&number.to_string())).collect();
-    assert_eq!((many.len(), hub.skipped().len()), (100, NAMED + 1), "whoever watches chooses the prefixes");
+    assert_eq!((many.len(), hub.skipped().len()), (100, NAMED + 1), "the number of tracked prefixes is bounded");
 }
 
 #[test]
-fn watchers_are_told_now_and_then_where_that_is_wanted_and_readers_see_everything_at_once() {
+fn notifications_are_batched_by_interval_while_reads_are_immediate() {
     let hub = WatchHub::new(Notifying { interval: Duration::from_secs(1), ..Notifying::default() });
     let mut watch = hub.watch_prefix("");
     for version in 1..4 {
@@ -100,7 +100,7 @@ fn watchers_are_told_now_and_then_where_that_is_wanted_and_readers_see_everythin
 }
 
 #[test]
-fn a_change_costs_what_those_are_whom_it_concerns() {
+fn publish_cost_depends_only_on_matching_watchers() {
     growth::assert_near_linear("changes of keys that are watched one by one", [500, 1000, 2000], |size| {
         let hub = WatchHub::default();
         let mut watches: Vec<_> = (0..size).map(|number| hub.watch_key(&number.to_string())).collect();

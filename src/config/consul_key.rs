@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_that_consul_would_take_for_others_or_refuse_are_known() {
+    fn keys_that_consul_would_rewrite_or_reject_are_detected() {
         for key in
             ["", "/a", "a//b", "x/../y", "x/..", "./x", ".", "a\nb", "a\u{7f}", "a\u{a0}b", "a\u{200b}", "\u{feff}a"]
         {

@@ -102,11 +102,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_old_or_new_or_put_aside_and_comes_back() {
+    fn file_is_replaced_atomically_and_can_be_set_aside_and_rewritten() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("state.yaml");
         set_aside(&file).unwrap();
-        assert!(!was_set_aside(&file), "there was none");
+        assert!(!was_set_aside(&file), "the file did not exist");
         replace(&file, b"one").unwrap();
         replace(&file, b"two").unwrap();
         assert_eq!((fs::read(&file).unwrap(), names(directory.path())), (b"two".to_vec(), vec!["state.yaml".into()]));

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_replaced_with_what_counts_where_they_are_not_set() {
+    fn variables_expand_with_defaults_for_unset_ones() {
         for (text, expanded) in [
             ("id: ${A}-0", "id: x-0"),
             ("port: ${PORT}", "port: 7946"),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_value_or_another_form_is_refused_with_its_line() {
+    fn unset_or_malformed_variables_are_rejected_with_the_line_number() {
         for (text, part) in [
             ("a: 1\nb: ${NONE}\n", "line 2: the variable NONE is not set"),
             ("${TWO}", "more than one line"),

@@ -77,14 +77,14 @@ mod tests {
         };
         assert_eq!(find(&["en0", "tun", "eth0", "lo"], false), Ok("10.0.0.2".to_owned()));
         assert_eq!(find(&["eth0"], true), Ok("fd00::2".to_owned()));
-        assert_eq!(find(&["wg"], false), Ok("fd00::9".to_owned()), "better than none");
+        assert_eq!(find(&["wg"], false), Ok("fd00::9".to_owned()), "falls back to IPv6");
         assert_eq!(find(&["lo"], true), Ok("127.0.0.1".to_owned()));
         assert!(find(&["tun", "en0"], false).unwrap_err().contains("lo, eth0, tun, wg"));
     }
 
     #[cfg(feature = "interfaces")]
     #[test]
-    fn the_system_tells_its_interfaces() {
+    fn system_interfaces_include_loopback() {
         assert!(all().unwrap().iter().any(|one| one.address.is_loopback()));
     }
 }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_comments_go_on_in_the_next_line() {
+    fn long_comments_wrap() {
         let text = vec!["word"; 40].join(" ");
         let yaml = yaml([Line::Comment("a", &text)]);
         let lines: Vec<&str> = yaml.lines().collect();
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stand_below_their_sections_and_items_behind_a_dash() {
+    fn keys_nest_under_sections_and_list_items_start_with_a_dash() {
         let lines = [
             Line::Comment("", "first"),
             Line::Key("a.b", "1", ""),

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_owns_what_it_is_told_or_what_its_name_says() {
+    fn partitions_come_from_the_config_or_the_instance_id_suffix() {
         let of = |id: &str, partitions: &[u32], several| {
             let partitions = partitions.to_vec();
             let config = PartitionRingConfig {

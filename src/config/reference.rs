@@ -187,12 +187,12 @@ mod tests {
             collect(&item, &format!("{list}[]"), &mut keys);
         }
         let table: BTreeSet<String> = schema::KEYS.iter().map(|key| key.path.clone()).collect();
-        assert_eq!(table.len(), schema::KEYS.len(), "a key stands twice in the table");
+        assert_eq!(table.len(), schema::KEYS.len(), "duplicate key in the table");
         assert_eq!(table, keys);
     }
 
     #[test]
-    fn every_key_that_a_profile_supplies_stands_in_the_table_of_profiles() {
+    fn every_profile_supplied_key_is_in_the_profiles_table() {
         let page = markdown();
         let (keys, profiles) = page.split_once("## The profiles").unwrap();
         let supplied: Vec<&str> =
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn every_meaning_is_a_sentence_that_fits_in_a_table() {
+    fn every_key_description_is_a_sentence_that_fits_a_table_cell() {
         for key in schema::KEYS.iter() {
             assert!(
                 key.meaning.ends_with('.') && !key.meaning.contains('|') && key.meaning.len() < 200,

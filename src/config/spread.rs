@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_stands_where_its_number_and_its_zone_say() {
+    fn spread_position_comes_from_the_instance_number_and_zone() {
         let found = of("ingester-zone-b-12", "zone-b", &["zone-c", "zone-b", "zone-a"]);
         let before = Some("ingester-zone-b-11".to_owned());
         assert_eq!(found, Ok(SpreadPlace { instance: 12, zone: 1, before }));

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_shells_kubernetes_and_templates_would_have_replaced_is_recognised() {
+    fn unexpanded_shell_kubernetes_and_template_placeholders_are_detected() {
         for (text, found) in [
             ("${POD_NAME}", "${POD_NAME}"),
             ("ingester-${POD_NAME:-0}.ns", "${POD_NAME:-0}"),
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_meant_is_left_alone() {
+    fn literal_text_is_not_mistaken_for_a_placeholder() {
         for text in [
             "",
             "a",

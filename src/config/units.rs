@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn units_without_a_fixed_length_are_refused_with_what_to_write() {
+    fn variable_length_units_are_rejected_with_a_hint() {
         for (text, hint) in [("1M", "`1m`"), ("1h5M", "`1h5m`"), ("1month", "30d"), ("2y", "30d"), ("1year 2d", "30d")]
         {
             assert!(parse_duration(text).unwrap_err().to_string().contains(hint), "{text}: {:?}", parse_duration(text));

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn two_zones_of_one_node_are_warned_of() {
+    fn conflicting_node_and_gossip_zones_produce_a_warning() {
         let zones = |node: &'static str, gossip: &'static str| {
             keys(move |config| {
                 config.node.zone = node.to_owned();
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_leave_little_of_tls_are_warned_of() {
+    fn settings_that_weaken_tls_produce_a_warning() {
         let with = |change: fn(&mut MemberlistConfig)| {
             keys(|config| {
                 config.memberlist.tls_enabled = true;
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_of_a_node_that_joins_nobody_are_warned_of() {
+    fn seeds_without_a_gossip_store_produce_a_warning() {
         assert_eq!(keys(|config| config.kv.store = StoreKind::InMemory), ["memberlist.join_members"]);
     }
 }

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_file_system_that_hangs_is_waited_for_once_and_used_again_when_it_answers() {
+    async fn hung_file_read_times_out_once_then_fails_fast_until_it_recovers() {
         let (reread, (answer, answered)) = (Reread::default(), mpsc::channel::<()>());
         let hung = reread.run(move || answered.recv().is_ok());
         let (hung, ()) = tokio::join!(hung, tokio::time::advance(PATIENCE * 2));

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_token_only_this_host_may() {
+    fn without_a_token_only_local_requests_may_make_changes() {
         assert_eq!(admin().check_change(&with("accept", "*/*")), Ok(()));
         let refused = admin().check_change(&with("via", "1.1 proxy")).unwrap_err();
         assert_eq!(refused.status, StatusCode::FORBIDDEN);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_answers_to_addresses_and_to_the_names_that_are_listed() {
+    fn host_check_allows_ip_addresses_and_listed_names() {
         let allowed_hosts = vec!["ring.example.com".to_owned()];
         let listed = Admin::from_config(&HttpConfig { allowed_hosts, ..HttpConfig::default() }).unwrap();
         let status = |admin: &Admin, target: &str, host: Option<&str>| {
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_file_is_read_again_by_content_and_what_is_wrong_with_it_is_told() {
+    fn token_file_is_reloaded_and_its_problems_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
         std::fs::write(&file, "one").unwrap();
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_token_only_its_owner_may_from_anywhere() {
+    fn configured_token_is_required_and_accepted_from_any_host() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(b" s3cret\n").unwrap();
         let admin_token_file = file.path().to_str().unwrap().to_owned();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_file_that_gives_no_token_lets_nobody_in() {
+    fn missing_or_empty_token_file_denies_all_changes() {
         let missing = HttpConfig { admin_token_file: "/nonexistent/token".to_owned(), ..HttpConfig::default() };
         let error = Admin::from_config(&missing).unwrap_err();
         assert!(matches!(error, AdminError::Unreadable { .. }), "{error}");

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_for_who_names_it() {
+    fn html_is_served_only_when_accept_lists_it() {
         let asks = |accept: &str| wants_page(&HeaderMap::from_iter([(ACCEPT, accept.parse().unwrap())]));
         assert!(asks("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8") && asks("Text/HTML; q=0.1"));
         assert!(
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_encoded_comes_back() {
+    fn percent_encoding_round_trips() {
         for text in texts() {
             let encoded: String = text.bytes().map(|byte| format!("%{byte:02x}")).collect();
             assert_eq!(decode(&encoded), Ok(text));

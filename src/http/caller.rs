@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_url_names_its_host_and_passes_for_one_of_a_proxy() {
+    fn absolute_url_supplies_the_host_and_counts_as_forwarded() {
         for (target, authority, path) in [
             ("http://evil.example:80/a?b=c", Some("evil.example:80"), "/a"),
             ("HTTPS://[::1]", Some("[::1]"), "/"),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_taken_for_the_worst() {
+    fn ambiguous_headers_are_interpreted_conservatively() {
         let plain = head("/", &[("Host", b"a"), ("User-Agent", b"curl"), ("X-Request-Id", b"1")]);
         assert_eq!((host(&plain), is_forwarded(&plain), is_cross_site(&plain)), ("a", false, false));
         assert_eq!(host(&head("/", &[])), "");
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_is_on_this_host_counts_as_local() {
+    fn only_direct_loopback_requests_count_as_local() {
         let from = |peer: &str, listener: &str| {
             let caller = Caller { peer: peer.parse().unwrap(), listener: listener.parse().unwrap() };
             change(|head| head.extensions.insert(caller))
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_from_elsewhere_may_change_nothing() {
+    fn cross_origin_requests_cannot_make_changes() {
         let page = |origin: &str, host: &str| {
             let set = |head: &mut Parts| {
                 head.headers.insert(ORIGIN, origin.parse().unwrap());

@@ -306,7 +306,7 @@ mod tests {
     }
 
     async fn soon<T>(work: impl Future<Output = T>) -> T {
-        tokio::time::timeout(IN_TIME, work).await.expect("this should have happened long ago")
+        tokio::time::timeout(IN_TIME, work).await.expect("the operation timed out")
     }
 
     async fn ask(served: &Served, head: &str) -> TcpStream {
@@ -330,7 +330,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn a_client_that_does_not_finish_its_head_is_hung_up_on() {
+    async fn client_with_incomplete_headers_is_disconnected() {
         let served = served(SHORT).await;
         let mut slow = [ask(&served, "GET / HTTP/1.1\r\nhost: a\r\nx-").await, ask(&served, "").await];
         for stream in &mut slow {
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_reads_nothing_is_hung_up_on() {
+    async fn client_that_never_reads_is_disconnected() {
         let served = served(SHORT).await;
         let mut deaf = ask(&served, "GET /endless HTTP/1.1\r\nhost: a\r\n\r\n").await;
         // Read nothing until the server has timed out and stopped. The endless response then ends after the buffered
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_a_place() {
+    async fn new_connections_are_served_at_the_connection_limit() {
         const PATIENT: Patience =
             Patience { head: Duration::from_secs(3600), stalled: Duration::from_secs(3600), ..SHORT };
         let served = served(PATIENT).await;
@@ -376,7 +376,7 @@ mod tests {
             assert!(hello().await.ends_with("hello, from a reserved place"));
         }
         for reader in &mut readers {
-            assert!(soon(reader.read(&mut [0; 64])).await.unwrap() > 0, "still answered");
+            assert!(soon(reader.read(&mut [0; 64])).await.unwrap() > 0, "the stream is still served");
         }
         served.task.abort();
     }
@@ -384,7 +384,7 @@ mod tests {
     const EVENTS: &str = "GET /events HTTP/1.1\r\nhost: a\r\n\r\n";
 
     #[tokio::test]
-    async fn a_stream_of_events_outlives_every_patience_and_ends_with_the_server() {
+    async fn event_stream_outlives_the_connection_timeouts() {
         let served =
             served(Patience { head: Duration::from_millis(50), stalled: Duration::from_millis(50), ..SHORT }).await;
         let mut reader = ask(&served, "GET /events HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -397,7 +397,7 @@ mod tests {
             text.push_str(&String::from_utf8_lossy(&buffer[..length]));
         }
         served.closing.cancel();
-        assert!(!served.task.is_finished(), "it is still being answered");
+        assert!(!served.task.is_finished(), "the stream is still being served");
         served.task.abort();
     }
 }

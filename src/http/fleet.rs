@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_between_nodes_is_said_with_who_is_on_which_side() {
+    fn fleet_differences_are_reported_with_the_nodes_on_each_side() {
         use StoreKind::{Consul, Memberlist};
         assert!(wrong(&[node("a", "1", Memberlist), node("b", "1", Memberlist)]).is_empty());
         let silent = FleetNode { summary: None, error: Some("does not answer".to_owned()), ..node("d", "", Consul) };

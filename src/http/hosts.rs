@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_read_in_every_form_and_nothing_else_is() {
+    fn host_parser_accepts_all_valid_forms_and_rejects_the_rest() {
         let local = [
             "localhost",
             "LOCALHOST:80",
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_that_are_listed() {
+    fn allowed_hosts_match_exact_names_and_wildcards() {
         let hosts = Hosts::new(&["Ring.Example.com.".to_owned(), "*.pods.svc".to_owned()]);
         let has = |text: &str| Host::parse(text).is_some_and(|host| hosts.has(&host));
         for text in

@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_codec_with_another_type_takes_its_own_json() {
+    fn typed_map_codec_requires_its_own_json_format() {
         let codec = LwwMap::<u32>::codec();
         let edit = parse(&codec, json!({ "a": { "value": 7, "stamp": 1 } })).unwrap();
         let value = applied(&edit, None);
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_peers_could_not_decode_is_refused() {
+    fn values_that_peers_could_not_decode_are_rejected() {
         let mut deep = json!(1);
         for _ in 0..126 {
             deep = json!([deep]);

@@ -108,7 +108,7 @@ mod tests {
     use super::text;
 
     #[test]
-    fn a_meta_is_shown_whatever_it_is() {
+    fn metadata_is_shown_as_text_or_hex() {
         assert_eq!(text(b""), "");
         assert_eq!(text("zone=ä".as_bytes()), "zone=ä");
         assert_eq!(text(&[0xff, 0x00, 0x1f]), "0xff001f");

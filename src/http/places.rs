@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_been_idle_longest_gives_up_its_place() {
+    fn longest_idle_connection_is_evicted() {
         let places = Places::new(2, 1);
         let first = Arc::new(places.take().0);
         let (second, crowded) = places.take();
@@ -140,7 +140,7 @@ mod tests {
         drop(first.answering());
         let (third, crowded) = places.take();
         assert!(crowded && !third.place().reserved);
-        assert!(second.place().lost.is_cancelled(), "the first asked something since");
+        assert!(second.place().lost.is_cancelled(), "the first was active more recently");
         assert!(!first.place().lost.is_cancelled());
         drop(second);
         drop(third);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn while_all_are_answered_there_are_places_for_probes() {
+    fn probes_get_reserved_slots_when_all_connections_are_busy() {
         let places = Places::new(2, 1);
         let [first, second] = [places.take().0, places.take().0].map(Arc::new);
         let (answering, _writing) = (first.answering(), second.writing(true));
@@ -159,7 +159,7 @@ mod tests {
         let probe = Arc::new(probe);
         let _busy = probe.answering();
         let (next, _) = places.take();
-        assert!(next.place().reserved && probe.place().lost.is_cancelled(), "a probe takes the place of another");
+        assert!(next.place().reserved && probe.place().lost.is_cancelled(), "a probe evicts another probe");
         assert!(places.close_one() && !places.close_one());
         assert!(next.place().lost.is_cancelled());
         drop(answering);

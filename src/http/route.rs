@@ -238,7 +238,7 @@ mod tests {
     fn every_row_of_the_table_is_found_by_its_path() {
         for route in ROUTES {
             let path = route.path.replace('{', "").replace("*}", "/x").replace('}', "");
-            assert_eq!(found(&path).unwrap_or_else(|| panic!("{path} leads nowhere")).0, route.path);
+            assert_eq!(found(&path).unwrap_or_else(|| panic!("{path} matches no route")).0, route.path);
         }
     }
 
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn probes_are_those_that_orchestrators_and_scrapers_ask() {
+    fn probe_routes_are_live_ready_and_metrics() {
         let probes: Vec<_> = ROUTES.iter().filter(|route| route.is_probe()).map(|route| route.path).collect();
         assert_eq!(probes, ["/live", "/ready", "/metrics"]);
         assert!(is_probe("/ready") && is_probe("/ready/") && !is_probe("/config"));

@@ -94,8 +94,8 @@ mod tests {
         let value = cookie.split(';').next().unwrap();
         let seen = cookies(&format!("a=b; {value}; c=d"));
         let session = mark(&token, &seen, now).unwrap();
-        assert_eq!(mark(&token, &seen, now), Some(session.clone()), "all pages of a session carry the same");
-        assert!(!value.contains(&session), "who sees the cookie go by does not know it");
+        assert_eq!(mark(&token, &seen, now), Some(session.clone()), "the mark is stable within a session");
+        assert!(!value.contains(&session), "the cookie does not reveal the mark");
         assert_eq!(mark(&other, &seen, now), None);
         let later = |by: Duration| Now { unix: now.unix + by, ..now };
         assert!(mark(&token, &seen, later(LASTS - Duration::from_secs(60))).is_some());
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_signed_is_no_session() {
+    fn unsigned_or_forged_cookie_is_not_a_session() {
         let (token, now) = (digest("s3cret"), Now::read());
         let until = now.unix_secs() + 60;
         for forged in [

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_what_a_request_can_carry() {
+    fn token_is_trimmed_and_must_be_a_valid_header_value() {
         assert_eq!(token_of(b"\xef\xbb\xbf s3cret\r\n"), Ok("s3cret"));
         assert_eq!(token_of(b" \n"), Ok(""));
         for unusable in [&b"\xff\xfes\0"[..], b"\xfe\xff\0s", b"\xff", b"one\ntwo", "s\u{e4}".as_bytes(), b"a\0b"] {

@@ -376,7 +376,7 @@ mod tests {
     use crate::node::NodeEvent;
 
     #[test]
-    fn a_change_of_a_ring_is_told_from_other_events() {
+    fn ring_change_is_distinguished_from_other_events() {
         let read = |event: NodeEvent| serde_json::from_value::<RingEvent>(json!(event)).unwrap();
         let changed = NodeEvent::RingChanged { ring: "r".to_owned(), instances: 3 };
         assert_eq!(read(changed), RingEvent::RingChanged { ring: "r".to_owned() });
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_one_store_is_not_taken_for_one_that_moves() {
+    fn single_store_status_deserializes_as_solo_and_not_as_a_migration() {
         let answer = json!({
             "store": "memberlist", "phase": "solo", "primary": "memberlist", "mirror_enabled": false,
             "shadow_lookups": [], "runtime_config": null,

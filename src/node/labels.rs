@@ -205,10 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn the_three_rounds_follow_each_other() {
+    fn label_rollout_goes_through_accept_send_and_verify() {
         let none = heard(&[("b", Some("")), ("c", Some(""))]);
         let first = plan(&options("", true, &[]), &label("prod"), &check(&[]), &none);
-        assert_eq!((first.step, first.safe), (LabelStep::Accept, true), "to accept more hurts nobody");
+        assert_eq!((first.step, first.safe), (LabelStep::Accept, true), "accepting more labels is always safe");
 
         let early = plan(&options("", false, &[]), &label("prod"), &check(&["b"]), &none);
         assert_eq!((early.step, early.safe), (LabelStep::Send, false));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_from_label_to_label_needs_no_moment_of_accepting_everything() {
+    fn changing_labels_never_requires_accepting_all_labels() {
         let old = heard(&[("b", Some("old"))]);
         let plan_of = |options, accept: &[&str], heard| plan(&options, &label("new"), &check(accept), heard);
         assert_eq!(plan_of(options("old", true, &[]), &[], &old).step, LabelStep::Accept);

@@ -124,22 +124,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_file_that_changes_gives_another_secret_and_one_that_is_away_keeps_the_last() {
+    async fn secret_reloads_on_change_and_keeps_the_last_value_if_the_file_is_missing_or_invalid() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("token");
         let open = || opened(&path, |text| if text == "bad" { Err("it cannot be sent".to_owned()) } else { Ok(()) });
-        assert!(open().is_err(), "it has to be there at the start");
+        assert!(open().is_err(), "the file must exist at startup");
         std::fs::write(&path, "\n").unwrap();
         assert!(open().is_err_and(|reason| reason.contains("empty")));
         std::fs::write(&path, "\u{feff}one\n").unwrap();
         let file = open().unwrap();
         assert_eq!(after(2, &file).await, "one");
         std::fs::write(&path, "two\r\n").unwrap();
-        assert_eq!(after(0, &file).await, "one", "it is not read with every request");
+        assert_eq!(after(0, &file).await, "one", "the file is not re-read on every request");
         assert_eq!(after(2, &file).await, "two");
         for text in ["", "bad"] {
             std::fs::write(&path, text).unwrap();
-            assert_eq!(after(2, &file).await, "two", "it is being replaced");
+            assert_eq!(after(2, &file).await, "two", "the file may be mid-replacement");
         }
         std::fs::remove_file(&path).unwrap();
         assert_eq!(after(2, &file).await, "two");

@@ -26,7 +26,7 @@ async fn each_user_of_a_store_has_counts_of_its_own() {
         CasAction::Write(Value::new(map))
     };
     one.cas("k", Box::new(write)).await.unwrap();
-    assert!(other.get("k").await.unwrap().is_some(), "it is one store");
+    assert!(other.get("k").await.unwrap().is_some(), "both wrappers share one store");
     let refused = one.cas("k", Box::new(|_| CasAction::Abort("no".to_owned()))).await;
     assert!(matches!(refused, Err(StoreError::Aborted(_))));
     let mut watch = other.watch_prefix("");
@@ -43,7 +43,7 @@ async fn each_user_of_a_store_has_counts_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_nobody_waited_for_to_the_end_has_failed_after_that_time() {
+async fn cancelled_request_is_recorded_as_failed_with_its_elapsed_time() {
     let (times, env) = (Times::default(), Env::default());
     let hangs = times.of(&env, Operation::List, std::future::pending::<Result<(), StoreError>>());
     tokio::time::timeout(Duration::from_secs(3), hangs).await.unwrap_err();

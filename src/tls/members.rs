@@ -322,7 +322,7 @@ mod tests {
     fn cipher_suites_are_chosen_by_the_names_that_go_gives_them() {
         assert_eq!(names(&[]).len(), 9);
         let old = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
-        assert_eq!(names(&[old]).len(), 4, "and all of TLS 1.3");
+        assert_eq!(names(&[old]).len(), 4, "plus all TLS 1.3 suites");
         assert_eq!(names(&[old, "TLS_AES_128_GCM_SHA256"]), ["TLS13_AES_128_GCM_SHA256", old]);
         assert_eq!(names(&["TLS_AES_128_GCM_SHA256"]), ["TLS13_AES_128_GCM_SHA256"]);
     }

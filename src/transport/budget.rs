@@ -166,15 +166,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_cannot_take_the_places_of_the_others() {
+    fn one_address_cannot_exhaust_the_stream_budget() {
         let budget = StreamBudget::new(&Limits { max_streams: 3, max_streams_per_ip: 2, ..Limits::default() });
         let (greedy, modest) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
         let first = budget.try_take(greedy).unwrap();
         let _second = budget.try_take(greedy).unwrap();
         let source = StreamRefused::Source;
-        assert_eq!(budget.try_take(greedy).unwrap_err(), source, "two for one address");
+        assert_eq!(budget.try_take(greedy).unwrap_err(), source, "limit of two per address");
         let mapped = "::ffff:10.0.0.1".parse().unwrap();
-        assert_eq!(budget.try_take(mapped).unwrap_err(), source, "the same address in other clothes");
+        assert_eq!(budget.try_take(mapped).unwrap_err(), source, "the same address, IPv4-mapped");
         let _third = budget.try_take(modest).unwrap();
         assert_eq!(budget.try_take(modest).unwrap_err(), StreamRefused::Total);
         drop(first);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loopback_interface_has_the_limit_in_total_only() {
+    fn loopback_is_subject_only_to_the_total_limit_by_default() {
         let limits = Limits { max_streams: 3, max_streams_per_ip: 1, ..Limits::default() };
         let (budget, loopback) = (StreamBudget::new(&limits), "127.0.0.1".parse().unwrap());
         let _open: Vec<_> = (0..3).map(|_| budget.try_take(loopback).unwrap()).collect();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn streams_that_are_over_at_once_are_still_limited_by_their_rate() {
+    async fn short_lived_streams_are_still_rate_limited() {
         let mut limits = Limits::default();
         limits.streams.stranger = crate::transport::Rate { per_second: 1.0, burst: 5 };
         let (budget, hasty) = (StreamBudget::new(&limits), "10.0.0.1".parse().unwrap());

@@ -215,7 +215,7 @@ mod tests {
     fn a_source_gets_its_burst_and_then_its_rate_and_others_are_not_touched() {
         let (sources, now) = (Sources::new(RATES, false), Instant::now());
         assert_eq!(allowed(&sources, now, ip("10.0.0.1"), 50), 10);
-        assert_eq!(allowed(&sources, now, ip("::ffff:10.0.0.1"), 50), 0, "the same source in other clothes");
+        assert_eq!(allowed(&sources, now, ip("::ffff:10.0.0.1"), 50), 0, "the same source, IPv4-mapped");
         assert_eq!(allowed(&sources, now, ip("10.0.0.2"), 50), 10);
         assert_eq!(allowed(&sources, now + Duration::from_secs(3), ip("10.0.0.1"), 50), 3);
         assert_eq!(
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn members_have_more_each_of_them_and_keep_their_buckets_when_others_come() {
+    fn members_get_a_higher_rate_per_node_and_keep_their_buckets_on_membership_change() {
         let (sources, now) = (Sources::new(RATES, false), Instant::now());
         sources.set_members(&members(&["10.0.0.2", "10.0.0.1", "10.0.0.2", "::ffff:10.0.0.2"]));
         assert_eq!(allowed(&sources, now, ip("10.0.0.1"), 1000), 100);
@@ -244,7 +244,7 @@ mod tests {
         sources.set_members(&members(&["10.0.0.1", "10.0.0.9"]));
         assert_eq!(allowed(&sources, now, ip("10.0.0.1"), 1000), 0, "its bucket is still empty");
         assert_eq!(allowed(&sources, now, ip("10.0.0.9"), 1000), 100);
-        assert_eq!(allowed(&sources, now, ip("10.0.0.2"), 1000), 10, "a stranger now");
+        assert_eq!(allowed(&sources, now, ip("10.0.0.2"), 1000), 10, "no longer a member");
     }
 
     #[test]
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_from_forged_addresses_grows_no_table_and_takes_nothing_from_members_or_known_strangers() {
+    fn spoofed_flood_uses_bounded_memory_and_does_not_affect_members_or_tracked_sources() {
         let (sources, now) = (Sources::new(RATES, false), Instant::now());
         sources.set_members(&members(&["10.0.0.1"]));
         assert_eq!(allowed(&sources, now, ip("10.0.0.2"), 4), 4);
@@ -273,7 +273,7 @@ mod tests {
         }
         assert_eq!(sources.buckets.lock().strangers.len(), MAX_STRANGERS);
         assert_eq!(allowed(&sources, now, ip("10.0.0.1"), 1000), 100);
-        assert_eq!(allowed(&sources, now, ip("10.0.0.2"), 1000), 6, "it kept its place, and what it had left");
+        assert_eq!(allowed(&sources, now, ip("10.0.0.2"), 1000), 6, "it kept its bucket and remaining tokens");
         assert_eq!(allowed(&sources, now, numbered(3_000_000), 10), 0, "newcomers share one bucket");
         // When the flood is over, there is room again.
         assert_eq!(allowed(&sources, now + Duration::from_secs(60), numbered(3_000_000), 50), 10);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn all_strangers_together_have_a_limit_and_members_do_not_count() {
+    fn unknown_peers_share_a_total_limit_that_excludes_members() {
         let rates = Rates { strangers: Rate { per_second: 1.0, burst: 25 }, ..RATES };
         let (sources, now) = (Sources::new(rates, false), Instant::now());
         sources.set_members(&members(&["10.0.0.1"]));

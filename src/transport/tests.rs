@@ -22,7 +22,7 @@ use super::*;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn soon<T>(work: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, work).await.expect("this should have happened long ago")
+    timeout(PATIENCE, work).await.expect("the operation timed out")
 }
 
 fn in_time() -> Instant {

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_system_that_accepts_no_receive_buffer_keeps_its_own() {
+    fn receive_buffer_requests_stop_at_64_kib() {
         let mut asked = 0;
         ask_receive_buffer(2 << 20, |_| {
             asked += 1;

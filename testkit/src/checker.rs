@@ -102,7 +102,7 @@ impl Workload {
             self.lookups_done() >= lookups + 200 && (self.pause.is_none() || self.writes_done() >= writes + 20)
         })
         .await;
-        assert!(more, "the load does not go on; {:?}", self.shared.writes_failed.lock().unwrap());
+        assert!(more, "the workload stalled; {:?}", self.shared.writes_failed.lock().unwrap());
     }
 
     /// Like [`Self::goes_on`], but counts only lookups. Use it while writes are unavailable.
@@ -154,7 +154,7 @@ impl Report {
     pub fn assert_lookups(&self) {
         let failed = self.shared.lookups_failed.lock().unwrap();
         assert!(failed.is_empty(), "{} lookups failed: {:#?}", failed.len(), failed.iter().take(5));
-        assert!(self.shared.lookups.load(Ordering::Relaxed) > 0, "nothing was looked up");
+        assert!(self.shared.lookups.load(Ordering::Relaxed) > 0, "no lookups were made");
         let lost = self.shared.lost.lock().unwrap();
         assert!(lost.is_empty(), "instances were lost: {lost:?}");
     }

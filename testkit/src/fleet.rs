@@ -29,12 +29,12 @@ pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Waits for a condition; fails the test with its name when it does not come true.
 pub async fn until(what: &str, condition: impl AsyncFnMut() -> bool) {
-    assert!(wait_until(PATIENCE, condition).await, "waited {PATIENCE:?} in vain until {what}");
+    assert!(wait_until(PATIENCE, condition).await, "timed out after {PATIENCE:?} waiting until {what}");
 }
 
 /// Like [`until`], but prints the last observed state on failure.
 pub async fn until_seen<T: std::fmt::Debug>(what: &str, seen: impl Fn() -> T, condition: impl AsyncFnMut() -> bool) {
-    assert!(wait_until(PATIENCE, condition).await, "waited {PATIENCE:?} in vain until {what}: {:?}", seen());
+    assert!(wait_until(PATIENCE, condition).await, "timed out after {PATIENCE:?} waiting until {what}: {:?}", seen());
 }
 
 /// A configuration with short timings, for a node with this number, counted from 1.
@@ -301,7 +301,7 @@ pub fn all_identities(fleet: &Fleet) -> Vec<Identities> {
 /// Every node sees the same instances as before, with the tokens and the registration they had.
 pub fn assert_same_identities(fleet: &Fleet, before: &[Identities]) {
     for (node, before) in fleet.nodes.iter().zip(before) {
-        assert_eq!(identities(node), *before, "an instance is not the same any more, seen from {}", node.id());
+        assert_eq!(identities(node), *before, "instance identities changed, seen from {}", node.id());
     }
 }
 

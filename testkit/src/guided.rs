@@ -60,5 +60,5 @@ pub fn wait_for(cluster: &Cluster, asked: usize, stage: Stage) {
         cluster.advance(Duration::from_millis(100));
     }
     let status = cluster.run(cluster.node(asked).guide_status());
-    panic!("{stage} is not reached, but {seen:?}: {status:#?}");
+    panic!("{stage} was not reached, saw {seen:?}: {status:#?}");
 }

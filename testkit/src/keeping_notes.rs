@@ -122,7 +122,7 @@ pub async fn a_watch_never_shows_less<S: Store + ?Sized>(store: &Arc<S>, lose_ev
     let first = next(&mut watch).await;
     assert_eq!(notes(&first).get("old"), Some("19"));
     let mut version = first.entry.unwrap().version;
-    assert!(lose_everything().await < version, "a real reset");
+    assert!(lose_everything().await < version, "the version must reset");
     next_where(&mut watch, |change| {
         assert_eq!(notes(change).get("old"), Some("19"), "{change:?}");
         let shown = change.entry.as_ref().unwrap().version;

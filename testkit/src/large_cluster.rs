@@ -95,7 +95,11 @@ impl LargeCluster {
         let writer = self.rng.random_range(0..self.nodes.len());
         self.write(writer, UPDATES, &Value::new(update));
         while self.arrivals.len() < self.nodes.len() {
-            assert!(self.now.mono - begun < Duration::from_secs(60), "it reached {} nodes", self.arrivals.len());
+            assert!(
+                self.now.mono - begun < Duration::from_secs(60),
+                "the update reached only {} nodes",
+                self.arrivals.len()
+            );
             self.run(Duration::from_secs(1));
         }
         self.arrivals.drain(..).map(|at| at - begun).collect()

@@ -162,7 +162,7 @@ impl Operated {
         let mut shell = Running::from(shell.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());
         let end = tokio::time::Instant::now() + PATIENCE;
         while shell.runs() {
-            assert!(tokio::time::Instant::now() < end, "{commands} does not end: {}", read(&output));
+            assert!(tokio::time::Instant::now() < end, "{commands} did not exit: {}", read(&output));
             for entry in std::fs::read_dir(&folder).unwrap().flatten() {
                 if entry.file_name().to_string_lossy().starts_with("new") {
                     continue;

@@ -91,7 +91,7 @@ impl Prometheus {
             ready.is_ok_and(|answer| answer.status().is_success())
         })
         .await;
-        assert!(answers, "it does not start: {}", prometheus.log());
+        assert!(answers, "Prometheus did not start: {}", prometheus.log());
         Some(prometheus)
     }
 

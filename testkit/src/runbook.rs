@@ -24,7 +24,7 @@ pub fn read(page: &str) -> BTreeMap<String, Runbook> {
             shown: blocks(text, "```text\n").iter().flat_map(|block| commands(block)).collect(),
             cure: blocks(text, "```sh\n").concat(),
         };
-        assert!(books.insert(format!("Annulus{name}"), book).is_none(), "{name} stands there twice");
+        assert!(books.insert(format!("Annulus{name}"), book).is_none(), "duplicate runbook for {name}");
     }
     books
 }

@@ -121,7 +121,7 @@ impl Running {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(Instant::now() < end, "it does not end within {time:?}");
+            assert!(Instant::now() < end, "the process did not exit within {time:?}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }

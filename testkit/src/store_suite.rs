@@ -117,7 +117,7 @@ async fn a_write_is_seen_by_both_clients(a: &SharedStore, b: &SharedStore) {
     await_content(b, key, expected(&[("x", 1)])).await;
     let outcome = set(b, key, "y", 2).await;
     let CasOutcome::Written { delta, .. } = outcome else { panic!("not written: {outcome:?}") };
-    assert_eq!(delta.content(), ["y"], "the difference is the change, not the whole value");
+    assert_eq!(delta.content(), ["y"], "the delta holds only the change, not the whole value");
     await_content(a, key, expected(&[("x", 1), ("y", 2)])).await;
 }
 
@@ -125,14 +125,14 @@ async fn keeping_and_giving_up_write_nothing(store: &SharedStore) {
     let key = "suite/keep";
     let outcome = store.cas(key, Box::new(|_| CasAction::Keep)).await.expect("cas");
     assert!(matches!(outcome, CasOutcome::Unchanged), "{outcome:?}");
-    assert!(store.get(key).await.expect("get").is_none(), "keeping nothing creates nothing");
+    assert!(store.get(key).await.expect("get").is_none(), "Keep must not create the key");
     set(store, key, "x", 1).await;
     let before = store.get(key).await.expect("get").map(|entry| entry.version);
     let error = store.cas(key, Box::new(|_| CasAction::Abort("enough".to_owned()))).await.expect_err("aborted");
     assert!(matches!(&error, StoreError::Aborted(reason) if reason == "enough"), "{error}");
     let same = |old: Option<&Value>| CasAction::Write(old.expect("a value").clone());
     let outcome = store.cas(key, Box::new(same)).await.expect("cas");
-    assert!(matches!(outcome, CasOutcome::Unchanged), "writing what is there is no change: {outcome:?}");
+    assert!(matches!(outcome, CasOutcome::Unchanged), "an identical write must be Unchanged: {outcome:?}");
     assert_eq!(store.get(key).await.expect("get").map(|entry| entry.version), before);
 }
 
@@ -184,13 +184,13 @@ async fn what_a_writer_leaves_out_is_gone(a: &SharedStore, b: &SharedStore) {
     set(a, key, "goes", 1).await;
     await_content(b, key, expected(&[("goes", 1), ("stays", 1)])).await;
     let outcome = edit(b, key, |map, _| {
-        let stays = map.get("stays").copied().expect("it is there");
+        let stays = map.get("stays").copied().expect("the value exists");
         let stamp = map.stamp("stays");
         *map = serde_json::from_value(serde_json::json!({"stays": {"value": stays, "stamp": stamp}})).expect("a map");
     });
     let outcome = outcome.await.expect("cas");
     let CasOutcome::Written { delta, .. } = outcome else { panic!("not written: {outcome:?}") };
-    assert_eq!(delta.content(), ["goes"], "a removal is a change of its own");
+    assert_eq!(delta.content(), ["goes"], "a removal produces its own delta");
     await_content(a, key, expected(&[("stays", 1)])).await;
     let entry = a.get(key).await.expect("get").expect("an entry");
     assert_eq!(entry.value.content(), ["goes", "stays"], "values come with their tombstones");
@@ -232,18 +232,18 @@ async fn a_deleted_key_is_gone_and_can_be_created_again(a: &SharedStore, b: &Sha
 async fn a_watch_begins_with_the_current_value(store: &SharedStore) {
     let key = "suite/first";
     let mut missing = store.watch_key(key);
-    let first = within("a report of a missing key", missing.next()).await.expect("a report");
+    let first = within("a report of a missing key", missing.next()).await.expect("a watch event");
     assert!(first.entry.is_none() && first.fresh && &*first.key == key, "{first:?}");
     set(store, key, "x", 1).await;
     until("the creation", &mut missing, |change| content(change.entry.as_ref()) == expected(&[("x", 1)])).await;
-    let first = within("a report of an existing key", store.watch_key(key).next()).await.expect("a report");
+    let first = within("a report of an existing key", store.watch_key(key).next()).await.expect("a watch event");
     assert_eq!(content(first.entry.as_ref()), expected(&[("x", 1)]));
 }
 
 async fn a_watch_delivers_the_last_value_and_never_goes_back(a: &SharedStore, b: &SharedStore) {
     let key = "suite/last";
     let mut watch = b.watch_key(key);
-    within("the first report", watch.next()).await.expect("a report");
+    within("the first report", watch.next()).await.expect("a watch event");
     for number in 1..=50 {
         set(a, key, "n", number).await;
     }
@@ -252,7 +252,7 @@ async fn a_watch_delivers_the_last_value_and_never_goes_back(a: &SharedStore, b:
         let Some(entry) = &change.entry else { return false };
         let map = entry.value.downcast_ref::<Map>().expect("a map");
         let next = (entry.version, map.get("n").copied().expect("a number"));
-        assert!(next.0 >= last.0 && next.1 >= last.1, "the watch went back from {last:?} to {next:?}");
+        assert!(next.0 >= last.0 && next.1 >= last.1, "the watch regressed from {last:?} to {next:?}");
         last = next;
         next.1 == 50
     })
@@ -269,14 +269,14 @@ async fn watches_of_two_writers_go_forward_to_the_same_end(a: &SharedStore, b: &
             let (mut version, mut seen) = (0, BTreeMap::new());
             until("the last value of both writers", &mut watch, |change| {
                 let Some(entry) = &change.entry else {
-                    assert!(seen.is_empty(), "the watch went back from {seen:?} to nothing");
+                    assert!(seen.is_empty(), "the watch regressed from {seen:?} to nothing");
                     return false;
                 };
-                assert!(entry.version >= version, "the watch went back from {version} to {}", entry.version);
+                assert!(entry.version >= version, "the watch regressed from {version} to {}", entry.version);
                 version = entry.version;
                 let new = content(Some(entry)).expect("a map");
                 for (name, number) in &seen {
-                    assert!(new.get(name) >= Some(number), "the watch went back from {seen:?} to {new:?}");
+                    assert!(new.get(name) >= Some(number), "the watch regressed from {seen:?} to {new:?}");
                 }
                 seen = new;
                 seen.len() == 2 && seen.values().all(|number| *number == WRITES)
@@ -297,7 +297,7 @@ async fn watches_of_two_writers_go_forward_to_the_same_end(a: &SharedStore, b: &
     };
     tokio::join!(write(a, "a"), write(b, "b"));
     for follower in followers {
-        follower.await.expect("no watch goes back");
+        follower.await.expect("no watch regresses");
     }
 }
 
@@ -307,9 +307,9 @@ async fn a_watch_begins_with_nothing_older_than_what_was_read(store: &SharedStor
     for number in 1..=10 {
         set(store, key, "n", number).await;
         let read = store.get(key).await.expect("get").expect("an entry");
-        let first = within("the first report", store.watch_key(key).next()).await.expect("a report");
+        let first = within("the first report", store.watch_key(key).next()).await.expect("a watch event");
         let entry = first.entry.expect("it exists");
-        assert!(entry.version >= read.version, "{} was read, {} was shown", read.version, entry.version);
+        assert!(entry.version >= read.version, "get returned {}, the watch yielded {}", read.version, entry.version);
         assert_eq!(content(Some(&entry)), expected(&[("n", number)]));
     }
 }
@@ -378,7 +378,7 @@ async fn a_write_never_reaches_a_key_that_was_created_anew(a: &SharedStore, b: &
     for life in 1..=LIVES {
         a.delete(key).await.expect("delete");
         let callback = move |old: Option<&Value>| {
-            assert!(old.is_none(), "somebody wrote to a deleted key");
+            assert!(old.is_none(), "a writer recreated the deleted key");
             let mut map = Map::new();
             map.insert(Now::read(), "life", life);
             CasAction::Write(Value::new(map))
@@ -387,7 +387,7 @@ async fn a_write_never_reaches_a_key_that_was_created_anew(a: &SharedStore, b: &
         // Each read gives the writers time to race with the deletion.
         for _ in 0..3 {
             let found = read(a, key).await.expect("it exists");
-            assert_eq!(found.get("life"), Some(&life), "a write that was meant for another life: {found:?}");
+            assert_eq!(found.get("life"), Some(&life), "a write from before the deletion was applied: {found:?}");
         }
     }
     done.store(true, std::sync::atomic::Ordering::SeqCst);
@@ -401,11 +401,11 @@ async fn a_prefix_watch_delivers_its_keys_and_no_others(a: &SharedStore, b: &Sha
     set(a, "suite/prefix/old", "x", 1).await;
     await_content(b, "suite/prefix/old", expected(&[("x", 1)])).await;
     let mut watch = b.watch_prefix(prefix);
-    let first = within("the existing key", watch.next()).await.expect("a report");
+    let first = within("the existing key", watch.next()).await.expect("a watch event");
     assert_eq!((&*first.key, content(first.entry.as_ref())), ("suite/prefix/old", expected(&[("x", 1)])));
     set(a, "suite/prefixes", "x", 1).await;
     set(a, "suite/prefix/new", "x", 2).await;
-    let inside = |change: &KeyChange| assert!(change.key.starts_with(prefix), "{} is outside", change.key);
+    let inside = |change: &KeyChange| assert!(change.key.starts_with(prefix), "{} is outside the prefix", change.key);
     until("a new key", &mut watch, |change| {
         inside(change);
         &*change.key == "suite/prefix/new" && content(change.entry.as_ref()) == expected(&[("x", 2)])
@@ -425,7 +425,7 @@ async fn a_join_neither_removes_nor_ages(a: &SharedStore, b: &SharedStore) {
     let mut older = Map::new();
     older.insert(before, "x", -1);
     let outcome = a.join(key, Value::new(older.clone())).await.expect("join");
-    assert!(matches!(outcome, CasOutcome::Written { .. }), "joining into nothing creates: {outcome:?}");
+    assert!(matches!(outcome, CasOutcome::Written { .. }), "a join creates a missing key: {outcome:?}");
     set(a, key, "x", 1).await;
     set(a, key, "y", 1).await;
     await_content(b, key, expected(&[("x", 1), ("y", 1)])).await;
@@ -450,16 +450,16 @@ async fn a_join_neither_removes_nor_ages(a: &SharedStore, b: &SharedStore) {
         })
     };
     let outcome = a.cas("suite/join-absent", join(&older)).await.expect("join");
-    assert!(matches!(outcome, CasOutcome::Unchanged), "it is not there: {outcome:?}");
+    assert!(matches!(outcome, CasOutcome::Unchanged), "a missing key stays unchanged: {outcome:?}");
     assert!(read(a, "suite/join-absent").await.is_none());
     let before = read(b, key).await;
     let outcome = b.cas(key, join(&older)).await.expect("join");
-    assert!(matches!(outcome, CasOutcome::Unchanged), "joining what is older: {outcome:?}");
+    assert!(matches!(outcome, CasOutcome::Unchanged), "joining an older value: {outcome:?}");
     let mut more = Map::default();
     more.insert(Now::read(), "later", 7);
     let outcome = b.cas(key, join(&more)).await.expect("join");
-    assert!(matches!(outcome, CasOutcome::Written { .. }), "joining what is new: {outcome:?}");
-    let mut wanted = before.expect("it is there");
+    assert!(matches!(outcome, CasOutcome::Written { .. }), "joining a newer value: {outcome:?}");
+    let mut wanted = before.expect("the value exists");
     wanted.insert("later".to_owned(), 7);
     assert_eq!(read(b, key).await, Some(wanted));
 }
@@ -484,7 +484,7 @@ async fn the_typed_client_hides_tombstones_and_the_prefix(a: &SharedStore, b: &S
     };
     here.cas("k", remove).await.expect("cas");
     let map = here.get("k").await.expect("get").expect("a map");
-    assert_eq!((map.len(), map.stamp("x")), (1, None), "the tombstone shows");
+    assert_eq!((map.len(), map.stamp("x")), (1, None), "a removed entry is visible");
     let here_now = Some(map);
     let arrived = async { while next(&mut watch).await != here_now {} };
     within("the value at the other client", arrived).await;

@@ -146,13 +146,13 @@ impl Watched {
             firing = self.prometheus.firing().await;
             firing.is_empty()
         };
-        assert!(wait_until(PATIENCE * 2, silent).await, "all is well, and still these fire: {firing:?}");
+        assert!(wait_until(PATIENCE * 2, silent).await, "alerts fire on a healthy fleet: {firing:?}");
     }
 
     /// Runs the commands that resolve an alert on `host`.
     pub async fn type_cure(&mut self, alert: &str, host: &str) {
         let cure = self.runbooks.get(alert).unwrap_or_else(|| panic!("{alert} has no runbook")).cure.clone();
-        assert!(!cure.is_empty(), "the runbook of {alert} says nothing to type");
+        assert!(!cure.is_empty(), "the runbook of {alert} has no commands");
         let (targets, clock) = (self.targets(), self.fleet.host(host).file("clock"));
         let Self { fleet, consul, prometheus, port, forger, .. } = self;
         let asked = async |command: &str| match command {
@@ -161,7 +161,7 @@ impl Watched {
             "chronyc makestep" => std::fs::write(&clock, "+0").unwrap(),
             "ufw allow 7946/udp" => port.as_ref().expect("a firewall").allow_packets(),
             "ufw deny from 10.0.0.66" => forger.take().expect("a forger").abort(),
-            other => panic!("nobody here does {other}"),
+            other => panic!("unsupported runbook command: {other}"),
         };
         let output = fleet.type_in(host, &cure, asked).await;
         println!("{alert}: typed on {host}:\n{cure}{output}");

@@ -72,9 +72,9 @@ impl Witness {
     /// If one was.
     pub fn assert_flawless(&self) {
         let broken = self.shared.broken.lock().unwrap();
-        assert!(broken.is_empty(), "{} promises were broken: {:#?}", broken.len(), broken.iter().take(10));
+        assert!(broken.is_empty(), "{} invariants were violated: {:#?}", broken.len(), broken.iter().take(10));
         let looks = self.shared.looks.lock().unwrap();
-        assert!(!looks.is_empty() && looks.values().all(|count| *count > 100), "hardly looked: {looks:?}");
+        assert!(!looks.is_empty() && looks.values().all(|count| *count > 100), "too few observations: {looks:?}");
     }
 }
 

@@ -279,12 +279,12 @@ async fn values_open_whole(kind: StoreKind) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_values_in_consul_open_whole() {
+async fn released_values_in_consul_decode_without_loss() {
     values_open_whole(StoreKind::Consul).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_values_in_etcd_open_whole() {
+async fn released_values_in_etcd_decode_without_loss() {
     values_open_whole(StoreKind::Etcd).await;
 }
 
@@ -305,11 +305,15 @@ async fn released_values_are_encoded_again_to_the_same_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_tokens_files_and_runtime_copies_open_whole() {
+async fn released_tokens_files_and_runtime_config_caches_load_without_loss() {
     for fixture in [StoreKind::Consul, StoreKind::Etcd].into_iter().flat_map(Fixture::all) {
         let (node, _disk) = fixture.start((StoreKind::InMemory, ""), &FILES[..2], true).await;
         fixture.assert_own_tokens(&node).await;
-        assert!(node.migration().unwrap().mirror_enabled, "only the last good runtime file of {:?} says so", fixture.0);
+        assert!(
+            node.migration().unwrap().mirror_enabled,
+            "mirroring is set only in the cached runtime config of {:?}",
+            fixture.0
+        );
         node.stop().await;
     }
 }

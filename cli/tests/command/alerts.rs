@@ -54,7 +54,7 @@ fn rules(text: &str, mark: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn every_rule_does_what_its_tests_say_over_a_rollout_a_scale_down_and_a_move() {
+fn every_prometheus_rule_is_tested_and_passes_promtool() {
     let folder = root().join("deploy/prometheus");
     if !content(&["check", "rules", "--lint=all", "--lint-fatal", "alerts.yaml", "recording.yaml"], &folder) {
         return;
@@ -66,23 +66,23 @@ fn every_rule_does_what_its_tests_say_over_a_rollout_a_scale_down_and_a_move() {
     content(&arguments, &folder);
     let cases = deployed("prometheus/tests/alerts.yaml");
     for (alert, _) in rules(&deployed("prometheus/alerts.yaml"), "alert") {
-        assert!(cases.contains(&format!("alertname=\"{alert}\"")), "no test lets {alert} fire");
+        assert!(cases.contains(&format!("alertname=\"{alert}\"")), "no test fires {alert}");
     }
     let cases = deployed("prometheus/tests/recording.yaml");
     for (name, _) in rules(&deployed("prometheus/recording.yaml"), "record") {
-        assert!(cases.contains(&format!("expr: {name}\n")), "no test looks at {name}");
+        assert!(cases.contains(&format!("expr: {name}\n")), "no test covers {name}");
     }
 }
 
 #[test]
-fn rules_are_the_same_ones_whatever_a_fleet_is_called() {
+fn generated_rules_work_with_a_custom_job_prefix_and_grouping() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
     // By default, the command prints the files unchanged.
     let usual = deploy(PROGRAM, &["rules"]);
     assert!(usual.starts_with(&deployed("prometheus/alerts.yaml")), "{usual}");
     for (name, rule) in rules(&deployed("prometheus/recording.yaml"), "record") {
-        assert!(usual.contains(&format!("- record: {name}\n{rule}")), "{name} is missing or another one");
+        assert!(usual.contains(&format!("- record: {name}\n{rule}")), "{name} is missing or differs");
     }
     // The rule tests also pass with a different job, prefix and grouping.
     let other =
@@ -116,16 +116,16 @@ fn rules_are_the_same_ones_whatever_a_fleet_is_called() {
 }
 
 #[test]
-fn every_alert_has_a_runbook_and_every_code_of_a_problem_has_an_alert_and_a_place_to_link_to() {
+fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert_and_an_anchor() {
     let books = runbook::read(&page("runbooks.md"));
     let alerts = rules(&deployed("prometheus/alerts.yaml"), "alert");
     let names: Vec<_> = alerts.iter().map(|(name, _)| name).collect();
-    assert_eq!(books.keys().collect::<BTreeSet<_>>(), names.iter().copied().collect(), "runbooks, and alerts");
+    assert_eq!(books.keys().collect::<BTreeSet<_>>(), names.iter().copied().collect(), "runbooks must match alerts");
     for (name, rule) in &alerts {
         let link = format!("runbook_url: {RUNBOOKS}#{}\n", name.to_lowercase());
         assert!(rule.contains(&link), "{name} does not link to its runbook");
         let book = &books[name];
-        assert!(!book.shown.is_empty() && !book.cure.is_empty(), "{name}: nothing to look at, or nothing to do");
+        assert!(!book.shown.is_empty() && !book.cure.is_empty(), "{name}: the runbook lacks a diagnosis or a fix");
     }
     // Each code that AnnulusProblem excludes is covered by another alert, directly or through a metric. Two codes are
     // excluded only during a rollout.
@@ -163,7 +163,7 @@ fn every_alert_has_a_runbook_and_every_code_of_a_problem_has_an_alert_and_a_plac
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
         std::fs::write(root().join("docs/operations.md"), &anchored).unwrap();
     }
-    assert!(anchored == page("operations.md"), "ANNULUS_WRITE_DOCS=1 gives every code its anchor");
+    assert!(anchored == page("operations.md"), "run with ANNULUS_WRITE_DOCS=1 to add the anchors");
     for code in of("AnnulusProblem") {
         assert!(table.contains(&format!("`{code}`")), "{code} is not in the table");
     }
@@ -178,7 +178,7 @@ fn users() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn metrics_that_nobody_looks_at_are_listed() {
+fn metrics_without_an_alert_or_dashboard_are_listed() {
     let used: BTreeSet<String> = users().into_values().flatten().collect();
     // A histogram counts as used if any of its three series is.
     let is_used =
@@ -207,7 +207,7 @@ and for troubleshooting.
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
         std::fs::write(&path, &list).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(path).unwrap_or_default(), list, "ANNULUS_WRITE_DOCS=1 writes it anew");
+    assert_eq!(std::fs::read_to_string(path).unwrap_or_default(), list, "run with ANNULUS_WRITE_DOCS=1 to regenerate");
 }
 
 #[test]
@@ -221,16 +221,19 @@ fn dashboards_can_be_imported_and_read() {
         let (mut ids, mut taken) = (BTreeSet::new(), BTreeSet::new());
         for panel in dashboard["panels"].as_array().unwrap() {
             let title = panel["title"].as_str().unwrap();
-            assert!(ids.insert(panel["id"].as_u64().unwrap()), "{title}: its id is another panel's");
+            assert!(ids.insert(panel["id"].as_u64().unwrap()), "{title}: duplicate panel id");
             let place = |side: &str| panel["gridPos"][side].as_u64().unwrap();
             for (x, y) in (0..place("w")).flat_map(|x| (0..place("h")).map(move |y| (x, y))) {
-                assert!(place("x") + x < 24, "{title} goes over the edge");
-                assert!(taken.insert((place("x") + x, place("y") + y)), "{title} lies on another panel");
+                assert!(place("x") + x < 24, "{title} exceeds the grid width");
+                assert!(taken.insert((place("x") + x, place("y") + y)), "{title} overlaps another panel");
             }
             if panel["type"] == "row" {
                 continue;
             }
-            assert!(panel["description"].as_str().is_some_and(|text| text.ends_with('.')), "{title} says nothing");
+            assert!(
+                panel["description"].as_str().is_some_and(|text| text.ends_with('.')),
+                "{title} has no description"
+            );
             assert!(panel["fieldConfig"]["defaults"]["unit"].is_string(), "{title} has no unit");
             for target in panel["targets"].as_array().unwrap().iter().chain([panel]) {
                 assert_eq!(target["datasource"]["uid"], "${datasource}", "{title}");
@@ -257,7 +260,7 @@ fn queries() -> Vec<(String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alerts_fire_for_real_and_end_when_somebody_types_what_the_runbook_says() {
+async fn alerts_fire_on_real_faults_and_resolve_with_the_runbook_commands() {
     let Some(mut watched) = Watched::start(PROGRAM, "0.01").await else { return };
 
     // A killed node, an unreadable file, and a node with the label of another cluster.
@@ -280,7 +283,7 @@ async fn alerts_fire_for_real_and_end_when_somebody_types_what_the_runbook_says(
     for (user, names) in users() {
         for name in names {
             let there = there.contains(&name) || there.contains(&format!("{PREFIX}{name}"));
-            assert!(there, "{user} names {name}, which no node has");
+            assert!(there, "{user} uses {name}, which no node exports");
         }
     }
 

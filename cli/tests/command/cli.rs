@@ -181,12 +181,12 @@ fn wrong_usage_exits_2() {
 }
 
 #[test]
-fn commands_that_are_not_built_do_not_exist() {
+fn unimplemented_command_is_unrecognized() {
     assert_ends(&run(&["simulate"]), 2, &["unrecognized subcommand"]);
 }
 
 #[test]
-fn shells_complete_commands_and_the_version_names_the_commit() {
+fn shell_completions_are_generated_and_version_includes_the_commit() {
     for shell in ["bash", "zsh", "fish"] {
         assert!(stdout(&run(&["completions", shell])).contains("preflight"), "{shell}");
     }
@@ -207,7 +207,7 @@ fn a_good_configuration_is_ok() {
 }
 
 #[test]
-fn a_later_file_goes_over_an_earlier_one_and_the_rest_of_that_stays() {
+fn later_config_file_overrides_only_the_keys_it_sets() {
     let ((_dir, path), (_other, over)) = (written(GOOD), written("node: { zone: y }\nkv: { store: inmemory }\n"));
     let files = ["--config", &path, "--config", &over];
     assert_eq!(stdout(&run(&[&["config", "check"], &files[..]].concat())), format!("{path}, {over}: ok\n"));
@@ -238,7 +238,7 @@ fn a_wrong_configuration_is_refused_with_the_key_and_the_reason() {
 }
 
 #[test]
-fn every_problem_is_told_at_once() {
+fn config_check_reports_all_problems_at_once() {
     let (_dir, path) = written("http: { listen: nowhere }\nrings: [{ name: r }]\n");
     let output = run(&["config", "check", "--config", &path, "--output", "json"]);
     assert_ends(&output, 1, &["node.id: ", "node.address: ", "http.listen: "]);
@@ -249,7 +249,7 @@ fn every_problem_is_told_at_once() {
 }
 
 #[test]
-fn files_that_cannot_be_read_are_told_so() {
+fn unreadable_config_files_are_reported() {
     assert_ends(&run(&["config", "check", "--config", "/nonexistent/a.yaml"]), 1, &["there is no such file"]);
     assert_ends(
         &run(&["agent", "--config", "/nonexistent/a.yaml"]),
@@ -288,13 +288,13 @@ fn the_effective_configuration_is_printed_with_origins_and_without_secrets() {
 }
 
 #[test]
-fn the_reference_is_the_page_in_the_documentation() {
+fn config_reference_output_matches_the_docs() {
     let page = fs::read_to_string(annulus_testkit::root().join("docs/reference/configuration.md")).unwrap();
     assert_eq!(stdout(&run(&["config", "reference"])), page);
 }
 
 #[test]
-fn an_agent_answers_every_command_and_leaves_when_told_to() {
+fn agent_serves_client_commands_and_exits_cleanly_on_sigterm() {
     let zones = GOOD.replace("bind_port: 0", "bind_port: 0, zone_aware_routing: { enabled: true, role: bridge }");
     let mut agent = Agent::start(&format!("{zones}{PARTITIONS}"));
 
@@ -400,7 +400,7 @@ fn an_agent_answers_every_command_and_leaves_when_told_to() {
 }
 
 #[test]
-fn an_agent_serves_when_the_server_beside_it_accepts_connections() {
+fn wait_for_port_keeps_the_instance_joining_until_the_port_accepts_connections() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
     let _inside = runtime.enter();
     // A bound port refuses connections until it listens.
@@ -422,7 +422,7 @@ fn an_agent_serves_when_the_server_beside_it_accepts_connections() {
 }
 
 #[test]
-fn a_new_key_is_another_each_time_and_as_long_as_was_asked_for() {
+fn keygen_produces_distinct_keys_of_the_requested_length() {
     let made: Value = serde_json::from_str(&stdout(&run(&["keygen", "--output", "json"]))).unwrap();
     assert_eq!((made["bits"].as_u64(), made["key"].as_str().unwrap().len()), (Some(256), 44));
     let (first, second) = (stdout(&run(&["keygen", "--bits", "128"])), stdout(&run(&["keygen", "--bits", "128"])));
@@ -476,7 +476,7 @@ fn keys_are_changed_on_all_nodes_or_on_none() {
         let status = &left["nodes"][node];
         assert_eq!((&status["node"], &status["keys"][0]["id"]), (&json!(name), &json!(new)));
         assert_eq!(status["keys"].as_array().unwrap().len(), 1);
-        assert_eq!(status["keys"][0]["configured"], false, "a restart would undo it, and the list says so");
+        assert_eq!(status["keys"][0]["configured"], false, "a key added at runtime is listed as not configured");
     }
     let text = run(&["keys", "list", "--node", &first.url, "--node", &second.url]);
     assert!(stdout(&text).contains(&format!("n2    {new}  256   yes")), "{text:?}");
@@ -592,7 +592,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
 
 /// Takes 30 seconds, because parity counts only after it has held for ten seconds.
 #[test]
-fn one_command_leads_a_fleet_from_store_to_store_and_says_what_it_did() {
+fn migrate_commands_drive_a_guided_migration_and_log_each_step() {
     let config = format!(
         "{GOOD}kv: {{ store: multi, multi: {{ primary: inmemory, secondary: memberlist }} }}\nmigration: {{ enabled: true, steady_for: 1s }}\n"
     );
@@ -681,7 +681,7 @@ async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
 }
 
 #[test]
-fn an_order_waits_for_its_time_and_a_dry_run_names_who_objects_unless_overridden() {
+fn migrate_at_waits_until_its_time_and_dry_run_lists_blockers_unless_overridden() {
     let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
     let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
     assert_ends(&agent.ask(&["migrate", "backfill", "--at", "2020-01-01T00:00:00Z"]), 1, &["--at is in the past"]);
@@ -748,7 +748,7 @@ async fn a_real_prometheus_answers_the_same_queries_for_four_agents_and_a_member
 
 /// Takes half a minute: a check has to fail three times, five seconds apart.
 #[tokio::test]
-async fn a_query_of_a_real_prometheus_watches_over_a_flip() {
+async fn prometheus_check_query_blocks_or_rolls_back_a_flip() {
     let Some(prometheus) = Prometheus::start("annulus", "groups: []").await else { return };
     let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
     let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 0s }}\n"));
@@ -775,7 +775,7 @@ fn a_node_with_one_store_has_neither_parity_nor_preflight_nor_a_log() {
 }
 
 #[test]
-fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial() {
+fn preflight_treats_unchecked_members_as_blockers_unless_partial() {
     let runtime = RuntimeFile::new();
     let config = runtime.config("memberlist", "inmemory");
     let first = Agent::start(&config);
@@ -851,7 +851,7 @@ fn preflight_of_a_fleet_counts_everybody_who_was_not_asked_unless_it_is_partial(
 }
 
 #[test]
-fn label_status_counts_and_label_plan_says_what_comes_next() {
+fn label_status_counts_members_and_label_plan_shows_the_next_step() {
     let (first, _second, _) = encrypted_pair();
     first.eventually(&["label", "status", "--output", "json"], |status| status["sent"]["lab"] == 2);
     let text = first.text(&["label", "status"]);
@@ -885,7 +885,7 @@ fn a_label_change_is_done_only_when_every_node_verifies_the_label() {
 }
 
 #[test]
-fn a_plan_that_is_not_safe_exits_1() {
+fn unsafe_label_plan_exits_1() {
     let first = Agent::start(&GOOD.replace("bind_port: 0", "bind_port: 0, accepted_labels: [prod]"));
     let address = first.json(&["members"])["members"][0]["address"].as_str().unwrap().to_owned();
     let joins = format!("bind_port: 0, join_members: ['{address}']");
@@ -899,7 +899,7 @@ fn a_plan_that_is_not_safe_exits_1() {
 }
 
 #[test]
-fn watches_print_what_is_there_and_then_each_change() {
+fn watch_commands_print_the_current_state_then_each_change() {
     let agent = Agent::start(GOOD);
     let watch = |arguments: &[&str]| {
         let mut child = agent.command(arguments).stdout(Stdio::piped()).spawn().unwrap();
@@ -928,12 +928,12 @@ fn watches_print_what_is_there_and_then_each_change() {
 }
 
 #[test]
-fn what_is_wrong_is_in_colour_only_where_that_is_wanted() {
+fn problems_output_respects_clicolor_force_and_no_color() {
     let seeds = "join_members: ['127.0.0.1:1'], ready_without_seeds: always";
     let agent = Agent::start(&GOOD.replace("bind_port: 0", &format!("bind_port: 0, {seeds}")));
     let end = Instant::now() + DEADLINE;
     while !text_of(&agent.ask(&["problems"])).contains("seed_unreachable") {
-        assert!(Instant::now() < end, "no problem");
+        assert!(Instant::now() < end, "seed_unreachable was not reported");
     }
     let in_colour = |variables: &[(&str, &str)]| {
         let mut command = agent.command(&["problems"]);
@@ -946,7 +946,7 @@ fn what_is_wrong_is_in_colour_only_where_that_is_wanted() {
 }
 
 #[test]
-fn a_change_on_a_node_with_an_admin_token_needs_it() {
+fn write_commands_require_the_admin_token_when_configured() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("token");
     fs::write(&file, "s3cret\n").unwrap();
@@ -961,7 +961,7 @@ fn a_change_on_a_node_with_an_admin_token_needs_it() {
 }
 
 #[test]
-fn a_node_that_is_not_there_is_told_so_in_one_line() {
+fn unreachable_node_is_reported_in_one_line() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let url = format!("http://{free}");
     let output = run(&["members", "--node", &url]);
@@ -972,7 +972,7 @@ fn a_node_that_is_not_there_is_told_so_in_one_line() {
 }
 
 #[test]
-fn ports_in_use_are_told_so_in_one_line() {
+fn port_in_use_is_reported_in_one_line() {
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = holder.local_addr().unwrap().port();
     for (set, expected) in [
@@ -1024,7 +1024,7 @@ fn golden(name: &str) -> String {
 }
 
 #[test]
-fn golden_bytes_are_explained_as_one_json_object() {
+fn decode_prints_golden_vectors_as_one_json_object() {
     let alive = decoded(&[], golden("udp-alive-plain").as_bytes());
     assert_eq!((&alive["ok"], &alive["error"]), (&json!(true), &Value::Null));
     let crc = json!({ "layer": "crc", "crc32": &golden("udp-alive-plain")[2..10] });
@@ -1056,7 +1056,7 @@ fn golden_bytes_are_explained_as_one_json_object() {
 }
 
 #[test]
-fn what_is_refused_exits_1_and_says_where() {
+fn decode_exits_1_with_the_layer_and_offset_of_rejected_input() {
     let refused = |arguments: &[&str], name: &str, layer: &str, stderr: &str| {
         let output = decode(arguments, golden(name).as_bytes());
         assert_ends(&output, 1, &[stderr]);
@@ -1080,17 +1080,17 @@ fn what_is_refused_exits_1_and_says_where() {
 }
 
 #[test]
-fn bytes_are_read_as_hex_or_as_they_are_from_a_file_or_standard_input() {
+fn decode_reads_hex_or_raw_bytes_from_a_file_or_stdin() {
     let nack = decoded(&[], b"0x0b 81 a5 53 65 71\n4e 6f 2a\n");
     assert_eq!(nack["messages"], json!([{ "type": "nack", "SeqNo": 42 }]));
-    assert_eq!(decoded(&[], b"\x0b\x81\xa5SeqNo\x2a"), nack, "no text, so no hex");
+    assert_eq!(decoded(&[], b"\x0b\x81\xa5SeqNo\x2a"), nack, "binary input is read as raw");
     assert_eq!(decoded(&["--raw"], b"\x0b\x81\xa5SeqNo\x2a"), nack);
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("packet.hex");
     fs::write(&path, "0b81a55365714e6f2a").unwrap();
     assert_eq!(decoded(&[path.to_str().unwrap()], b""), nack);
     let text = annulus(&["decode", path.to_str().unwrap()]).output().unwrap();
-    assert_eq!(serde_json::from_str::<Value>(&stdout(&text)).unwrap(), nack, "text is the same, to read");
+    assert_eq!(serde_json::from_str::<Value>(&stdout(&text)).unwrap(), nack, "text output is the same JSON");
     assert!(stdout(&text).lines().count() > 5);
 
     assert_ends(&decode(&[], b"0b8"), 1, &["\"0b8\" has an odd number of digits", "--raw"]);
@@ -1124,7 +1124,7 @@ pub(crate) fn helps(command: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_help_leads_to_every_command() {
+fn help_lists_commands_and_nested_subcommands() {
     let commands: Vec<_> = helps("").into_iter().map(|(command, _)| command).collect();
     for known in ["", "agent", "ring lookup", "migrate preflight", "label plan", "keygen", "keys remove", "decode"] {
         assert!(commands.contains(&known.to_owned()), "{known:?} is not in {commands:?}");

@@ -57,7 +57,7 @@ fn five_nodes_move_their_ring_from_memory_to_gossip_and_lose_nothing() {
 }
 
 #[test]
-fn one_node_leads_the_others_and_is_killed_half_way_and_nothing_is_lost() {
+fn guided_demo_loses_nothing_when_the_leader_is_killed_midway() {
     let Some(output) = run(&["--guided"]) else { return };
     assert_nothing_was_lost(&output);
 }
@@ -81,7 +81,7 @@ fn five_nodes_move_their_ring_from_a_real_etcd_to_gossip_and_lose_nothing() {
 }
 
 #[test]
-fn processes_cannot_share_memory_and_are_told_so() {
+fn processes_flag_with_the_memory_store_is_a_usage_error() {
     let Some(output) = run(&["--processes"]) else { return };
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("--old-store consul="));

@@ -133,7 +133,7 @@ impl DevCluster {
     /// Sends a signal and returns the exit code, after checking that no file is left.
     #[track_caller]
     pub(crate) fn stop(mut self, signal: &str) -> Option<i32> {
-        assert_eq!(fs::read_dir(self.temporary.path()).unwrap().count(), 1, "the cluster's files are elsewhere");
+        assert_eq!(fs::read_dir(self.temporary.path()).unwrap().count(), 1, "expected one cluster directory");
         self.process.signal(signal);
         let code = self.process.ends_within(DEADLINE);
         assert_eq!(fs::read_dir(self.temporary.path()).unwrap().count(), 0, "files are left");

@@ -71,7 +71,7 @@ fn assert_known(program: Program, key: &str, flag: &str, kind: &str) {
     }
     for way in ways {
         let made = way.convert().unwrap_or_else(|error| panic!("{program} {key} {flag}: {error}")).yaml;
-        assert!(!FORGOTTEN.iter().any(|said| made.contains(said)), "{program}: {key} {flag} is forgotten in {made}");
+        assert!(!FORGOTTEN.iter().any(|said| made.contains(said)), "{program}: {key} {flag} is not handled in {made}");
         let without = Converter::new(program).convert().unwrap().yaml;
         let default = ["memberlist", "consul", "random"].contains(&value);
         assert!(made.lines().count() > without.lines().count() || made != without || default, "{key} {flag}: {made}");
@@ -79,7 +79,7 @@ fn assert_known(program: Program, key: &str, flag: &str, kind: &str) {
 }
 
 #[test]
-fn every_setting_of_their_blocks_is_taken_over_or_named() {
+fn every_dskit_setting_is_converted_or_reported() {
     let read = |name: &str| fs::read_to_string(data().join(name)).unwrap();
     let mut count = 0;
     for line in read("keys.tsv").lines() {
@@ -105,12 +105,12 @@ fn every_setting_of_their_blocks_is_taken_over_or_named() {
             assert_known(program.parse().unwrap(), &format!("{path}.{key}"), "", kind);
         }
     }
-    assert!(count > 250, "only {count} settings were looked at");
+    assert!(count > 250, "only {count} settings were checked");
 }
 
 /// The list of settings matches dskit's.
 #[test]
-fn the_list_of_their_settings_is_that_of_dskit_itself() {
+fn checked_in_settings_list_matches_dskit() {
     let Some(program) = go::build("dskit-keys", "dskit-keys", &[]) else {
         return skip_or_fail("Go is not installed, so interop/ cannot be built");
     };
@@ -136,7 +136,7 @@ async fn start(yaml: &Path, name: &str, seeds: &[&DskitPeer], consul: &Consul) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_of_their_documentation_are_converted_and_a_node_lives_beside_dskit_with_each() {
+async fn upstream_example_configs_convert_and_run_alongside_dskit() {
     let Some(consul) = Consul::start() else { return };
     let mut files: Vec<PathBuf> = fs::read_dir(data()).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|file| ["yaml", "txt"].contains(&file.extension().unwrap().to_str().unwrap()));
@@ -148,7 +148,7 @@ async fn files_of_their_documentation_are_converted_and_a_node_lives_beside_dski
         let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
         let program = name.split('-').next().unwrap();
         let output = annulus(&["config", "convert", "--from", program]).arg(file).output().unwrap();
-        assert!(output.stderr.is_empty(), "{name} is left with something to do: {output:?}");
+        assert!(output.stderr.is_empty(), "{name} converted with warnings: {output:?}");
         let yaml = directory.path().join(format!("{name}.yaml"));
         fs::write(&yaml, text(&output)).unwrap();
         // Start one dskit cluster per label in the files.
@@ -184,7 +184,7 @@ async fn files_of_their_documentation_are_converted_and_a_node_lives_beside_dski
 }
 
 #[test]
-fn the_command_says_what_is_to_do_and_takes_flags() {
+fn config_convert_lists_omitted_settings_and_accepts_flags() {
     let file = data().join("mimir-demo.yaml");
     let made = text(&annulus(&["config", "convert", "--from", "mimir"]).arg(&file).output().unwrap());
     // Join wrapped comment lines.

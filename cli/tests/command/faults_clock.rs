@@ -47,7 +47,7 @@ impl Agent {
         let mut child = Running::from(child);
         match listening(BufReader::new(child.stderr.take().unwrap())) {
             Ok(address) => (child, address),
-            Err(seen) => panic!("it does not listen:\n{seen}"),
+            Err(seen) => panic!("the agent is not listening:\n{seen}"),
         }
     }
 
@@ -158,7 +158,7 @@ fn joining(seed: Option<&Agent>) -> String {
 const KEY: &str = "/api/v1/kv/annulus/kv/z";
 
 #[test]
-fn a_fleet_that_boots_with_a_wrong_clock_loses_nothing_when_its_clocks_are_set_right() {
+fn fleet_started_with_wrong_clocks_loses_nothing_when_they_are_corrected() {
     let Some(library) = libfaketime() else { return };
     let mut fleet: Vec<Agent> = Vec::new();
     for id in ["n0", "n1", "n2", "n3"] {
@@ -201,7 +201,7 @@ fn a_fleet_that_boots_with_a_wrong_clock_loses_nothing_when_its_clocks_are_set_r
 }
 
 #[test]
-fn a_clock_two_hours_ahead_is_told_and_what_its_node_deletes_and_its_goodbye_hold() {
+fn clock_two_hours_ahead_is_reported_and_its_deletes_and_leave_still_apply() {
     let Some(library) = libfaketime() else { return };
     let mut fleet: Vec<Agent> = Vec::new();
     for id in ["n0", "n1", "n2", "fast"] {
@@ -258,7 +258,7 @@ fn fleet_that_was_ahead(library: &std::path::Path, offset: &str, ring: &str) -> 
 }
 
 #[test]
-fn after_clocks_were_set_right_whoever_dies_is_dead_though_its_heartbeat_is_dated_ahead() {
+fn after_clock_correction_a_dead_instance_is_detected_despite_a_future_heartbeat() {
     let Some(library) = libfaketime() else { return };
     // One offset is within the allowed clock skew, and one is beyond it.
     for offset in ["+1200", "+3600"] {
@@ -273,7 +273,7 @@ fn after_clocks_were_set_right_whoever_dies_is_dead_though_its_heartbeat_is_date
 }
 
 #[test]
-fn after_clocks_were_set_right_whoever_restarts_is_in_the_ring_of_the_others() {
+fn after_clock_correction_a_restarted_instance_rejoins_the_ring() {
     let Some(library) = libfaketime() else { return };
     let mut fleet = fleet_that_was_ahead(&library, "+3600", ", heartbeat_timeout: 5s");
     fleet[2].child.signal("TERM");
@@ -294,7 +294,7 @@ mod through_consul {
     }
 
     #[test]
-    fn an_instance_dated_ahead_in_consul_is_dead_and_told_until_its_clock_is_right_and_again_when_it_is_killed() {
+    fn future_heartbeat_in_consul_is_unhealthy_and_reported_until_the_clock_is_fixed() {
         let (Some(library), Some(consul)) = (libfaketime(), Consul::start()) else { return };
         let start = |id: &str, offset: &str| {
             let config = consul_config(&consul, id, ", heartbeat_timeout: 4s");
@@ -329,7 +329,7 @@ mod through_consul {
     }
 
     #[test]
-    fn after_a_move_all_name_the_same_owners_though_consul_has_an_instance_that_is_dated_ahead() {
+    fn owners_agree_after_a_flip_despite_a_future_heartbeat_in_consul() {
         let (Some(library), Some(consul)) = (libfaketime(), Consul::start()) else { return };
         let dir = TempDir::new().unwrap();
         let runtime = dir.path().join("runtime.yaml");
@@ -389,7 +389,7 @@ mod through_consul {
     }
 
     #[test]
-    fn a_dead_instance_that_is_dated_ahead_is_forgotten_like_the_others() {
+    fn dead_instance_with_a_future_heartbeat_is_auto_forgotten() {
         let (Some(library), Some(consul)) = (libfaketime(), Consul::start()) else { return };
         let extra = ", heartbeat_timeout: 4s, auto_forget_unhealthy_periods: 2";
         let start = |id: &str, library: Option<PathBuf>, offset: &str| {
@@ -405,7 +405,7 @@ mod through_consul {
     }
 
     #[test]
-    fn a_process_that_was_stopped_for_longer_than_a_heartbeat_timeout_fails_no_lookup_when_it_goes_on() {
+    fn lookups_succeed_after_a_suspension_longer_than_the_heartbeat_timeout() {
         let Some(consul) = Consul::start() else { return };
         let start = |id: &str| Agent::start(&consul_config(&consul, id, ", heartbeat_timeout: 4s"), None, "+0");
         let fleet = ["n0", "n1", "n2"].map(start);

@@ -98,7 +98,7 @@ fn two_joined_rings_under_one_key_are_refused_with_both_names() {
 }
 
 #[test]
-fn paths_ports_and_addresses_that_two_parts_share_are_refused_with_both() {
+fn conflicting_paths_ports_and_addresses_are_rejected_naming_both_settings() {
     let rings = |first: &str, second: &str| {
         format!(
             "{NODE}rings: [{{name: a, tokens_file_path: '{first}'}}, {{name: b, key: b, tokens_file_path: '{second}'}}]\n"
@@ -160,7 +160,7 @@ fn paths_ports_and_addresses_that_two_parts_share_are_refused_with_both() {
 }
 
 #[test]
-fn text_that_another_program_would_have_expanded_is_refused_with_the_way_that_there_is() {
+fn unexpanded_placeholders_are_rejected_with_the_supported_alternative() {
     for text in [
         "${POD_NAME}",
         "$(POD_NAME)",
@@ -219,7 +219,7 @@ fn text_that_another_program_would_have_expanded_is_refused_with_the_way_that_th
 }
 
 #[test]
-fn addresses_that_nobody_can_dial_are_refused_wherever_others_would() {
+fn undialable_addresses_are_rejected_in_every_address_setting() {
     for ip in ["0.0.0.0", "0.0.0.1", "::", "::ffff:0.0.0.0", "224.0.0.1", "ff02::1", "255.255.255.255", "fe80::1"] {
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
         let node = "node: {id: n}\n";
@@ -258,7 +258,7 @@ fn addresses_that_nobody_can_dial_are_refused_wherever_others_would() {
 }
 
 #[test]
-fn what_may_be_meant_but_probably_is_not_is_warned_of() {
+fn suspicious_addresses_produce_warnings() {
     for (text, key) in [
         // Peers would connect to their own loopback interface.
         ("node: {id: n, address: '127.0.0.1:9095'}\nrings: [{name: a}]\n", "node.address"),
@@ -289,7 +289,7 @@ fn what_may_be_meant_but_probably_is_not_is_warned_of() {
 }
 
 #[test]
-fn a_running_node_says_what_it_was_warned_of() {
+fn running_node_reports_config_warnings_as_problems() {
     let config = Config::builder("n1")
         .address("127.0.0.1:9095")
         .bind([127, 0, 0, 1].into(), 0)
@@ -311,7 +311,7 @@ fn an_error_about_an_item_of_a_list_names_the_item() {
 }
 
 #[test]
-fn durations_in_months_and_years_are_refused_with_what_to_write() {
+fn durations_in_months_or_years_are_rejected_with_a_hint() {
     for (text, hint) in [("1M", "`1m`"), ("1month", "30d"), ("1y", "30d"), ("2years", "30d")] {
         assert_refused(
             &format!("node: {{id: n}}\nmemberlist: {{leave_timeout: {text}}}\n"),
@@ -326,7 +326,7 @@ fn durations_in_months_and_years_are_refused_with_what_to_write() {
 }
 
 #[test]
-fn a_flip_beside_what_only_other_programs_understand_is_carried_out() {
+fn flip_applies_despite_unrelated_yaml_in_the_runtime_file() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("runtime.yaml");
     let config = Config::builder("n1")
@@ -359,7 +359,7 @@ fn a_flip_beside_what_only_other_programs_understand_is_carried_out() {
 }
 
 #[tokio::test]
-async fn the_documented_policy_is_enough_and_a_token_file_is_read_again() {
+async fn documented_acl_policy_is_sufficient_and_the_token_file_is_reloaded() {
     let management = "6e6a6f10-0000-4000-8000-000000000001";
     let Some(consul) = Consul::start_acl(management) else { return };
     let client = reqwest::Client::new();
@@ -416,7 +416,7 @@ async fn the_documented_policy_is_enough_and_a_token_file_is_read_again() {
 }
 
 #[test]
-fn settings_that_work_and_can_hardly_be_meant_are_warned_of() {
+fn valid_but_likely_unintended_settings_produce_warnings() {
     let warned = |text: &str, key: &str, part: &str| {
         let said = check(text);
         let reasons = said.reasons("warnings", key);

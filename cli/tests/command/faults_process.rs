@@ -144,7 +144,7 @@ async fn a_log_that_cannot_be_written(
 
     assert_eq!(mute.put("annulus/kv/k", r#"{"a": 1}"#).await, 200);
     let seen = async || witness.json("/api/v1/kv/annulus/kv/k").await["value"]["a"]["value"] == 1;
-    assert!(wait_until(DEADLINE, seen).await, "what was acknowledged reaches the others");
+    assert!(wait_until(DEADLINE, seen).await, "an acknowledged write must reach peers");
     assert_eq!(witness.sees("mute").await, "alive");
 
     mute.child.signal("TERM");
@@ -162,7 +162,7 @@ async fn a_log_on_a_full_disk_does_no_harm() {
 }
 
 #[tokio::test]
-async fn a_log_that_is_as_large_as_it_may_be_does_no_harm() {
+async fn log_file_at_the_size_limit_does_not_affect_the_agent() {
     if Command::new("prlimit").arg("--version").output().is_err() {
         return annulus_testkit::skip_or_fail("prlimit");
     }
@@ -176,7 +176,7 @@ async fn a_log_that_is_as_large_as_it_may_be_does_no_harm() {
 }
 
 #[tokio::test]
-async fn a_log_whose_reader_is_gone_does_no_harm() {
+async fn closed_log_pipe_does_not_affect_the_agent() {
     a_log_that_cannot_be_written(&[], Stdio::piped, |child| {
         // As `2>&1 | head -1` does.
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
@@ -186,7 +186,7 @@ async fn a_log_whose_reader_is_gone_does_no_harm() {
 }
 
 #[tokio::test]
-async fn a_log_that_nobody_reads_holds_nothing_up() {
+async fn full_log_pipe_does_not_block_the_agent() {
     let full = || {
         let (reader, mut writer) = std::io::pipe().unwrap();
         writer.write_all(&[b'x'; PIPE]).unwrap();
@@ -201,7 +201,7 @@ const RING: &str = "rings: [{ name: r, key: ring, replication_factor: 1, num_tok
                     heartbeat_period: 1s, heartbeat_timeout: 10s, EXTRA }]";
 
 #[tokio::test]
-async fn a_node_that_leaves_is_not_ready_from_the_signal_on() {
+async fn node_is_not_ready_from_sigterm_until_exit() {
     let ring = RING.replace("EXTRA", "final_sleep: 10m");
     let agent = Agent::start("n1", Setup { config: &ring, ..Setup::default() }, Stdio::null).await;
     assert!(wait_until(DEADLINE, async || agent.get("/ready").await.0 == 200).await);
@@ -220,7 +220,7 @@ async fn a_node_that_leaves_is_not_ready_from_the_signal_on() {
 }
 
 #[tokio::test]
-async fn what_could_not_be_signed_off_is_told_and_is_no_success() {
+async fn failed_ring_update_on_shutdown_is_reported_and_exits_1() {
     let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
     let store = |extra: &str| {
         format!("kv: {{ store: consul, consul: {{ host: '{}' }} }}\n{}", consul.host(), RING.replace("EXTRA", extra))
@@ -248,11 +248,11 @@ async fn what_could_not_be_signed_off_is_told_and_is_no_success() {
     }
     consul.resume();
     let kept = consul.request("GET", "/v1/kv/collectors/ring?keys", b"");
-    assert!(kept.contains("\"collectors/ring\""), "our entries are still there: {kept}");
+    assert!(kept.contains("\"collectors/ring\""), "the ring should still be in Consul: {kept}");
 }
 
 #[tokio::test]
-async fn signals_that_mean_something_else_elsewhere_end_nothing_and_files_are_read_again() {
+async fn sigusr_and_sighup_do_not_stop_the_agent_and_files_are_reloaded() {
     let dir = TempDir::new().unwrap();
     let (runtime, token) = (dir.path().join("runtime.yaml"), dir.path().join("token"));
     fs::write(&runtime, MIRROR).unwrap();
@@ -296,14 +296,14 @@ async fn signals_that_mean_something_else_elsewhere_end_nothing_and_files_are_re
     assert!(wait_until(DEADLINE, told).await);
     fs::remove_file(&token).unwrap();
     assert!(wait_until(DEADLINE, async || agent.problem("admin_token_unreadable").await.is_some()).await);
-    assert_eq!(write("three").await, 200, "the last good one holds");
+    assert_eq!(write("three").await, 200, "the last good token stays valid");
 
     agent.child.signal("TERM");
     assert_eq!(agent.ends_with(), Some(0));
 }
 
 #[tokio::test]
-async fn a_crowd_that_asks_nothing_keeps_no_probe_waiting() {
+async fn idle_http_connections_do_not_block_probes() {
     let agent = Agent::start("n1", Setup::default(), Stdio::null).await;
     let address = agent.url.strip_prefix("http://").unwrap();
     let mut crowd = Vec::new();
@@ -330,7 +330,7 @@ fn gossiping(name: &str, seeds: &[&str]) -> ConfigBuilder {
 }
 
 #[tokio::test]
-async fn a_write_that_no_member_could_be_given_is_not_acknowledged() {
+async fn write_that_reaches_no_peer_is_not_acknowledged() {
     let network = MemoryNetwork::new();
     let endpoint = |port: u16| network.endpoint(SocketAddr::from(([10, 0, 0, 1], port)));
     let other = Node::builder(gossiping("other", &[]).build().unwrap());
@@ -375,7 +375,7 @@ async fn a_write_that_no_member_could_be_given_is_not_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_node_whose_thread_is_gone_says_that_it_has_failed() {
+async fn node_reports_failure_when_its_executor_is_dropped() {
     let local = tokio::task::LocalSet::new();
     let config = Config::builder("n1").store(StoreKind::InMemory).build().unwrap();
     let node = local.run_until(async { Node::builder(config).start_local().unwrap() }).await;
@@ -390,12 +390,12 @@ async fn a_node_whose_thread_is_gone_says_that_it_has_failed() {
     let report = node.leave().await;
     assert!(
         report.unfinished[0].contains("had failed"),
-        "a goodbye that was never said is not reported as said: {report:?}"
+        "leave on a failed node must be reported as unfinished: {report:?}"
     );
 }
 
 #[tokio::test]
-async fn a_goodbye_that_no_member_could_be_sent_is_reported() {
+async fn leave_message_that_reaches_no_peer_is_reported() {
     let network = MemoryNetwork::new();
     let endpoint = |port: u16| network.endpoint(SocketAddr::from(([10, 0, 0, 1], port)));
     let with_ring = |config: &mut Config| {

@@ -51,7 +51,7 @@ async fn api(witness: &Node, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_dead_are_forgotten_all_at_once_after_a_look_at_them() {
+async fn forget_unhealthy_supports_dry_run_and_refuses_when_most_instances_look_dead() {
     let mut fleet = Fleet::empty(|_, config| config.rings[0].auto_forget_unhealthy_periods = 0);
     let first = serve(&mut fleet, 1, |_| {}).await;
     let second = fleet.add(2).await;
@@ -96,7 +96,7 @@ async fn the_dead_are_forgotten_all_at_once_after_a_look_at_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_whose_ring_is_in_another_store_is_not_taken_for_a_single_node() {
+async fn status_explains_that_peers_are_invisible_without_gossip() {
     // Before a migration, nodes do not gossip and share only the store.
     let fleet = Fleet::start(3, |_, config| config.kv.store = StoreKind::InMemory).await;
     let first = &fleet.nodes[0];
@@ -119,7 +119,7 @@ async fn a_fleet_whose_ring_is_in_another_store_is_not_taken_for_a_single_node()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_tells_how_all_are() {
+async fn status_from_one_node_summarizes_the_whole_fleet() {
     let Some(certificates) = certificates() else { return };
     let file = |name: &str| certificates.path().join(name).display().to_string();
     let mut fleet = Fleet::empty(|_, _| {});
@@ -169,7 +169,7 @@ async fn one_node_tells_how_all_are() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plan_names_who_does_not_answer_and_a_log_that_was_edited_does_not_verify() {
+async fn plan_names_unresponsive_nodes_and_a_tampered_log_fails_verification() {
     let mut fleet = Fleet::empty(|number, config| {
         two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
         config.migration.enabled = number != 3;

@@ -108,7 +108,7 @@ fn a_node_starts_with_the_files_of_the_guide_from_etcd() {
 }
 
 #[test]
-fn the_guide_has_every_stage_by_the_name_and_in_the_words_of_the_commands() {
+fn guide_lists_every_stage_with_the_cli_name_and_description() {
     let page = guide();
     for stage in Stage::ALL {
         let row = format!("\n| `{stage}` | {} |", stage.about());

@@ -81,7 +81,7 @@ fn global_options_come_last_under_their_own_heading() {
 
 /// `ANNULUS_WRITE_DOCS=1 cargo test --test command help::` regenerates the page.
 #[test]
-fn the_page_in_the_documentation_is_the_help() {
+fn cli_reference_matches_the_help_output() {
     let mut page = "\
 # Command line
 
@@ -107,5 +107,5 @@ Every command accepts the global options, which are listed once, under [`annulus
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
         fs::write(&path, &page).unwrap();
     }
-    assert!(fs::read_to_string(&path).unwrap_or_default() == page, "regenerate docs/reference/cli.md (see its head)");
+    assert!(fs::read_to_string(&path).unwrap_or_default() == page, "regenerate docs/reference/cli.md (see its header)");
 }

@@ -212,7 +212,11 @@ async fn differing_stores(client: &mut Client, fleet: &Fleet, runtime: &RuntimeF
     client.read(&["GET /api/v1/migration/parity", "annulus migrate parity"]).await;
     let parity = client.call("GET /api/v1/migration/parity", "", None).await;
     let names = ["secondary_lacks", "missing_in_secondary", "primary_lacks", "missing_in_primary"];
-    assert_eq!(names.map(|name| &parity["values"]["annulus/kv/a"][name]), [2, 2, 0, 0], "47145ca's names: {parity}");
+    assert_eq!(
+        names.map(|name| &parity["values"]["annulus/kv/a"][name]),
+        [2, 2, 0, 0],
+        "field names of release 47145ca: {parity}"
+    );
     client.read(&["GET /api/v1/migration/preflight", "annulus migrate preflight", "annulus migrate plan"]).await;
     runtime.write(MIRROR);
     fleet.mirrored().await;

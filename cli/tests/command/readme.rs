@@ -140,7 +140,7 @@ fn the_commands_of_getting_started_work() {
 }
 
 #[test]
-fn scripts_run_the_commands_that_no_test_can() {
+fn readme_commands_that_tests_cannot_run_are_covered_by_scripts() {
     let shown = commands(PAGES[0]);
     for (command, script) in RUN_BY_SCRIPTS {
         assert!(shown.iter().any(|line| line == command), "the README no longer shows `{command}`");

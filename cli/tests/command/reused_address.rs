@@ -129,7 +129,7 @@ impl Cluster {
     async fn is_clean_of(&self, other: &Self) {
         for node in &self.fleet.nodes {
             let has = self.has_of(node, other).await;
-            assert!(has.is_empty(), "{} has of {}: {has:#?}", node.id(), other.name);
+            assert!(has.is_empty(), "{} has data from {}: {has:#?}", node.id(), other.name);
         }
     }
 
@@ -212,7 +212,7 @@ fn migrates(config: &mut Config, from: StoreKind, runtime: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_labels_two_clusters_become_one_and_the_flip_brings_it_into_the_ring_that_is_read() {
+async fn unlabelled_clusters_merge_on_a_reused_address_and_the_flip_exposes_foreign_instances() {
     let runtime = RuntimeFile::new(MIRROR);
     let path = runtime.path();
     let (mut a, mut b) = Cluster::pair(3, move |name, _, config| {
@@ -274,7 +274,7 @@ async fn without_labels_two_clusters_become_one_and_the_flip_brings_it_into_the_
     b.fleet.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_labels_nothing_crosses_and_the_migration_goes_on_to_its_end_without_a_lost_write() {
+async fn labelled_clusters_stay_isolated_and_the_migration_completes_without_lost_writes() {
     use annulus_testkit::checker::Workload;
     use annulus_testkit::consul::Consul;
 
@@ -446,7 +446,7 @@ async fn at_each_step(cases: &[Case], other: Option<&'static str>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn beside_a_cluster_without_a_label_others_are_safe_from_the_second_step_and_we_from_the_third() {
+async fn label_rollout_protects_an_unlabelled_neighbour_from_step_2_and_itself_from_step_3() {
     let cases = [
         case(Before, true, true),
         case(AcceptAll, true, true),
@@ -459,7 +459,7 @@ async fn beside_a_cluster_without_a_label_others_are_safe_from_the_second_step_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn beside_a_cluster_with_a_label_others_are_always_safe_and_we_with_named_labels_from_the_first_step() {
+async fn labelled_neighbour_is_always_safe_and_named_labels_protect_the_rollout_throughout() {
     let cases = [
         case(Before, false, false),
         case(AcceptAll, true, false),
@@ -472,7 +472,7 @@ async fn beside_a_cluster_with_a_label_others_are_always_safe_and_we_with_named_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn beside_a_cluster_at_the_same_step_named_labels_protect_both_from_the_second_step() {
+async fn concurrent_label_rollouts_with_named_labels_isolate_both_clusters_from_step_2() {
     let cases = [
         case(Before, true, true),
         case(AcceptAll, true, true),
@@ -485,7 +485,7 @@ async fn beside_a_cluster_at_the_same_step_named_labels_protect_both_from_the_se
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_that_accepts_anything_opens_the_whole_cluster() {
+async fn one_node_without_label_verification_exposes_the_whole_cluster() {
     // The local cluster is at the last step, except for the node that gets the reused address.
     let (mut a, mut b) = Cluster::pair(3, |name, number, config| {
         let step = if name == "a" && number == 4 { SendAll } else { Verify };

@@ -100,7 +100,7 @@ impl<'a> Cluster<'a> {
         let mut agent = self.agents.remove(at);
         agent.child.signal("TERM");
         let status = agent.child.ends_within(PATIENCE);
-        assert_eq!(status, Some(0), "{pod} has not left in good order: {}", agent.log());
+        assert_eq!(status, Some(0), "{pod} did not exit cleanly: {}", agent.log());
         true
     }
 
@@ -166,7 +166,7 @@ impl<'a> Cluster<'a> {
         });
         if !done.await {
             let logs: String = self.agents.iter().map(|agent| format!("\n\n{}\n{}", agent.pod, agent.log())).collect();
-            panic!("{what}: not all nodes are so: {seen:#?}{logs}");
+            panic!("{what}: not true on every node: {seen:#?}{logs}");
         }
         seen
     }

@@ -191,7 +191,7 @@ impl Kubernetes {
 }
 
 #[tokio::test]
-async fn the_kit_runs_in_kubernetes_and_is_rolled_pod_by_pod() {
+async fn manifests_deploy_to_kubernetes_and_roll_one_pod_at_a_time() {
     if std::env::var("ANNULUS_SOAK").as_deref() != Ok("whole") {
         return;
     }
@@ -238,7 +238,7 @@ async fn the_kit_runs_in_kubernetes_and_is_rolled_pod_by_pod() {
     }
     let said = fs::read_to_string(kubernetes.file("roll")).unwrap();
     assert_eq!(roll.ends_within(PATIENCE), Some(0), "{said}");
-    assert_eq!(fewest, 5, "pods that were ready at the worst moment: {said}");
+    assert_eq!(fewest, 5, "minimum ready pods during the roll: {said}");
     assert!(pods(&kubernetes).is_disjoint(&before), "{said}");
     let accepts = |status: &Value| status["accepted"] == json!(["prod.new"]);
     kubernetes.agents.until("the new settings", "/api/v1/label", accepts).await;

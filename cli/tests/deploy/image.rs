@@ -17,10 +17,10 @@ fn instructions() -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_image_is_what_the_manifests_start() {
+fn dockerfile_matches_the_manifests_and_the_cli() {
     let all = instructions();
     let last = all.iter().rposition(|(name, _)| name == "FROM").unwrap();
-    assert_eq!(all[last].1, "scratch", "there is nothing in it but what deploy/rootfs makes");
+    assert_eq!(all[last].1, "scratch", "the image contains only the deploy/rootfs output");
     let of = |name: &str| {
         let found = all[last..].iter().find(|(one, _)| one == name);
         found.unwrap_or_else(|| panic!("the image has no {name}")).1.clone()
@@ -46,7 +46,7 @@ fn the_image_is_what_the_manifests_start() {
     // One build argument passes the commit to both the label and the program. Each stage must declare it.
     let asked =
         |stage: &[(String, String)]| stage.iter().any(|(name, rest)| name == "ARG" && rest.starts_with("REVISION="));
-    assert!(asked(&all[..last]) && asked(&all[last..]), "a stage does not know its REVISION");
+    assert!(asked(&all[..last]) && asked(&all[last..]), "a build stage does not declare REVISION");
     assert!(all.iter().any(|(name, rest)| name == "RUN" && rest.contains("ANNULUS_COMMIT=\"$REVISION\"")));
     // A cached `target` may hold code from a checkout with newer files.
     for (_, run) in all.iter().filter(|(_, rest)| rest.contains("target=/src/target")) {
@@ -59,5 +59,5 @@ fn the_image_is_what_the_manifests_start() {
     let pod = &kit["base"].of_kind("StatefulSet").next().unwrap()["spec"]["template"]["spec"];
     let [group, owner] = ["runAsGroup", "runAsUser"].map(|key| pod["securityContext"][key].to_string());
     assert_eq!(user, format!("{owner}:{group}"));
-    assert!(pod["containers"][0]["command"].is_null(), "the image's own program is started");
+    assert!(pod["containers"][0]["command"].is_null(), "the pod must use the image's entrypoint");
 }

@@ -113,7 +113,7 @@ fn ports(template: &Value) -> BTreeMap<(String, String), u64> {
 }
 
 #[test]
-fn every_part_of_every_folder_fits_to_the_others() {
+fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
     let Some(kit) = kit() else { return };
     assert!(kit.len() > 15, "{:?}", kit.keys());
     let components = kustomizations("Component");
@@ -166,12 +166,12 @@ fn every_part_of_every_folder_fits_to_the_others() {
                 open.insert((port["port"].as_str().unwrap().to_owned(), port["protocol"].as_str().unwrap().to_owned()));
             }
         }
-        assert!(open.iter().eq(known.keys()), "{folder}: a port that nobody may call, or no policy: {known:?}");
+        assert!(open.iter().eq(known.keys()), "{folder}: network policies do not match the container ports: {known:?}");
     }
 }
 
 #[test]
-fn what_the_manifests_say_is_true_of_the_agent() {
+fn manifests_match_the_agents_config_ports_and_routes() {
     let Some(kit) = kit() else { return };
     let secrets = BTreeMap::from(SECRETS);
     for (folder, rendered) in kit {
@@ -195,7 +195,10 @@ fn what_the_manifests_say_is_true_of_the_agent() {
             let longest = config.rings.iter().map(|ring| ring.final_sleep).max().unwrap_or_default();
             let leaving = config.memberlist.leave_timeout.as_secs() * 4 + longest.as_secs() + 5;
             let grace = spec["terminationGracePeriodSeconds"].as_u64().unwrap();
-            assert!((leaving..leaving + 30).contains(&grace), "{folder}: leaving takes {leaving} s, and has {grace} s");
+            assert!(
+                (leaving..leaving + 30).contains(&grace),
+                "{folder}: shutdown takes {leaving} s, grace period is {grace} s"
+            );
             let limit = 26 * config.memberlist.max_bytes.0 + (256 << 20);
             assert!(limit < 1 << 30 && spec["containers"][0]["resources"]["limits"]["memory"] == "1Gi", "{folder}");
         }
@@ -206,10 +209,10 @@ fn what_the_manifests_say_is_true_of_the_agent() {
         let scraped = &template["metadata"]["annotations"];
         assert_eq!(scraped["prometheus.io/port"], port("http", "TCP").to_string());
         for path in ["/ready", "/live", scraped["prometheus.io/path"].as_str().unwrap()] {
-            assert!(annulus::http::ROUTES.iter().any(|route| route.path == path), "{folder}: nobody answers {path}");
+            assert!(annulus::http::ROUTES.iter().any(|route| route.path == path), "{folder}: no route serves {path}");
         }
         let version = env!("CARGO_PKG_VERSION");
-        assert_eq!(container["image"], format!("annulus:{version}"), "base/kustomization.yaml has the image");
+        assert_eq!(container["image"], format!("annulus:{version}"), "update the image tag in base/kustomization.yaml");
     }
 }
 
@@ -264,7 +267,7 @@ fn block<'a>(guide: &'a Guide, heading: &str) -> &'a Value {
 }
 
 #[test]
-fn each_step_of_a_move_differs_by_what_the_guide_says() {
+fn migration_step_manifests_match_the_guide() {
     let Some(kit) = kit() else { return };
     let Some(guide) = guide("docs/migration.md") else { return };
     let whole = block(&guide, "Configuration file");
@@ -296,7 +299,7 @@ fn each_step_of_a_move_differs_by_what_the_guide_says() {
         assert_eq!(&settings("1-wire", "runtime.yaml"), block(&guide, "Runtime file"));
         assert_differ(kit, &step("0-before"), &step("1-wire"), &["runtime.yaml", "store.yaml"], true);
         let before = json!({ "kv": { "store": store, store: wired["kv"][store] } });
-        assert_eq!(settings("0-before", "store.yaml"), before, "the store is the same, alone");
+        assert_eq!(settings("0-before", "store.yaml"), before, "step 0 uses only the old store");
 
         // Steps 2 and 3 and the rollback change only the runtime file, and restart nothing.
         for (heading, name, last) in [("Mirror writes", "2-mirror", "1-wire"), ("Flip reads", "3-flip", "2-mirror")] {
@@ -344,7 +347,7 @@ fn cell(text: &str) -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn each_round_of_a_change_of_label_differs_by_what_the_guide_says() {
+fn label_rollout_manifests_match_the_guide() {
     let Some(kit) = kit() else { return };
     let text = fs::read_to_string(root().join("docs/labels.md")).unwrap();
     let first = ["label/0-before", "label/1-accept", "label/2-send", "label/3-verify"];
@@ -380,11 +383,11 @@ fn each_round_of_a_change_of_label_differs_by_what_the_guide_says() {
 }
 
 #[test]
-fn the_readme_shows_what_renders_and_which_secrets_are_wanted() {
+fn readme_example_renders_and_every_secret_and_folder_is_documented() {
     let Some(kit) = kit() else { return };
     let readme = fs::read_to_string(root().join("deploy/README.md")).unwrap();
     let blocks: Vec<_> = readme.split("```yaml\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
-    let shown = blocks.iter().find(|text| text.contains("resources:")).expect("a kustomization of one's own");
+    let shown = blocks.iter().find(|text| text.contains("resources:")).expect("an example kustomization");
     let rendered = render_text(shown).unwrap();
     assert!(!differences(&kit["base"], &rendered).is_empty());
     for pod in rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS)) {

@@ -71,7 +71,7 @@ impl Unit {
                 return self.said.drain(..=at).collect();
             }
             if let Err(error) = self.read() {
-                panic!("{line} was not said ({error}), but {:?}", self.said);
+                panic!("{line} was not sent ({error}), got {:?}", self.said);
             }
         }
     }
@@ -100,7 +100,7 @@ fn listens(log: &Path) -> String {
 const RING: &str = "rings: [{ name: ingester, replication_factor: 1, min_ready_duration: 1s }]";
 
 #[test]
-fn the_service_manager_hears_when_the_node_is_ready_reads_its_settings_again_and_leaves() {
+fn sd_notify_reports_ready_reloading_and_stopping() {
     // An abstract name, as containers have it.
     let name = format!("annulus-test-{}", std::process::id());
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
@@ -108,7 +108,7 @@ fn the_service_manager_hears_when_the_node_is_ready_reads_its_settings_again_and
     // The agent reports why startup is slow, and requests more time.
     let before = unit.until("READY=1");
     assert!(before.iter().any(|line| line.starts_with("EXTEND_TIMEOUT_USEC=")) || !unit.said.is_empty(), "{before:?}");
-    assert!(!before.iter().any(|line| line.starts_with("WATCHDOG")), "nobody asked for that: {before:?}");
+    assert!(!before.iter().any(|line| line.starts_with("WATCHDOG")), "the watchdog is not enabled: {before:?}");
     assert_eq!(unit.ask(reqwest::Method::GET, "/ready"), 200);
     unit.until("STATUS=ready");
 
@@ -124,7 +124,7 @@ fn the_service_manager_hears_when_the_node_is_ready_reads_its_settings_again_and
 }
 
 #[test]
-fn the_watchdog_hears_from_a_node_that_lives_and_not_from_one_that_hangs() {
+fn watchdog_pings_stop_when_the_node_hangs() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();

@@ -51,10 +51,10 @@ fn roll(pods: [&str; 3], namespace: &str) -> (bool, String) {
 }
 
 #[test]
-fn a_pod_that_serves_is_restarted_only_while_all_others_serve() {
+fn ready_pod_is_restarted_only_while_all_others_are_ready() {
     let all = "annulus-zone-a-0 of 3 that serve\nannulus-zone-b-0 of 3 that serve\nannulus-zone-c-0 of 3 that serve\n";
     assert_eq!(roll(["old True"; 3], ""), (true, all.to_owned()));
-    assert_eq!(roll(["new True"; 3], "ring"), (true, String::new()), "nothing is to be done");
+    assert_eq!(roll(["new True"; 3], "ring"), (true, String::new()), "no pod needs a restart");
     // The new revision fixes c, so c restarts before the healthy pods.
     let first = "annulus-zone-c-0 of 2 that serve\nannulus-zone-a-0 of 3 that serve\n";
     assert_eq!(roll(["old True", "new True", "old False"], "ring"), (true, first.to_owned()));

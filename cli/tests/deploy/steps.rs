@@ -47,7 +47,7 @@ async fn moves(store: &str, settings: &[String]) {
     cluster.apply(step("4-tear-down")).await;
     cluster.until("4-tear-down", status, phase("solo", "memberlist")).await;
     cluster.apply(step("5-clean")).await;
-    assert_eq!(cluster.tokens("5-clean").await, tokens, "no instance was lost, and none has other tokens");
+    assert_eq!(cluster.tokens("5-clean").await, tokens, "all instances keep their tokens");
 
     let page = std::fs::read_to_string(annulus_testkit::root().join("docs/upgrades.md")).unwrap();
     for file in cluster.kept() {
@@ -81,7 +81,7 @@ async fn relabels(folders: &[&str], labels: &[&str]) {
         assert_eq!(
             tokens,
             *before.get_or_insert_with(|| tokens.clone()),
-            "{folder}: an instance was lost, or draws anew"
+            "{folder}: an instance was lost or changed tokens"
         );
     }
 }

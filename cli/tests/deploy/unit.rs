@@ -34,7 +34,7 @@ fn analyze(arguments: &[&str]) -> Option<Output> {
 }
 
 #[test]
-fn systemd_knows_every_line_of_the_unit_and_finds_it_little_exposed() {
+fn unit_passes_systemd_analyze_verify_and_the_security_threshold() {
     let threshold = format!("--threshold={EXPOSURE}");
     let Some(judged) = analyze(&["security", "--offline=yes", &threshold]) else { return };
     let text = String::from_utf8_lossy(&judged.stdout);
@@ -209,7 +209,8 @@ fn systemd_starts_reloads_watches_and_stops_the_unit() {
     assert_eq!([&started["Type"], &started["SubState"], &started["NRestarts"]], ["notify", "running", "0"]);
     systemd.until("it says how it is", |unit| unit["StatusText"].starts_with("ready"));
     let log = String::from_utf8(systemd.run(&["cat", "/run/annulus.log"]).stdout).unwrap();
-    let address = log.split_once("url=http://").expect("where it listens").1.split('/').next().unwrap().to_owned();
+    let address =
+        log.split_once("url=http://").expect("the listen URL in the log").1.split('/').next().unwrap().to_owned();
     let annulus = |arguments: &[&str]| {
         let node = format!("http://{address}");
         let output = systemd.run(&[&["annulus", "--node", &node], arguments].concat());

@@ -188,7 +188,7 @@ impl Agents {
                 seen == ids && agent.is_ready(&self.client).await
             })
             .await;
-            assert!(complete, "{} sees {seen:?}, not {ids:?}", agent.id);
+            assert!(complete, "{} sees {seen:?}, expected {ids:?}", agent.id);
         }
     }
 

@@ -23,7 +23,7 @@ use crate::is_whole;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_annulus");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_alert_fires_for_real_and_ends_by_its_runbook() {
+async fn every_alert_fires_on_a_real_fault_and_resolves_with_its_runbook() {
     if !is_whole() {
         return println!("the short share of this is cli/tests/command/alerts.rs");
     }
@@ -34,7 +34,7 @@ async fn every_alert_fires_for_real_and_ends_by_its_runbook() {
     duty.of_gossip().await;
     duty.of_the_move().await;
     let all: BTreeSet<_> = duty.watched.runbooks.keys().cloned().collect();
-    assert_eq!(duty.told, all, "alerts that fired, and all that there are");
+    assert_eq!(duty.told, all, "every alert must have fired");
     if is_writing() {
         std::fs::write(annulus_testkit::root().join("docs/runbooks.md"), &duty.page).unwrap();
     }

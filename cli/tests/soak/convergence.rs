@@ -33,7 +33,7 @@ fn quantile(sorted: &[Duration], part: f64) -> Duration {
 }
 
 #[test]
-fn updates_spread_as_fast_as_the_models_say_and_miss_nobody() {
+fn updates_reach_every_node_as_fast_as_the_models_predict() {
     for (nodes, expected) in MEMBERLIST.into_iter().take(sized(3, 5)) {
         let (mut cluster, updates) = (LargeCluster::new(nodes, 1), sized(10, (50_000 / nodes).min(200)));
         for (loss, (median, slow, never)) in LOSSES.into_iter().zip(expected) {

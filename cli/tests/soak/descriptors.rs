@@ -8,7 +8,7 @@ use crate::agents::Agents;
 use crate::sized;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn descriptors_run_out_and_the_node_goes_on_when_they_are_back() {
+async fn node_recovers_from_file_descriptor_exhaustion() {
     let mut agents = Agents::new(Duration::from_secs(1));
     agents.spawn("poor", "ulimit -n 48;");
     agents.listening().await;

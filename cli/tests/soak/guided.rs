@@ -39,7 +39,7 @@ struct Story {
 /// Returns a node's phase: 0 uses only the old store, 1 writes both, 2 reads the new store, 3 has dropped the old one.
 /// Returns `None` if the node does not know yet.
 fn phase(node: &Node) -> Option<usize> {
-    let status = node.migration().expect("it has two stores");
+    let status = node.migration().expect("the node has two stores");
     (!status.waiting_for_runtime).then_some(match (status.primary, status.mirror_enabled) {
         (StoreKind::InMemory, false) => 0,
         (StoreKind::InMemory, true) => 1,
@@ -55,7 +55,7 @@ impl Story {
     }
 
     fn fail(&self, what: &str) -> ! {
-        let asked = self.cluster.nodes().next().expect("a node that runs");
+        let asked = self.cluster.nodes().next().expect("a running node");
         let status = self.cluster.run(asked.guide_status());
         panic!("seed {}: {what}\n{}\n{status:#?}", self.seed, self.log.join("\n"));
     }
@@ -70,7 +70,7 @@ impl Story {
                 self.fail(&format!("nodes are more than a phase apart: {phases:?}"));
             }
             for node in self.cluster.nodes().filter(|node| phase(node).is_some()) {
-                let ring = node.ring(RING).expect("it has the ring").snapshot();
+                let ring = node.ring(RING).expect("the node has the ring").snapshot();
                 let seen = ring.instances().len();
                 // A node that has just started has not read the ring yet, and must not report ready.
                 if seen == 0 && node.ready().is_ok() {
@@ -89,7 +89,7 @@ impl Story {
 
     /// Orders a migration or rollback to `goal` through a node.
     fn order(&mut self, node: usize, goal: Stage, canary: BTreeSet<String>) -> Result<(), String> {
-        let status = self.cluster.run(self.cluster.node(node).guide_status()).expect("it is on");
+        let status = self.cluster.run(self.cluster.node(node).guide_status()).expect("guided migration is enabled");
         let stage = status.epoch.map_or(Stage::Wired, |epoch| epoch.stage);
         let order = GuideOrder { back: goal < stage, reason: "a soak".to_owned(), canary, ..GuideOrder::to(goal) };
         let answer = self.cluster.run(self.cluster.node(node).guide(order)).map_err(|error| error.to_string());
@@ -152,7 +152,7 @@ impl Story {
 
     /// Whether the fleet rests at a stage, as a node sees it.
     fn rests_at(&self, node: usize, stage: Stage) -> bool {
-        let status = self.cluster.run(self.cluster.node(node).guide_status()).expect("it is on");
+        let status = self.cluster.run(self.cluster.node(node).guide_status()).expect("guided migration is enabled");
         let is_there = |epoch: &annulus::migration::Epoch| epoch.step == Step::Rest && epoch.stage == stage;
         let nodes = &status.fleet.nodes;
         status.epoch.as_ref().is_some_and(is_there)
@@ -204,7 +204,7 @@ fn story(seed: u64) -> usize {
     let goal = *[Stage::Wired, Stage::Flipped, Stage::Clean].choose(&mut story.rng).unwrap();
     story.end_at(goal);
     if goal == Stage::Flipped {
-        let report = story.cluster.run(story.cluster.node(0).parity()).expect("it has two stores").unwrap();
+        let report = story.cluster.run(story.cluster.node(0).parity()).expect("the node has two stores").unwrap();
         if report.only_secondary.count > 0 || report.values.values().any(|value| value.missing_in_primary > 0) {
             story.restore(0);
         }
@@ -219,7 +219,7 @@ fn story(seed: u64) -> usize {
 }
 
 #[test]
-fn a_fleet_is_led_from_store_to_store_whatever_happens_on_the_way() {
+fn guided_migration_completes_under_random_faults() {
     let (seeds, begun, first) = (sized(2, 1_000), Instant::now(), rand::random_range(0..u64::MAX / 2));
     let first = std::env::var("ANNULUS_SEED").map_or(first, |seed| seed.parse().unwrap());
     println!("the first seed is {first}");
@@ -240,7 +240,7 @@ fn beside_a_runtime_file(seed: u64) {
     let mirrors = |node: &Node| node.migration().unwrap().mirror_enabled;
     let next_steps = || cluster.run(cluster.node(0).guide_status()).unwrap().next_steps;
     cluster.until("the file counts", || cluster.nodes().all(mirrors));
-    assert_eq!(next_steps(), ["annulus migrate backfill"], "nothing was decided, and the fleet is not at wired");
+    assert_eq!(next_steps(), ["annulus migrate backfill"], "no decision exists, but the fleet is already mirroring");
     cluster.run(cluster.node(0).guide(GuideOrder::to(Stage::Flipped))).unwrap();
     guided::wait_for(&cluster, 0, Stage::Flipped);
     let is_named = |node: &Node| node.problems().iter().any(|problem| problem.code == "runtime_file_overruled");
@@ -254,11 +254,11 @@ fn beside_a_runtime_file(seed: u64) {
     cluster.run(cluster.node(0).guide(GuideOrder::to(Stage::Wired))).unwrap();
     guided::wait_for(&cluster, 0, Stage::Wired);
     cluster.until("the file counts again", || cluster.nodes().all(|node| mirrors(node) && !is_named(node)));
-    assert_eq!(next_steps(), ["annulus migrate backfill"], "what was decided was called off");
+    assert_eq!(next_steps(), ["annulus migrate backfill"], "the guided migration was aborted");
 }
 
 #[test]
-fn a_runtime_file_that_says_otherwise_is_named_and_not_obeyed_until_the_move_is_called_off() {
+fn conflicting_runtime_file_is_reported_and_ignored_until_the_migration_is_aborted() {
     let seeds = sized(1, 200);
     (0..seeds).for_each(beside_a_runtime_file);
     println!("SOAK guided: {seeds} fleets did not obey their runtime file");

@@ -35,7 +35,7 @@ fn run(image: &Path, settings: &Path, arguments: &[&str]) -> Command {
 }
 
 #[tokio::test]
-async fn the_program_of_the_image_runs_with_nothing_around_it() {
+async fn image_binary_is_static_and_runs_in_its_minimal_rootfs() {
     if !is_whole() {
         return;
     }

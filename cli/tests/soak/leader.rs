@@ -13,7 +13,7 @@ const MIRROR: &str = "multi_kv_config: { mirror_enabled: true, primary: consul }
 
 /// Takes some twenty seconds in a test run: three servers elect their leader three times.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_of_consul_is_killed_during_flips_and_quorum_is_lost() {
+async fn flips_lose_no_writes_when_consul_loses_its_leader_or_quorum() {
     let Some(mut consul) = ConsulCluster::start().await else { return };
     let file = RuntimeFile::new(MIRROR);
     let (host, path) = (consul.host(0), file.path());

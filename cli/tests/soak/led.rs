@@ -48,7 +48,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
         let at = stands(agents, &agents.list[1]).await;
         at.is_some_and(|(number, primary)| number >= deadly || primary == store)
     });
-    assert!(moves.await, "nothing is decided after {order}");
+    assert!(moves.await, "no decision was recorded after {order}");
     let dead = agents.ids()[..=last / 4].to_vec();
     agents.kill(&dead);
     let mut said = None;
@@ -102,13 +102,13 @@ async fn led(name: &str, settings: String, after_a_move: impl Fn()) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_on_consul_is_led_to_gossip_and_back_whoever_leads() {
+async fn guided_migration_from_consul_loses_no_acknowledged_write() {
     let Some(consul) = Consul::start() else { return };
     led("consul", format!("consul: {{ host: '{}' }}", consul.host()), || ()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_on_etcd_is_led_to_gossip_and_back_whoever_leads() {
+async fn guided_migration_from_etcd_loses_no_acknowledged_write() {
     let Some(etcd) = Etcd::start() else { return };
     // Without compaction, etcd keeps every version of the value and would fill its 2 GiB quota.
     led("etcd", format!("etcd: {{ endpoints: ['{}'] }}", etcd.host()), || etcd.compact()).await;

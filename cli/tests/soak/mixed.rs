@@ -51,7 +51,7 @@ async fn agree(members: &[Member], wanted: &Seen) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mixed_fleets_route_alike_whoever_starts_again() {
+async fn mixed_fleets_route_identically_across_restarts() {
     let sizes = sized(3..=3, 3..=10);
     let mut restarts = 0;
     for size in sizes.clone() {

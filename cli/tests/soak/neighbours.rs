@@ -57,7 +57,7 @@ fn story(seed: u64) {
 }
 
 #[test]
-fn two_fleets_that_meet_at_an_address_follow_their_own_decisions_only() {
+fn fleets_sharing_a_reused_address_follow_only_their_own_migration_decisions() {
     let seeds = sized(1, 200);
     (0..seeds).for_each(story);
     println!("SOAK neighbours: {seeds} pairs of fleets; all arrived, none with an instance or a decision of the other");

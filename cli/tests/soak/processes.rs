@@ -6,7 +6,7 @@ use crate::agents::Agents;
 use crate::sized;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn processes_of_which_three_in_ten_are_killed_at_once() {
+async fn cluster_recovers_when_thirty_percent_of_processes_are_killed_at_once() {
     let count = sized(7, 100);
     let mut agents = Agents::start(Duration::from_secs(sized(1, 5)), count).await;
     let all = agents.ids();

@@ -86,7 +86,7 @@ fn forged(fleet: &Fleet, round: u32) -> Vec<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replay_of_old_packets_and_forged_goodbyes_remove_nobody_for_good() {
+async fn replayed_packets_and_forged_leave_messages_remove_no_member_permanently() {
     let (udp, tcp) = loop {
         let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         if let Ok(tcp) = TcpListener::bind(udp.local_addr().unwrap()).await {

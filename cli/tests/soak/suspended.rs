@@ -8,7 +8,7 @@ use annulus_testkit::fleet::PATIENCE;
 use annulus_testkit::wait_until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn suspended_processes_remove_nobody_when_they_wake_up() {
+async fn suspended_process_removes_no_instance_when_it_resumes() {
     let mut agents = Agents::start(Duration::from_secs(sized(1, 5)), 4).await;
     let all = agents.ids();
     let frozen = agents.list.pop().unwrap();
@@ -29,13 +29,13 @@ async fn suspended_processes_remove_nobody_when_they_wake_up() {
         let mut complete = true;
         for agent in &agents.list {
             let seen = agent.active(&agents.client).await;
-            assert!(others.iter().all(|id| seen.contains(id)), "{} lost somebody: {seen:?}", agent.id);
+            assert!(others.iter().all(|id| seen.contains(id)), "{} lost an instance: {seen:?}", agent.id);
             complete &= seen == all;
             looks += 1;
         }
         complete && frozen.is_ready(&agents.client).await && frozen.active(&agents.client).await == all
     })
     .await;
-    assert!(back, "it does not come back: {}", frozen.log());
+    assert!(back, "the resumed node did not recover: {}", frozen.log());
     println!("SOAK suspended: {looks} looks after it woke up, nobody was removed, all ready");
 }

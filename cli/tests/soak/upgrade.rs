@@ -64,12 +64,12 @@ async fn there_and_back(mut agents: Agents, store: &str, is_well: impl AsyncFn(&
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_is_upgraded_and_set_back_under_load_and_loses_nothing() {
+async fn upgrade_and_downgrade_under_load_lose_nothing() {
     there_and_back(start(String::new()).await, "gossip", async |_| {}).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_version_reads_what_the_other_one_left_in_consul_and_of_the_runtime_file() {
+async fn each_version_reads_the_others_consul_data_and_runtime_config_cache() {
     // With a single version, other tests already cover this.
     let Some(consul) = is_whole().then(Consul::start).flatten() else { return };
     let runtime = RuntimeFile::new(MIRROR);

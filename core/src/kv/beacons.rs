@@ -233,7 +233,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn beacons_keep_the_laws() {
+    fn beacons_satisfy_the_merge_laws() {
         // Each id has a single writer.
         let samples = [(1, 1000, 0), (1, 1000, 2000), (1, 1000, 3000), (1, 1500, 0), (2, 1000, 0)];
         let samples = samples.map(|(id, published_at, deleted_at)| Beacons {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_dskits() {
+    fn beacon_encoding_matches_dskit() {
         let beacon = Beacon { published_at: 1000, deleted_at: 0, published_by: "n".to_owned() };
         let value = Value::new(Beacons { beacons: [(1, beacon)].into() });
         let golden = hex::decode("0c2c0a0a0801120608e8071a016e").unwrap();
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_one_beacon_an_interval_and_everybody_measures_its_way() {
+    fn one_beacon_is_published_per_interval_and_peers_measure_its_delay() {
         let begin = Now::read();
         let mut nodes = ["a", "b"].map(|name| BeaconTracker::new(name, 10 * SECOND, 60 * SECOND, begin));
         let mut shared = Beacons::default();
@@ -273,15 +273,15 @@ mod tests {
             }
         }
         let there = shared.beacons.values().filter(|beacon| beacon.deleted_at == 0).count();
-        assert!((6..=7).contains(&there), "{there} that are younger than a minute");
+        assert!((6..=7).contains(&there), "{there} beacons younger than a minute");
         assert!((9..=11).contains(&ways.len()) && ways.iter().all(|way| *way == 3 * SECOND), "{ways:?}");
         let arrival = nodes[1].arrival(begin + 103 * SECOND);
         assert!(arrival.worst == Some(3 * SECOND) && arrival.silent < 15 * SECOND, "{arrival:?}");
-        assert!(!arrival.overdue && nodes[1].arrival(begin + 300 * SECOND).overdue, "nothing came since");
+        assert!(!arrival.overdue && nodes[1].arrival(begin + 300 * SECOND).overdue, "overdue without new beacons");
     }
 
     #[test]
-    fn a_beacon_from_a_clock_that_is_ahead_does_not_keep_others_from_writing() {
+    fn future_beacon_does_not_block_other_publishers() {
         let now = Now::read();
         let [mut fast, mut right] = ["a", "b"].map(|name| BeaconTracker::new(name, 10 * SECOND, 60 * SECOND, now));
         let ahead = fast.renew(now + 7200 * SECOND, &Beacons::default(), 1).unwrap();
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn removals_win_and_are_forgotten() {
+    fn beacon_tombstones_win_merges_and_expire() {
         let now = Now::read();
         let beacon = |deleted_at| Beacon { published_at: 5, deleted_at, published_by: String::new() };
         let (mut one, other) =

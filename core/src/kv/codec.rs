@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_for_itself_alone_and_a_prefix_for_what_begins_so() {
+    fn key_codec_matches_exactly_and_prefix_codec_matches_by_prefix() {
         let codecs = codecs();
         for (key, expected) in [
             ("ring", Some("ring")),
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_name_again_replaces_the_codec_of_its_kind() {
+    fn registering_again_replaces_only_the_same_kind_of_registration() {
         let codecs = codecs();
         codecs.register("ring", Arc::new(Named("other")));
         assert_eq!(id(&codecs, "ring").as_deref(), Some("ring"));

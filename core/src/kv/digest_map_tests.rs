@@ -39,7 +39,7 @@ fn assert_totals(map: &DigestMap<u8>) {
 
 proptest! {
     #[test]
-    fn totals_are_kept_up_whatever_is_done(list in entries(), changes in entries(), kept in 0_u8..3) {
+    fn cached_totals_stay_correct_after_any_operation(list in entries(), changes in entries(), kept in 0_u8..3) {
         let mut map: DigestMap<u8> = list.into_iter().collect();
         assert_totals(&map);
         for (number, (key, value)) in changes.into_iter().enumerate() {
@@ -62,7 +62,7 @@ proptest! {
     }
 
     #[test]
-    fn a_map_that_replaces_another_holds_the_new_entries_and_shares_what_stayed(
+    fn replaced_by_holds_the_new_entries_and_shares_unchanged_ones(
         list in entries(),
         changes in prop::collection::vec((0_u8..200, 0_u8..4), 0..6),
     ) {

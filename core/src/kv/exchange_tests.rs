@@ -94,7 +94,7 @@ fn poll<F: Future + ?Sized>(future: Pin<&mut F>) -> Poll<F::Output> {
 }
 
 #[test]
-fn the_callback_is_asked_as_often_as_the_store_wants_and_may_borrow() {
+fn cas_callback_runs_once_per_store_attempt_and_may_borrow() {
     let (store, mut asked) = (Twice::default(), Vec::new());
     let done = poll(std::pin::pin!(cas_here(&store, "k", |current| {
         asked.push(current.is_some());
@@ -116,7 +116,7 @@ fn taken(at_hand: &Value, first: Option<Value>, actions: [CasAction; 3]) -> Vec<
 }
 
 #[test]
-fn a_write_that_was_decided_beforehand_counts_once_and_only_for_the_value_that_was_seen() {
+fn precomputed_write_applies_once_and_only_to_the_observed_value() {
     let seen = a_value();
     let actions = || [CasAction::Write(a_value()), CasAction::Join(a_value()), CasAction::Keep];
     assert_eq!(taken(&seen, Some(seen.clone()), actions()), ["Write", "Join"]);
@@ -126,7 +126,7 @@ fn a_write_that_was_decided_beforehand_counts_once_and_only_for_the_value_that_w
 }
 
 #[test]
-fn a_callback_that_wrote_nothing_beforehand_is_not_asked_about_a_newer_value() {
+fn precomputed_keep_or_abort_is_not_rerun_on_a_newer_value() {
     for (action, kind) in [(CasAction::Keep, "Keep"), (CasAction::Abort("no".to_owned()), "Abort")] {
         let actions = [action, CasAction::Join(a_value()), CasAction::Join(a_value())];
         assert_eq!(taken(&a_value(), Some(a_value()), actions)[0], kind);
@@ -134,7 +134,7 @@ fn a_callback_that_wrote_nothing_beforehand_is_not_asked_about_a_newer_value() {
 }
 
 #[test]
-fn a_panic_of_the_callback_is_the_callers_and_the_store_hears_that_nobody_waits() {
+fn callback_panic_reaches_the_caller_and_the_store_gets_an_abort() {
     let store = Twice::default();
     let mut caller = Box::pin(cas_here(&store, "elsewhere", |_| panic!("a bug in a callback")));
     let died = catch_unwind(AssertUnwindSafe(|| poll(caller.as_mut())));
@@ -145,7 +145,7 @@ fn a_panic_of_the_callback_is_the_callers_and_the_store_hears_that_nobody_waits(
 }
 
 #[test]
-fn a_question_that_the_store_has_dropped_is_not_answered() {
+fn request_dropped_by_the_store_is_not_delivered() {
     let asked = Arc::<Exchange>::default();
     drop(asked.ask(None));
     assert!(asked.next(&Context::from_waker(Waker::noop())).is_none());

@@ -143,7 +143,7 @@ fn codecs(codec: &'static str) -> (Codecs, Arc<Mutex<Vec<String>>>) {
 }
 
 #[test]
-fn no_operation_of_a_value_that_panics_gets_out_and_each_is_told_under_the_key() {
+fn value_panics_are_caught_and_reported_with_the_key() {
     let now = Now::read();
     for operation in
         ["clone", "debug", "drop", "join", "delta", "content", "remove_tombstones", "forgotten", "is_empty"]
@@ -171,7 +171,7 @@ fn no_operation_of_a_value_that_panics_gets_out_and_each_is_told_under_the_key()
 }
 
 #[test]
-fn a_value_that_panics_when_dropped_does_so_in_the_middle_of_another_panic_too() {
+fn value_panicking_in_both_join_and_drop_returns_the_join_error() {
     #[derive(Clone, Debug)]
     struct Worse;
     impl Drop for Worse {
@@ -202,7 +202,7 @@ fn a_value_that_panics_when_dropped_does_so_in_the_middle_of_another_panic_too()
 }
 
 #[test]
-fn no_operation_of_a_codec_that_panics_gets_out_and_each_is_told_under_the_key() {
+fn codec_panics_are_caught_and_reported_with_the_key() {
     let now = Now::read();
     for operation in ["encode", "decode", "empty", "join", "delta", "admit", "to_json", "parse_json"] {
         let (codecs, told) = codecs(operation);
@@ -226,7 +226,7 @@ fn no_operation_of_a_codec_that_panics_gets_out_and_each_is_told_under_the_key()
 }
 
 #[test]
-fn a_codec_without_a_name_fits_nothing_and_one_that_panics_at_its_end_ends() {
+fn codec_panicking_in_id_matches_nothing_and_a_panic_in_drop_is_caught() {
     let (codecs, told) = codecs("id");
     assert!(codecs.for_key_and_id("bad/k", "id").is_none());
     assert_eq!(*told.lock(), ["bad/: a bug in id"]);
@@ -236,7 +236,7 @@ fn a_codec_without_a_name_fits_nothing_and_one_that_panics_at_its_end_ends() {
 }
 
 #[test]
-fn messages_are_short_whatever_the_payload_is() {
+fn panic_messages_are_bounded_for_any_payload() {
     let message =
         |payload: Box<dyn Any + Send>| guarded("x", || std::panic::resume_unwind(payload)).unwrap_err().message;
     assert_eq!(message(Box::new("ä".repeat(400))), "ä".repeat(MAX_MESSAGE / 2));
@@ -247,10 +247,10 @@ fn messages_are_short_whatever_the_payload_is() {
 }
 
 #[test]
-fn quarantines_grow_up_to_a_limit_and_are_forgiven() {
+fn quarantine_doubles_up_to_a_limit_and_resets_after_a_quiet_period() {
     let (faults, start) = (Arc::<Faults>::default(), Instant::now());
     let label = Label::new("k", faults.clone());
-    assert_eq!(faults.quarantine("k", start), Duration::ZERO, "nothing is known against it");
+    assert_eq!(faults.quarantine("k", start), Duration::ZERO, "no fault is recorded for the key");
     assert!(!faults.in_quarantine("k", start));
     label.note(&Panicked { operation: "join", message: String::new() });
     let mut now = start;
@@ -267,7 +267,7 @@ fn quarantines_grow_up_to_a_limit_and_are_forgiven() {
 }
 
 #[test]
-fn a_bounded_number_of_keys_is_remembered_and_those_in_quarantine_longest() {
+fn fault_table_is_bounded_and_retains_quarantined_keys() {
     let (faults, now) = (Arc::<Faults>::default(), Instant::now());
     let note = |key: &str| {
         Label::new(key, faults.clone()).note(&Panicked { operation: "join", message: String::new() });

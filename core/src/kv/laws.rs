@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_map_that_we_offer_keeps_them() {
+    fn lww_map_satisfies_the_merge_laws() {
         let now = Now::read();
         let mut samples = vec![LwwMap::new()];
         for (name, value) in [("a", 1), ("a", 2), ("b", 1)] {

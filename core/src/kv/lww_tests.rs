@@ -33,7 +33,7 @@ fn joined(a: &Map, b: &Map) -> Map {
 
 proptest! {
     #[test]
-    fn equal_maps_have_equal_digests_and_no_others(a in map(), b in map(), stamp in 0_i64..4) {
+    fn digests_are_equal_exactly_when_maps_are_equal(a in map(), b in map(), stamp in 0_i64..4) {
         prop_assert_eq!(a.digest() == b.digest(), a == b);
         // The same holds when the result is maintained incrementally.
         let mut kept = a.clone();
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn the_reported_change_is_what_was_missing(a in map(), b in map()) {
+    fn join_reports_the_minimal_change(a in map(), b in map()) {
         let mut both = a.clone();
         let change = both.join(&b, at(10));
         let replayed = change.as_ref().map_or_else(|| a.clone(), |change| joined(&a, change));
@@ -92,13 +92,13 @@ proptest! {
     }
 
     #[test]
-    fn joining_the_difference_gives_everything_that_was_wanted(base in map(), new in map()) {
+    fn joining_the_delta_applies_all_writes_and_removals(base in map(), new in map()) {
         let now = at(10);
         let result = match new.delta(Some(&base), now) {
             Some(delta) => joined(&base, &delta),
             None => base.clone(),
         };
-        prop_assert_eq!(&joined(&result, &new), &result, "the result is not below the new value");
+        prop_assert_eq!(&joined(&result, &new), &result, "the result includes the new value");
         for key in base.iter().map(|(key, _)| key).filter(|key| !new.entries.contains_key(key)) {
             prop_assert_eq!(result.get(key), None, "{} was left out and must be gone", key);
         }
@@ -106,7 +106,7 @@ proptest! {
     }
 
     #[test]
-    fn a_map_survives_its_codec(a in map()) {
+    fn map_round_trips_through_its_codec(a in map()) {
         let codec = Map::codec();
         let value = Value::new(a.clone());
         let decoded = codec.decode(&codec.encode(&value).unwrap()).unwrap();
@@ -122,7 +122,7 @@ proptest! {
 }
 
 #[test]
-fn a_write_replaces_what_it_saw_even_when_that_came_from_a_faster_clock() {
+fn write_supersedes_an_entry_with_a_future_timestamp() {
     let mut map = Map::new();
     map.insert(at(100), "a", 1);
     let earlier = at(40);
@@ -133,7 +133,7 @@ fn a_write_replaces_what_it_saw_even_when_that_came_from_a_faster_clock() {
 }
 
 #[test]
-fn what_is_left_out_is_removed_even_when_it_came_from_a_faster_clock() {
+fn omitted_entry_is_removed_even_with_a_future_timestamp() {
     let mut base = Map::new();
     base.insert(at(100), "a", 1);
     let delta = Map::new().delta(Some(&base), at(40)).unwrap();
@@ -150,7 +150,7 @@ fn on_equal_stamps_a_removal_wins_and_then_the_greater_value() {
 }
 
 #[test]
-fn an_entry_from_the_future_is_taken_unless_no_clock_can_be_that_wrong() {
+fn future_entry_is_accepted_unless_its_timestamp_is_impossible() {
     let now = at(1_000_000);
     let stamped = |stamp| LwwMap { entries: [("a".into(), slot_of(Some(1), stamp))].into() };
     assert!(Map::new().join(&stamped(i64::MAX), now).is_none());
@@ -166,7 +166,7 @@ fn an_entry_from_the_future_is_taken_unless_no_clock_can_be_that_wrong() {
 }
 
 #[test]
-fn tombstones_are_forgotten_by_their_date() {
+fn tombstones_are_purged_by_timestamp() {
     let mut map = Map::new();
     for (name, removed) in [("old", 100), ("new", 200)] {
         map.insert(at(50), name, 1);
@@ -197,7 +197,7 @@ fn a_value_that_is_null_is_not_a_tombstone() {
 }
 
 #[test]
-fn plain_json_becomes_a_map_written_now() {
+fn plain_json_becomes_a_map_with_the_current_timestamp() {
     let object = |json: serde_json::Value| json.as_object().unwrap().clone();
     let map = Map::from_plain_json(at(7), object(json!({"a": 1, "b": 2}))).unwrap();
     assert_eq!(map.iter().collect::<Vec<_>>(), [("a", &1), ("b", &2)]);

@@ -40,7 +40,7 @@ fn a_pair_has_exactly_the_bytes_that_dskit_writes() {
 }
 
 #[test]
-fn a_state_is_a_row_of_lengths_and_pairs() {
+fn state_is_a_sequence_of_length_prefixed_pairs() {
     assert_eq!(hex::encode(state(&[&ring().to_bytes()])), format!("00000013{RING}"));
     assert_eq!(read_state(Bytes::new(), 10).count(), 0, "no keys, no bytes");
 }
@@ -110,7 +110,7 @@ fn a_push_pull_state_captured_from_dskit_decodes_and_encodes_to_the_same_bytes()
 }
 
 #[test]
-fn a_truncated_tail_is_refused_and_what_was_whole_is_kept() {
+fn truncated_tail_is_rejected_and_complete_pairs_are_kept() {
     let whole = state(&[&ring().to_bytes(), &ring().to_bytes()]);
     for cut in 24..whole.len() {
         let read: Vec<_> = read_state(whole.slice(..cut), 10).collect();
@@ -176,7 +176,7 @@ fn fields_of_a_newer_version_are_skipped() {
 
 proptest! {
     #[test]
-    fn every_pair_survives_the_way_over_the_wire(
+    fn any_pair_round_trips(
         key in "[a-z/]{1,40}", value in prop::collection::vec(any::<u8>(), 0..60), codec in "[a-zA-Z]{0,12}",
         deleted: bool, update_time_millis: i64,
     ) {

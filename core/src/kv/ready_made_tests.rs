@@ -46,12 +46,12 @@ fn count(counter: &mut Counter, who: &str, how: u8) {
 
 proptest! {
     #[test]
-    fn counters_keep_them(steps in steps()) {
+    fn counters_satisfy_the_merge_laws(steps in steps()) {
         keep_the_laws::<Counter>(&steps, |counter, who, _, how, _| count(counter, who, how));
     }
 
     #[test]
-    fn sets_and_registers_keep_them(steps in steps()) {
+    fn sets_and_registers_satisfy_the_merge_laws(steps in steps()) {
         keep_the_laws::<LwwSet>(&steps, |set, _, now, how, entry| match how {
             0 => drop(set.remove(now, entry)),
             _ => set.insert(now, entry),
@@ -63,7 +63,7 @@ proptest! {
     }
 
     #[test]
-    fn maps_of_them_keep_them(steps in steps()) {
+    fn merge_maps_and_tuples_satisfy_the_merge_laws(steps in steps()) {
         keep_the_laws::<MergeMap<Counter>>(&steps, |map, who, now, how, entry| match how {
             0 => drop(map.remove(now, entry)),
             _ => map.update(entry, |counter| count(counter, who, how)),
@@ -85,7 +85,7 @@ proptest! {
 }
 
 #[test]
-fn an_entry_that_is_made_again_begins_anew_and_tombstones_inside_are_forgotten() {
+fn recreated_entry_starts_empty_and_nested_tombstones_are_purged() {
     let mut map = MergeMap::<LwwSet>::new();
     map.update("a", |set| set.insert(at(1), "x"));
     let earlier = map.clone();
@@ -103,7 +103,7 @@ fn an_entry_that_is_made_again_begins_anew_and_tombstones_inside_are_forgotten()
 
 /// A compare-and-swap is given the map without tombstones.
 #[test]
-fn an_entry_is_made_again_by_who_does_not_see_that_it_was_removed() {
+fn writer_that_cannot_see_the_tombstone_can_recreate_the_entry() {
     let mut stored = MergeMap::<Counter>::new();
     stored.update("a", |counter| counter.add("n", 5));
     stored.remove(at(2), "a");
@@ -122,7 +122,7 @@ fn an_entry_is_made_again_by_who_does_not_see_that_it_was_removed() {
 }
 
 #[test]
-fn all_travel_as_they_are() {
+fn built_in_types_round_trip_through_cbor() {
     fn travel<T: Mergeable + PartialEq + serde::Serialize + serde::de::DeserializeOwned>(value: &T) {
         let codec = CborCodec::<T>::new("t");
         let read = codec.decode(&codec.encode(&Value::new(value.clone())).unwrap()).unwrap();
@@ -144,7 +144,7 @@ fn all_travel_as_they_are() {
 }
 
 #[test]
-fn a_pair_names_what_changed_in_either_part_and_no_more() {
+fn tuple_reports_only_the_changed_entries() {
     let mut pair = <(LwwSet, LwwSet)>::default();
     pair.0.insert(at(1), "x");
     pair.1.insert(at(1), "x");

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_comes_in_pieces_of_64_kb_and_what_is_not_made_of_them_in_one() {
+    fn block_decodes_in_64_kb_chunks_unless_elements_cross_a_boundary() {
         for (len, expected) in [(0, 1), (1, 1), (PIECE, 1), (PIECE + 1, 2), (3 * PIECE, 3), (4 * PIECE - 1, 4)] {
             let plain: Vec<u8> = (0..len).map(|at| ((at * at) >> 7) as u8).collect();
             let packed = snap::raw::Encoder::new().compress_vec(&plain).unwrap();
@@ -220,7 +220,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn in_pieces_or_as_a_whole_a_block_holds_the_same(
+        fn chunked_and_whole_block_decoding_agree(
             elements in prop::collection::vec(
                 prop_oneof![
                     (prop_oneof![Just(PIECE / 2), 1..40_000_usize, 1..100_usize], Just(None::<usize>)),

@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_get_a_code_with_figures_and_a_newer_code_is_no_error() {
+    fn objection_serializes_with_code_and_fields_and_unknown_codes_are_tolerated() {
         let few = Objection::FewMembers { members: 3, instances: 5 };
         assert_eq!(to_value(&few).ok(), Some(json!({"code": "few_members", "members": 3, "instances": 5})));
         assert_eq!(few.to_string(), "only 3 members for 5 instances");

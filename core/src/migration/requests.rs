@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn each_machine_has_its_share_and_one_that_insists_probes_a_dead_store_with_one_question_at_a_time() {
+    fn requests_are_limited_per_job_and_a_dead_store_is_probed_one_request_at_a_time() {
         let (mut requests, mut last, mut now) = (Requests::default(), 0, Now::read());
         for key in 0..20 {
             for (job, side, task) in [copy(&format!("{key:02}")), deletion(&format!("{key:02}"))] {
@@ -235,17 +235,17 @@ mod tests {
         for (id, _) in &first {
             assert!(requests.answered(*id, &away(), now, &mut Second).is_some());
         }
-        assert_eq!(sent(&mut requests, &mut last, now).len(), 4, "deletions are asked about at times of their own");
+        assert_eq!(sent(&mut requests, &mut last, now).len(), 4, "deletion checks have their own schedule");
         now = now + Duration::from_secs(1);
         let probe = sent(&mut requests, &mut last, now);
         assert_eq!(probe.len(), 1);
-        assert_eq!(&*probe[0].1, "16", "not one that was asked for in vain");
+        assert_eq!(&*probe[0].1, "16", "the probe uses a key that has not failed");
         requests.answered(probe[0].0, &Ok(TaskResult::Value(None)), now, &mut Second).unwrap();
         assert_eq!(sent(&mut requests, &mut last, now).len(), 16);
     }
 
     #[test]
-    fn an_answer_that_may_be_older_than_the_question_does_not_count() {
+    fn response_to_a_superseded_request_is_ignored() {
         let (mut requests, mut last, now) = (Requests::default(), 0, Now::read());
         let ask = |requests: &mut Requests| {
             let (job, side, task) = copy("key");
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_for_later_waits_for_its_time() {
+    fn scheduled_request_is_not_sent_before_its_deadline() {
         let (mut requests, mut last, now) = (Requests::default(), 0, Now::read());
         let at = now.mono + Duration::from_secs(3);
         let (job, side, task) = deletion("key");

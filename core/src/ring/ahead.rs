@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_dated_ahead_does_not_come_in_and_yields_to_its_owner() {
+    fn future_entry_is_rejected_and_yields_to_its_owners_heartbeat() {
         let stored = ring([("a", NOW + DAY, Active), ("b", NOW, Active), ("c", NOW, Active)]);
         assert_eq!(kept(credible(&stored, None, NOW, MAX_CLOCK_SKEW)), Some(vec!["b".into(), "c".into()]));
         let beat = ring([("a", NOW, Active)]);
@@ -180,18 +180,22 @@ mod tests {
     }
 
     #[test]
-    fn its_removal_comes_in_and_gives_way_to_the_living_only() {
+    fn future_tombstone_is_accepted_and_yields_only_to_a_fresh_heartbeat() {
         let stored = ring([("a", NOW + DAY, Active), ("b", NOW, Active)]);
         let removal = ring([("a", NOW + DAY + 1, Left)]);
         assert_eq!(credible(&removal, Some(&stored), NOW, MAX_CLOCK_SKEW), None);
-        assert_eq!(kept(credible(&removal, None, NOW, MAX_CLOCK_SKEW)), Some(vec![]), "of what is not dated so");
+        assert_eq!(
+            kept(credible(&removal, None, NOW, MAX_CLOCK_SKEW)),
+            Some(vec![]),
+            "no matching future entry is known"
+        );
         let removed = ring([("a", NOW + DAY + 1, Left), ("b", NOW, Active)]);
         assert!(yielding(&removed, &ring([("a", NOW - 10, Active)]), NOW, MAX_CLOCK_SKEW).is_some());
         assert!(yielding(&removed, &ring([("a", NOW - DAY, Active)]), NOW, MAX_CLOCK_SKEW).is_none());
     }
 
     #[test]
-    fn when_most_are_ahead_none_is() {
+    fn majority_of_future_timestamps_is_attributed_to_the_local_clock() {
         let stored = ring([("a", NOW + DAY, Active), ("b", NOW + DAY, Active), ("c", NOW, Active)]);
         assert_eq!(credible(&stored, None, NOW, MAX_CLOCK_SKEW), None);
         assert_eq!(
@@ -201,6 +205,9 @@ mod tests {
         let horizon = Horizon::of(stored.instances.values(), NOW, MAX_CLOCK_SKEW);
         assert!(horizon.own_clock() && !horizon.is_ahead(NOW + DAY));
         let one = ring([("a", NOW + DAY, Active)]);
-        assert!(Horizon::of(one.instances.values(), NOW, MAX_CLOCK_SKEW).is_ahead(NOW + DAY), "one shows nothing");
+        assert!(
+            Horizon::of(one.instances.values(), NOW, MAX_CLOCK_SKEW).is_ahead(NOW + DAY),
+            "one entry is not evidence of local skew"
+        );
     }
 }

@@ -157,7 +157,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn time_is_the_wall_clock_while_the_store_is_in_reach() {
+    fn health_clock_follows_wall_time_while_the_store_is_reachable() {
         let start = Now::read();
         let mut health_clock = HealthClock::new(MINUTE);
         assert_eq!(health_clock.health_at(start), start.unix);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn time_stands_at_the_last_contact_while_the_store_is_lost() {
+    fn health_clock_freezes_at_the_last_contact_during_an_outage() {
         let start = Now::read();
         let mut health_clock = HealthClock::new(MINUTE);
         health_clock.store_seen(start);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn after_an_outage_time_goes_on_from_where_it_stood_until_the_grace_is_over() {
+    fn health_clock_resumes_from_the_frozen_time_until_the_grace_period_ends() {
         let start = Now::read();
         let mut health_clock = HealthClock::new(MINUTE);
         health_clock.store_seen(start);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_suspension_or_a_step_of_the_wall_clock_time_goes_on_from_where_it_stood() {
+    fn health_clock_skips_a_suspension_or_wall_clock_step() {
         let start = Now::read();
         let suspended = start + MINUTE;
         // Both clocks advance for a stopped process. Only one does for a suspended machine or a clock step.
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_that_kept_beating_is_fresh_at_every_moment_of_an_outage_and_after() {
+    fn heartbeating_instance_stays_healthy_during_and_after_an_outage() {
         // The instance writes every 15 s, but no write succeeds between 100 s and 700 s.
         let start = Now::read();
         let mut health_clock = HealthClock::new(MINUTE);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn while_nobodys_heartbeat_is_taken_nobody_grows_old_and_not_at_once_afterwards() {
+    fn no_instance_expires_while_all_heartbeat_writes_fail_or_right_after() {
         run(
             |_, second| !(100..1000).contains(&second),
             |second, ages, stopped| {
@@ -299,21 +299,21 @@ mod tests {
     }
 
     #[test]
-    fn while_only_our_own_heartbeat_is_refused_the_dead_are_found_out_and_we_grow_old_as_the_others_see_us() {
+    fn heartbeats_age_normally_when_only_local_writes_fail() {
         // Local writes fail from 100 s on. The second instance dies at 300 s, and the third stays alive.
         run(
             |n, second| [second < 100, second < 300, true][n],
             |second, ages, stopped| {
                 assert!(!stopped);
-                assert_eq!(ages[0] > MINUTE, second > 90 + 60, "ours at {second} s: {:?}", ages[0]);
-                assert_eq!(ages[1] > MINUTE, second > 296 + 60, "the dead one at {second} s: {:?}", ages[1]);
-                assert!(ages[2] <= SECOND * 15, "the living one at {second} s: {:?}", ages[2]);
+                assert_eq!(ages[0] > MINUTE, second > 90 + 60, "local instance at {second} s: {:?}", ages[0]);
+                assert_eq!(ages[1] > MINUTE, second > 296 + 60, "dead instance at {second} s: {:?}", ages[1]);
+                assert!(ages[2] <= SECOND * 15, "live instance at {second} s: {:?}", ages[2]);
             },
         );
     }
 
     #[test]
-    fn a_store_that_goes_away_after_it_refused_and_comes_back_refusing_ages_nobody() {
+    fn outage_between_periods_of_rejected_writes_does_not_expire_heartbeats() {
         let start = Now::read();
         let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_patience(SECOND * 30);
         health_clock.store_seen(start);

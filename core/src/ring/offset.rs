@@ -150,20 +150,20 @@ mod tests {
     }
 
     #[test]
-    fn the_middle_of_the_living_others_tells_how_far_the_clock_is_off() {
+    fn clock_offset_is_the_median_over_live_peers() {
         let estimate = |off: &[i64]| {
             let (offsets, now) = after_a_minute(off, |_| 0);
             offsets.estimate(now).map(|found| (found.offset_secs, found.others))
         };
         assert_eq!(estimate(&[]), None);
         assert_eq!(estimate(&[-7200, -7199, -7201]), Some((-7200, 3)));
-        assert_eq!(estimate(&[0, 1, 34_560_000]), Some((1, 3)), "one wrong clock does not decide");
-        assert_eq!(estimate(&[0, 7200]), Some((0, 2)), "of two, the one that blames us less");
+        assert_eq!(estimate(&[0, 1, 34_560_000]), Some((1, 3)), "one skewed peer is outvoted");
+        assert_eq!(estimate(&[0, 7200]), Some((0, 2)), "with two peers, the smaller offset wins");
         assert_eq!(estimate(&[7200]), Some((7200, 1)));
     }
 
     #[test]
-    fn what_comes_late_once_and_what_was_seen_before_a_clock_was_set_does_not_count() {
+    fn offset_estimate_ignores_one_late_sample_and_stale_or_pre_step_samples() {
         // Suspended for a minute before the last heartbeat.
         let (offsets, now) = after_a_minute(&[0, 0, 0], |round| if round == 11 { 60 } else { 0 });
         assert_eq!(offsets.estimate(now).unwrap().offset_secs, 0);
@@ -172,6 +172,6 @@ mod tests {
         offsets.observe(&Desc { instances: [("i0".into(), Instance::default())].into(), ..Desc::default() }, None, set);
         assert_eq!(offsets.estimate(set), None);
         let (offsets, now) = after_a_minute(&[7200], |_| 0);
-        assert_eq!(offsets.estimate(now + SECOND * 400), None, "not heard of for long");
+        assert_eq!(offsets.estimate(now + SECOND * 400), None, "stale samples are ignored");
     }
 }

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_has_one_name_however_it_is_written_or_read() {
+    fn operation_names_match_across_display_parse_and_json() {
         assert_eq!(Operation::VARIANTS, ["write", "write_no_extend", "read", "reporting"]);
         for op in Operation::ALL {
             assert_eq!(op.to_string().parse(), Ok(op));

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_make_no_difference_and_are_measured() {
+    fn heartbeat_lag_is_measured_but_does_not_break_parity() {
         let ours = ring();
         let theirs = change(&ours, "i128", |one| one.timestamp -= 7);
         let parity = compare([&ours, &ours], &theirs);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_instance_moves_its_part_of_the_circle() {
+    fn missing_instance_shows_in_ownership_and_replica_set_deltas() {
         let ours = ring();
         let mut theirs = ours.clone();
         theirs.instances.remove("i128");
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_a_moment_ago_is_on_its_way() {
+    fn recent_changes_count_as_in_flight_unless_timestamped_in_the_future() {
         let ours = ring();
         let joined = change(&ours, "i64", |one| {
             one.timestamp = NOW - 3;
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_that_is_missing_is_a_difference_however_often_it_writes_heartbeats() {
+    fn missing_instance_is_a_difference_despite_fresh_heartbeats() {
         let alive = |registered: i64| {
             change(&ring(), "i64", |one| {
                 (one.timestamp, one.registered_timestamp) = (NOW - 1, registered);
@@ -357,7 +357,7 @@ mod tests {
         assert_eq!(compare([&without, &without], &old).only_secondary.count, 1);
         let new = alive(NOW - 3);
         let parity = compare([&new, &new], &without);
-        assert_eq!((parity.only_primary.count, parity.in_flight), (0, 1), "it has just come");
+        assert_eq!((parity.only_primary.count, parity.in_flight), (0, 1), "the instance just registered");
     }
 
     /// Compares every five seconds. Each time, the instance writes a heartbeat and the given changes are applied.
@@ -381,22 +381,22 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_grows_old_although_its_instance_writes_heartbeats_all_the_time() {
+    fn persistent_difference_counts_after_ten_seconds_despite_fresh_heartbeats() {
         let without_tokens = |_: i64, one: &mut Instance| one.tokens = [].into();
-        assert_eq!(goes_on(without_tokens, |_, _| {}), [true, true, false, false], "after ten seconds it counts");
+        assert_eq!(goes_on(without_tokens, |_, _| {}), [true, true, false, false], "a difference after ten seconds");
         assert_eq!(goes_on(|_, _| {}, without_tokens), [true, true, false, false]);
     }
 
     #[test]
-    fn a_difference_of_which_one_side_has_stopped_is_the_same_one_and_where_both_move_it_is_another() {
+    fn difference_ages_when_one_side_is_static_but_not_when_both_change() {
         let moves = |second: i64, one: &mut Instance| one.tokens = [7 + u32::try_from(second).unwrap_or(0)].into();
         assert_eq!(goes_on(moves, |_, _| {}), [true, true, false, false]);
         let late = |second: i64, one: &mut Instance| moves(second - 1, one);
-        assert_eq!(goes_on(|second, one| moves(second + 1, one), late), [true; 4], "it follows, a moment later");
+        assert_eq!(goes_on(|second, one| moves(second + 1, one), late), [true; 4], "the secondary follows with a lag");
     }
 
     #[test]
-    fn a_difference_that_was_gone_in_between_begins_anew() {
+    fn difference_age_resets_when_the_stores_briefly_agree() {
         let now_and_then = |second: i64, one: &mut Instance| {
             if second != 5 {
                 one.tokens = [].into();
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_that_the_second_reading_of_the_primary_does_not_show_is_none() {
+    fn difference_absent_from_either_primary_read_is_ignored() {
         let (before, after) = (ring(), change(&ring(), "i64", |one| one.zone = "b".into()));
         assert!(compare([&before, &after], &after).is_equal());
         assert!(compare([&after, &before], &after).is_equal());

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_date_is_a_beat_and_everything_else_is_not() {
+    fn only_a_timestamp_only_update_is_a_compact_heartbeat() {
         let stored = ring(&[("a", instance(10, &[1])), ("b", instance(10, &[2]))]);
         let mut roll = RingRoll::new("ring");
         assert_eq!(roll.follow(&Value::new(stored.clone())).new.len(), 2);
@@ -170,11 +170,11 @@ mod tests {
         assert_eq!(heard.unwrap().downcast_ref::<Desc>(), beat.downcast_ref::<Desc>());
         let mut later = stored;
         later.instances.insert("a".into(), instance(15, &[1]));
-        assert_eq!(roll.follow(&Value::new(later)), Followed::default(), "the print is about all but the date");
+        assert_eq!(roll.follow(&Value::new(later)), Followed::default(), "the fingerprint excludes the timestamp");
     }
 
     #[test]
-    fn prints_follow_the_entries_and_differ_by_key() {
+    fn fingerprints_track_entry_changes_and_differ_by_key() {
         let (mut roll, mut other) = (RingRoll::new("a/ring"), RingRoll::new("b/ring"));
         let mut desc = ring(&[("a", instance(10, &[1])), ("b", instance(10, &[2]))]);
         let first = roll.follow(&Value::new(desc.clone()));
@@ -183,7 +183,7 @@ mod tests {
         desc.instances.insert("b".into(), instance(11, &[3]));
         let second = roll.follow(&Value::new(desc.clone()));
         assert_eq!(second.gone, first.new);
-        assert_eq!(second.new.len(), 1, "who has left has no print");
+        assert_eq!(second.new.len(), 1, "a left instance has no fingerprint");
         let newer =
             roll.newer(&Value::new(desc), &Value::new(ring(&[("a", instance(10, &[1])), ("b", instance(12, &[2]))])));
         assert_eq!(newer, [Arc::from("a")]);

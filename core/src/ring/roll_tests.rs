@@ -109,11 +109,11 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
             assert_eq!(ring(store).digest(), first.digest(), "seed {seed}");
             assert!(ring(store).instances["n0"].state.is_left(), "seed {seed}");
         }
-        assert!(beats > 200, "heartbeats go in few bytes: {beats}");
+        assert!(beats > 200, "heartbeats use the compact encoding: {beats}");
     }
     // A node requests a full exchange after too many unanswered queries. That is rare, even though only one response in
     // three arrives.
-    assert!(exchanges < 10, "{exchanges} times everything");
+    assert!(exchanges < 10, "{exchanges} full exchanges");
 }
 
 /// Returns the messages that a store sends to individual nodes in response to `message`.
@@ -128,7 +128,7 @@ fn answers(store: &mut GossipStore, now: Now, message: Bytes) -> Vec<Said> {
 }
 
 #[test]
-fn only_who_has_a_write_confirms_it() {
+fn peer_confirms_a_write_only_if_it_stored_it() {
     let (now, mut writer) = (Now::read(), store(0));
     let confirms = |witness: &mut GossipStore, writer: &GossipStore| {
         let message = writer.to_keep(RING, &Value::new(ring(writer)), 7).unwrap();
@@ -145,11 +145,11 @@ fn only_who_has_a_write_confirms_it() {
 
     beat(&mut writer, now, 0, InstanceState::Active, 1);
     assert!(confirms(&mut witness, &writer));
-    assert!(confirms(&mut witness, &writer), "again, as an answer may get lost");
+    assert!(confirms(&mut witness, &writer), "confirmed again, as a response may be lost");
     assert!(!confirms(&mut without_the_key, &writer));
     assert!(!confirms(&mut full, &writer));
     beat(&mut writer, now + Duration::from_secs(86_400), 0, InstanceState::Active, 1);
-    assert!(!confirms(&mut witness, &writer), "it has the key, and refuses an entry that is dated ahead");
+    assert!(!confirms(&mut witness, &writer), "the peer has the key but rejects a future entry");
 }
 
 proptest::proptest! {
@@ -182,7 +182,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_broadcast_that_was_left_out_is_no_repeat_when_it_comes_again() {
+fn rejected_broadcast_is_not_deduplicated_when_redelivered() {
     let (now, mut writer, codecs) = (Now::read(), store(0), Arc::new(Codecs::default()));
     let mut reader = GossipStore::new(GossipConfig::default(), codecs.clone());
     beat(&mut writer, now, 0, InstanceState::Active, 1);

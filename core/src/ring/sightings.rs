@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_ahead_counts_from_when_it_was_first_seen_also_when_the_clock_gets_there() {
+    fn future_heartbeat_ages_from_when_it_was_first_seen() {
         let start = Now { unix: Duration::from_secs(10_000), ..Now::read() };
         let mut sightings = Sightings::default();
         let ahead = 10_000 + 1200;
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_back_does_not_make_old_heartbeats_young() {
+    fn clock_step_back_does_not_refresh_old_heartbeats() {
         let start = Now { unix: Duration::from_secs(10_000), ..Now::read() };
         let mut sightings = Sightings::default();
         sightings.look(&ring(10_000), start, |_| MemberVerdict::NoGossip);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_dead_to_gossip_is_so_to_the_ring_until_it_is_heard_of_again() {
+    fn instance_dead_in_gossip_is_unhealthy_until_it_heartbeats_again() {
         let start = Now { unix: Duration::from_secs(10_000), ..Now::read() };
         let entry = |timestamp| Instance { timestamp, ..Instance::default() };
         let ring = |of_a| {
@@ -248,15 +248,19 @@ mod tests {
         let (gone, unknown) = (MemberVerdict::Gone, MemberVerdict::Unknown);
         assert_eq!(judged(0, 9_999, &[], gone), (9_999, false));
         assert_eq!(judged(5, 9_999, &["a"], gone), (0, true));
-        assert_eq!(judged(9, 10_002, &["a"], gone), (0, false), "on its way when it died");
-        assert_eq!(judged(40, 10_002, &["a"], unknown), (0, false), "forgotten, and still dead");
-        assert_eq!(judged(41, 10_040, &["a"], gone), (10_040, true), "it writes: gossip is wrong about it");
-        assert_eq!(judged(42, 10_040, &["a"], gone), (10_040, false), "from now on");
-        assert_eq!(judged(50, 10_040, &["b", "c"], gone), (10_040, false), "most of them: it is we who are cut off");
+        assert_eq!(judged(9, 10_002, &["a"], gone), (0, false), "heartbeat was in flight at its death");
+        assert_eq!(judged(40, 10_002, &["a"], unknown), (0, false), "dropped by gossip, but still dead");
+        assert_eq!(judged(41, 10_040, &["a"], gone), (10_040, true), "a new heartbeat overrides gossip");
+        assert_eq!(judged(42, 10_040, &["a"], gone), (10_040, false), "the override persists");
+        assert_eq!(
+            judged(50, 10_040, &["b", "c"], gone),
+            (10_040, false),
+            "a dead majority means this node is cut off"
+        );
     }
 
     #[test]
-    fn gossip_says_more_than_a_date_that_does_not_move() {
+    fn gossip_liveness_overrides_a_frozen_future_timestamp() {
         let start = Now { unix: Duration::from_secs(10_000), ..Now::read() };
         let mut sightings = Sightings::default();
         let ahead = 10_000 + 1200;
@@ -266,8 +270,8 @@ mod tests {
         };
         assert_eq!(judged(0, MemberVerdict::Unknown), ahead, "it may gossip under another name");
         assert_eq!(judged(100, MemberVerdict::Live), ahead);
-        assert_eq!(judged(110, MemberVerdict::Gone), 10_100, "alive until then");
-        assert_eq!(judged(200, MemberVerdict::Unknown), 10_100, "the dead are forgotten, and stay dead");
+        assert_eq!(judged(110, MemberVerdict::Gone), 10_100, "counted as alive until last seen");
+        assert_eq!(judged(200, MemberVerdict::Unknown), 10_100, "stays dead after gossip drops it");
         assert_eq!(judged(300, MemberVerdict::Live), ahead);
     }
 }

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_contested_token_goes_to_who_stays_and_then_to_the_smaller_id() {
+    fn contested_token_goes_to_the_non_leaving_instance_then_the_smaller_id() {
         use InstanceState::{Active, Joining, Leaving};
         let lists: [(&[u32], InstanceState); 4] =
             [(&[1, 2, 3], Leaving), (&[2, 4], Joining), (&[3, 4], Active), (&[3], Leaving)];

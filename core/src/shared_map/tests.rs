@@ -87,7 +87,7 @@ fn run(steps: &[Step]) -> (Pair, Vec<Pair>) {
 
 proptest! {
     #[test]
-    fn it_is_an_ordered_map_and_its_copies_stay_as_they_were(steps in steps(1500)) {
+    fn behaves_like_btree_map_and_clones_are_unaffected_by_later_edits(steps in steps(1500)) {
         let (now, copies) = run(&steps);
         for (map, plain) in copies.iter().chain([&now]) {
             check(map);
@@ -124,7 +124,7 @@ proptest! {
     }
 
     #[test]
-    fn the_changes_between_two_copies_are_all_that_differs(steps in steps(600)) {
+    fn changes_since_lists_every_difference(steps in steps(600)) {
         let (now, copies) = run(&steps);
         for (old, old_plain) in &copies {
             let mut found: Vec<_> = now.0.changes_since(old).map(|one| (*one.key, one.before, one.after)).collect();
@@ -167,7 +167,7 @@ fn any_part_of_a_map_can_be_removed() {
 }
 
 #[test]
-fn what_is_shared_is_passed_over() {
+fn changes_since_skips_shared_nodes() {
     let old: SharedMap<u32, u32> = (0..100_000).map(|key| (key, 0)).collect();
     let mut new = old.clone();
     for key in [5, 50_000, 200_000] {

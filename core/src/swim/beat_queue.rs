@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_said_as_often_as_it_should_and_only_the_latest() {
+    fn only_the_latest_heartbeat_is_sent_up_to_the_retransmit_limit() {
         let mut queue = BeatQueue::default();
         for print in 0..10 {
             queue.push(Beat { print, date: 5 });
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_limit() {
+    fn queue_length_is_bounded() {
         let mut queue = BeatQueue::default();
         (0..=MOST as u64).for_each(|print| queue.push(Beat { print, date: 0 }));
         assert_eq!((queue.len(), queue.order.len()), (MOST, MOST));

@@ -109,7 +109,7 @@ mod tests {
     use crate::swim::tests::fixture::{addr, shared};
 
     #[test]
-    fn the_member_through_which_a_node_joined_is_asked_first_and_then_others() {
+    fn catch_up_queries_the_seed_first_and_then_other_members() {
         let now = Now::read();
         let (mut catch_up, mut shared) = (CatchUp::default(), shared(now, 3));
         catch_up.ask_soon(now.mono, &mut shared);
@@ -117,16 +117,16 @@ mod tests {
         catch_up.joined(now.mono, addr(9), &mut shared);
         let due = catch_up.at.unwrap();
         assert_eq!(catch_up.due(due, &mut shared), Some(addr(9)));
-        assert_eq!(catch_up.at, None, "it asks again only when that brings somebody new");
+        assert_eq!(catch_up.at, None, "repeats only if new members were learned");
         catch_up.ask_soon(due, &mut shared);
         let other = catch_up.due(catch_up.at.unwrap(), &mut shared).unwrap();
         assert!([addr(2), addr(3)].contains(&other), "{other}");
         catch_up.ask_soon(now.mono + WINDOW, &mut shared);
-        assert_eq!(catch_up.at, None, "after some time gossip is enough");
+        assert_eq!(catch_up.at, None, "catch-up stops after the window");
     }
 
     #[test]
-    fn what_a_newcomer_hears_is_news_to_nobody_else_unless_it_may_stand_between_two_clusters() {
+    fn joined_state_is_rebroadcast_only_if_the_node_may_bridge_two_clusters() {
         let now = Now::read();
         let (mut catch_up, mut shared) = (CatchUp::default(), shared(now, 1));
         let is_news =

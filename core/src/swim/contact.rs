@@ -129,11 +129,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_peer_says_about_encryption_is_told_from_other_refusals() {
+    fn encryption_errors_are_distinguished_from_other_rejections() {
         let kind = |words: &str| ContactError::rejected(words).kind;
         for error in [WireError::NoKey, WireError::NotEncrypted, WireError::NotDecrypted] {
-            assert_eq!(kind(&error.to_string()), ContactErrorKind::Keys, "as this crate says it: {error}");
-            assert_eq!(ContactErrorKind::from(&error), ContactErrorKind::Keys, "as this crate reads it: {error}");
+            assert_eq!(kind(&error.to_string()), ContactErrorKind::Keys, "from the error text: {error}");
+            assert_eq!(ContactErrorKind::from(&error), ContactErrorKind::Keys, "from the error value: {error}");
         }
         assert_eq!(kind("Remote state is encrypted and encryption is not configured"), ContactErrorKind::Keys);
         assert_eq!(kind("too many members"), ContactErrorKind::Rejected);

@@ -134,11 +134,11 @@ mod tests {
         let labels = [1, 3, 5, 7, 9, 11].map(|number| heard.of(address(number)).cloned());
         assert_eq!(labels, [Some(1), Some(1), Some(1), Some(1), Some(4), None].map(|known| known.map(label)));
         let mapped = SocketAddr::from((Ipv4Addr::from_bits(0x0a00_0009).to_ipv6_mapped(), 7946));
-        assert_eq!(heard.of(mapped), Some(&label(4)), "as a socket for both families shows it");
+        assert_eq!(heard.of(mapped), Some(&label(4)), "IPv4-mapped address from a dual-stack socket");
     }
 
     #[test]
-    fn labels_that_nobody_sends_any_more_make_room_for_others() {
+    fn unused_labels_are_evicted() {
         let mut heard = HeardLabels::default();
         heard.set(address(1), &label(1));
         for number in 0..10_000 {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn more_labels_than_there_are_numbers_are_not_remembered_and_none_is_mistaken() {
+    fn labels_beyond_the_256_limit_are_dropped_and_never_confused() {
         let mut heard = HeardLabels::default();
         for number in 0..300 {
             heard.set(address(number), &label(number));

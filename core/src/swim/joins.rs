@@ -174,15 +174,15 @@ mod tests {
         joins.begin(now.mono, 7, (1..=9).map(addr).collect(), None, &mut shared);
         let first = joins.next(7, &mut shared);
         assert_eq!(first.len(), 3);
-        assert!(!first.contains(&addr(1)), "not ourselves");
+        assert!(!first.contains(&addr(1)), "the local address is skipped");
 
         joins.contacted(now.mono, 7, first[0], Contact::Failed(ContactError::closed()), &mut shared);
-        assert_eq!(joins.next(7, &mut shared).len(), 1, "another one takes its place");
+        assert_eq!(joins.next(7, &mut shared).len(), 1, "another seed replaces the failed one");
         for to in &first[1..] {
             joins.contacted(now.mono, 7, *to, Contact::Answered, &mut shared);
             assert_eq!(joins.next(7, &mut shared).len(), 1);
         }
-        assert!(outputs(&mut shared).is_empty(), "three are still asked");
+        assert!(outputs(&mut shared).is_empty(), "three contacts are still pending");
         for _ in 0..3 {
             joins.contacted(now.mono, 7, addr(9), Contact::Answered, &mut shared);
             assert!(joins.next(7, &mut shared).is_empty(), "the others are not needed");
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_that_wants_more_answers_goes_on() {
+    fn join_contacts_more_seeds_when_more_responses_are_required() {
         let now = Now::read();
         let (mut joins, mut shared) = (Joins::default(), shared(now, 1));
         shared.config.join_answers = 5;
@@ -202,7 +202,7 @@ mod tests {
             joins.contacted(now.mono, 7, addr(9), Contact::Answered, &mut shared);
             contacted += joins.next(7, &mut shared).len();
         }
-        assert_eq!(contacted, 7, "three at first, and one for each answer but the last");
+        assert_eq!(contacted, 7, "three initially, plus one per response except the last");
     }
 
     #[test]

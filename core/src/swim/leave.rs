@@ -93,12 +93,12 @@ mod tests {
     use crate::swim::tests::fixture::{outputs, shared};
 
     #[test]
-    fn a_leave_ends_when_its_goodbye_was_sent_often_enough() {
+    fn leave_completes_after_the_leave_message_reaches_the_retransmit_limit() {
         let (mut leave, mut shared) = (Leave::default(), shared(Now::read(), 3));
         assert!(leave.begin(&mut shared) && shared.is_leaving);
         let goodbye = shared.goodbye().unwrap();
         shared.broadcast_member(goodbye.node.clone(), &Message::Dead(goodbye));
-        assert!(!leave.begin(&mut shared), "it does already");
+        assert!(!leave.begin(&mut shared), "already leaving");
         for _ in 0..shared.retransmit_limit() {
             leave.check(false, &mut shared);
             assert!(outputs(&mut shared).is_empty());
@@ -109,11 +109,11 @@ mod tests {
         leave.timeout_due(&mut shared);
         assert_eq!(shared.effects.stats.goodbyes_unheard, 0);
         assert!(!leave.begin(&mut shared));
-        assert_eq!(outputs(&mut shared), [Output::LeaveDone], "who asks again hears it again");
+        assert_eq!(outputs(&mut shared), [Output::LeaveDone], "a repeated leave reports completion again");
     }
 
     #[test]
-    fn a_node_that_knows_nobody_waits_only_for_those_that_it_has_just_contacted() {
+    fn node_without_peers_waits_for_pending_contacts_until_the_leave_timeout() {
         let (mut leave, mut shared) = (Leave::default(), shared(Now::read(), 1));
         leave.begin(&mut shared);
         leave.check(true, &mut shared);

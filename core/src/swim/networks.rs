@@ -93,16 +93,16 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_of_an_ipv4_address_are_the_same_in_the_list_and_in_the_question() {
+    fn ipv4_and_ipv4_mapped_addresses_match_the_same_networks() {
         for networks in [["10.0.0.0/8"], ["::ffff:10.0.0.0/104"]] {
             assert!(allowed(&networks, "10.9.9.9") && allowed(&networks, "::ffff:10.9.9.9"), "{networks:?}");
             assert!(!allowed(&networks, "11.0.0.0") && !allowed(&networks, "::ffff:11.0.0.0"), "{networks:?}");
         }
-        assert!(!allowed(&["::/0"], "10.0.0.1"), "all of IPv6 is not all of IPv4");
+        assert!(!allowed(&["::/0"], "10.0.0.1"), "::/0 does not match IPv4");
     }
 
     #[test]
-    fn what_is_not_a_network_is_named_with_its_place() {
+    fn invalid_network_error_has_its_index_and_text() {
         for wrong in ["10.0.0.0", "10.0.0.0/33", "fd00::/129", "ten/8", "", "10.0.0/8"] {
             let error = Networks::parse(["10.0.0.0/8", wrong]).unwrap_err();
             assert_eq!((error.index, error.text.as_str()), (1, wrong));

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_what_dskit_writes() {
+    fn zone_metadata_encoding_matches_dskit() {
         let place = Place { zone: "zone-a", role: NodeRole::Member };
         assert_eq!(place.encode().unwrap(), b"\x01\x01\x06zone-a"[..]);
         let bridge = with_role(&place.encode().unwrap(), NodeRole::Bridge);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_else_is_no_place() {
+    fn malformed_zone_metadata_is_rejected() {
         for bytes in [&b""[..], b"\x01\x01", b"\x02\x01\x01a", b"\x01\x03\x01a", b"\x01\x01\x00", b"\x01\x01\x02a"] {
             assert_eq!(Place::read(bytes), None, "{bytes:?}");
         }

@@ -153,7 +153,7 @@ mod tests {
 
     /// Runs the next check and returns its time and targets.
     fn look(rejoin: &mut Rejoin, shared: &mut Shared) -> (Instant, Vec<SocketAddr>) {
-        let due = rejoin.at.expect("it looks again");
+        let due = rejoin.at.expect("a check is scheduled");
         (due, rejoin.due(due, due, shared))
     }
 
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_alone_looks_soon_and_then_less_and_less_often() {
+    fn isolated_node_retries_seeds_with_exponential_backoff() {
         let now = Now::read();
         let (mut rejoin, mut shared) = (Rejoin::with_seeds(vec![addr(8)]), shared(now, 1));
         rejoin.soon(now.mono, &mut shared);

@@ -58,7 +58,7 @@ mod tests {
     use crate::swim::tests::fixture::{outputs, shared};
 
     #[test]
-    fn a_member_is_reminded_once_an_interval_and_remembered_as_long_as_it_is_a_member() {
+    fn reminders_are_sent_once_per_interval_and_tracked_only_for_members() {
         let now = Now::read().mono;
         let (mut reminders, mut shared) = (Reminders::default(), shared(Now::read(), 3));
         let [two, three] = ["n2", "n3"].map(|name| Arc::clone(shared.members.get(&name.into()).unwrap()));

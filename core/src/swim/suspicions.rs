@@ -155,7 +155,7 @@ mod tests {
     fn the_timeout_follows_the_published_table() {
         let millis: Vec<u128> = (0..=5).map(|n| timeout(n, 3, MIN, MAX).as_millis()).collect();
         assert_eq!(millis, [30_000, 16_000, 7_810, 2_000, 2_000, 2_000]);
-        assert_eq!(timeout(0, 0, MIN, MAX), MIN, "with nobody to confirm, the minimum counts at once");
+        assert_eq!(timeout(0, 0, MIN, MAX), MIN, "without confirmers, the minimum applies immediately");
     }
 
     #[test]
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_accuser_counts_once_and_only_as_long_as_it_is_needed() {
+    fn each_confirmer_counts_once_up_to_the_required_number() {
         let start = Now::read().mono;
         let name = |i: u32| NodeName::from(format!("n{i}"));
         let (subject, mut timers) = (name(9), Timers::default());

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn random_members_are_distinct_and_wanted_in_small_and_large_tables() {
+    fn random_members_are_distinct_in_small_and_large_tables() {
         let mut rng = SmallRng::seed_from_u64(2);
         let now = Now::read().mono;
         for size in [3, 200] {

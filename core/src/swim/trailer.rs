@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn both_parts_come_back() {
+    fn application_metadata_and_trailer_round_trip() {
         for application in [&b""[..], b"rack 7", b"\xff\x81\xa1a", b"\x01zone", b"ann\xb5", &[7; 480]] {
             let application = Bytes::copy_from_slice(application);
             let all = api(":8080").around(&application);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn dskit_reads_the_zone_and_we_read_all() {
+    fn metadata_starts_with_the_dskit_zone_prefix_and_round_trips() {
         let place = Place { zone: "zone-a", role: NodeRole::Bridge };
         let said = Trailer { compact: true, front: place.encode().unwrap(), ..api(":8080") };
         for application in [&b""[..], b"rack 7", b"\x01\x01\x01b", &[7; MAX_APPLICATION_META]] {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn without_room_the_application_goes_first() {
+    fn application_metadata_takes_priority_when_space_runs_out() {
         for (application, url) in [(vec![7; MAX_META], ":8080".to_owned()), (vec![7; 10], "x".repeat(254))] {
             let application = Bytes::from(application);
             assert_eq!(api(&url).around(&application), application);
@@ -248,14 +248,14 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_later_versions_are_passed_over() {
+    fn unknown_trailer_entries_are_skipped() {
         let all = Bytes::from_static(b"app\x09\x01x\x02\x02:1\x08\x00\x09ann\xb5");
         assert_eq!((application(&all), Trailer::of(&all)), (Bytes::from_static(b"app"), Some(api(":1"))));
     }
 
     proptest! {
         #[test]
-        fn any_metadata_are_read(meta in proptest::collection::vec(any::<u8>(), 0..64), marked in any::<bool>()) {
+        fn arbitrary_metadata_parses_without_panic(meta in proptest::collection::vec(any::<u8>(), 0..64), marked in any::<bool>()) {
             let meta = Bytes::from([meta, if marked { MARK.to_vec() } else { Vec::new() }].concat());
             let application = application(&meta);
             let is_inside = |part: &Bytes| part.is_empty() || meta.windows(part.len()).any(|window| window == part);

@@ -319,7 +319,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_said_is_heard(said in said()) {
+        fn compact_messages_round_trip(said in said()) {
             let message = Compact { from: NodeName::from("n1"), said };
             prop_assert_eq!(Compact::decode(message.encode()), Ok(message));
         }

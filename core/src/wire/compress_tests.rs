@@ -29,7 +29,7 @@ fn decode_to(message: &[u8], max: usize) -> Result<Bytes, WireError> {
 }
 
 #[test]
-fn what_go_compressed_is_read_and_written_byte_for_byte() {
+fn lzw_matches_go_byte_for_byte() {
     for (text, hex) in LZW {
         assert_eq!(hex::encode(write(0, &lzw(text.as_bytes()))), hex, "{text}");
         let decoded = decode_to(&hex::decode(hex).unwrap(), MAX_PACKET);
@@ -62,7 +62,7 @@ fn an_unknown_algorithm_is_refused() {
         assert_eq!(decode_to(&write(algorithm, b"xx"), 100), Err(WireError::UnknownCompression(algorithm as u8)));
     }
     assert_eq!(decode_to(&write(256, b"xx"), 100), Err(WireError::OutOfRange { field: "Algo" }));
-    assert_eq!(decode_to(&[9, 0x80], 100), Err(WireError::NotDecompressed), "no data is LZW without an end");
+    assert_eq!(decode_to(&[9, 0x80], 100), Err(WireError::NotDecompressed), "missing data is LZW without an end code");
 }
 
 #[test]
@@ -73,8 +73,8 @@ fn lzw_ends_with_its_end_code() {
         assert_eq!(cut, Err(WireError::NotDecompressed), "{len} of {}", packed.len());
     }
     let more = [&packed[..], b"anything"].concat();
-    assert_eq!(decode_to(&write(0, &more), 100).unwrap(), b"hello world"[..], "what follows the end is ignored");
-    assert_eq!(decode_to(&write(0, &[0xff; 50]), 100), Err(WireError::NotDecompressed), "codes that nothing defined");
+    assert_eq!(decode_to(&write(0, &more), 100).unwrap(), b"hello world"[..], "bytes after the end code are ignored");
+    assert_eq!(decode_to(&write(0, &[0xff; 50]), 100), Err(WireError::NotDecompressed), "undefined codes");
 }
 
 #[test]
@@ -109,20 +109,20 @@ fn a_bomb_is_refused_at_the_limit_and_charged() {
 }
 
 #[test]
-fn snappy_that_claims_more_than_it_can_be_is_refused_before_anything_is_made() {
+fn snappy_with_an_impossible_declared_length_is_rejected_before_allocating() {
     // Five bytes that claim 4 GiB.
     let claim = write(1, b"\xff\xff\xff\xff\x0f");
     let error = decode_to(&claim, MAX_STREAM).unwrap_err();
     assert_eq!(error, too_long(u32::MAX.into(), 5 * SNAPPY_RATIO + SNAPPY_SLACK));
     assert_eq!(decode_to(&write(1, b"\xff\xff\xff\xff\xff\x01"), MAX_STREAM), Err(WireError::NotDecompressed));
     assert_eq!(decode_to(&write(1, b"\x00"), MAX_STREAM), Err(WireError::Empty));
-    assert_eq!(decode_to(&write(1, b""), MAX_STREAM), Err(WireError::NotDecompressed), "not even a length");
+    assert_eq!(decode_to(&write(1, b""), MAX_STREAM), Err(WireError::NotDecompressed), "missing length header");
     // It claims 11 bytes and holds 2.
     assert_eq!(decode_to(&write(1, b"\x0b\x04hi"), MAX_STREAM), Err(WireError::NotDecompressed));
 }
 
 #[test]
-fn our_lzw_is_that_of_the_library_until_the_dictionary_is_full() {
+fn lzw_matches_weezl_until_the_dictionary_is_full() {
     let mut rng = SmallRng::seed_from_u64(1);
     for letters in [1, 2, 5, 256] {
         for len in (0..300).chain([3_000, 3_800]) {
@@ -181,7 +181,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_compressed_comes_back(plain in vec(0..4u8, 1..20_000), snappy: bool) {
+    fn compression_round_trips(plain in vec(0..4u8, 1..20_000), snappy: bool) {
         let compression = if snappy { Compression::Snappy } else { Compression::Lzw };
         if let Some(message) = encode(&plain, compression) {
             prop_assert!(message.len() < plain.len());
@@ -190,7 +190,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_data_is_survived(
+    fn corrupted_data_never_panics_or_exceeds_the_limit(
         plain in vec(0..4u8, 1..2_000),
         algorithm in 0..2u32,
         at in any::<proptest::sample::Index>(),
@@ -205,7 +205,7 @@ proptest! {
     }
 
     #[test]
-    fn random_data_is_survived(packed in vec(any::<u8>(), 0..500), algorithm in 0..3u32) {
+    fn random_data_never_panics_or_exceeds_the_limit(packed in vec(any::<u8>(), 0..500), algorithm in 0..3u32) {
         if let Ok(decoded) = decode_to(&write(algorithm, &packed), 10_000) {
             prop_assert!(!decoded.is_empty() && decoded.len() <= 10_000);
         }

@@ -32,7 +32,7 @@ fn sealed(plain: &[u8], key: &[u8], version: EncryptionVersion, aad: &[u8]) -> V
 }
 
 #[test]
-fn what_go_encrypted_is_read_and_written_byte_for_byte() {
+fn encryption_matches_go_byte_for_byte() {
     for (version, aad, hex) in HELLO {
         let blob = hex::decode(hex).unwrap();
         assert_eq!(open_bytes(&blob, &ring(&[KEY]), aad).unwrap(), b"hello", "{version:?}");
@@ -44,7 +44,7 @@ fn what_go_encrypted_is_read_and_written_byte_for_byte() {
 }
 
 #[test]
-fn every_length_goes_through_with_every_kind_of_key() {
+fn every_length_round_trips_with_every_key_size() {
     for key_len in [16, 24, 32] {
         let key = vec![key_len as u8; key_len];
         for len in 0..=65usize {
@@ -79,7 +79,7 @@ fn any_installed_key_decrypts_and_others_do_not() {
 }
 
 #[test]
-fn whatever_is_cut_off_or_changed_is_refused() {
+fn truncated_or_modified_ciphertext_is_rejected() {
     for version in [EncryptionVersion::V0, EncryptionVersion::V1] {
         let blob = sealed(b"some plaintext of more than a block", KEY, version, b"");
         let keys = ring(&[KEY]);
@@ -110,7 +110,7 @@ fn padded(text: &[u8]) -> Result<Vec<u8>, WireError> {
 }
 
 #[test]
-fn a_padding_that_is_not_in_order_is_refused() {
+fn invalid_padding_is_rejected() {
     assert_eq!(padded(&[b'x'; 15].into_iter().chain([1]).collect::<Vec<_>>()).unwrap(), [b'x'; 15]);
     assert_eq!(padded(&[16; 16]).unwrap(), b"");
     assert_eq!(padded(&[16; 32]).unwrap(), [16; 16]);

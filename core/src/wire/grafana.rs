@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_dskit_wrote_is_read_and_written_byte_for_byte() {
+    fn framing_matches_dskit_byte_for_byte() {
         for (hex, from, packet) in GO {
             let bytes = hex::decode(hex).unwrap();
             let frame = decode(&bytes).unwrap();
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_byte_says_what_a_connection_carries() {
+    fn first_byte_selects_the_connection_type() {
         for first in 0..=255 {
             let connection = Connection::by(first);
             match first {
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_cannot_be_fed_without_end() {
+    fn frame_decoder_enforces_the_packet_size_limit() {
         let (fits, long) = (encode_packet("a:1", &[7; 100]).unwrap(), encode_packet("a:1", &[7; 101]).unwrap());
         assert_eq!(decode(&fits).unwrap().packet.len(), 100);
         let refused = Err(WireError::TooLong { field: "packet", len: 101, max: 100 });

@@ -9,7 +9,7 @@
 //!   all; at most eight keys are tried (`crypt_tests`; `layer_tests`: another_key_or_label_or_transport_is_refused;
 //!   `keyring`)
 //! - a padding of 0, beyond 16, beyond the text, uneven: refused, and the plaintext is overwritten (`crypt_tests`:
-//!   a_padding_that_is_not_in_order_is_refused)
+//!   invalid_padding_is_rejected)
 //! - an encrypted frame of 4 GiB: refused before it is read (`layer_tests`: an_encrypted_frame_that_is_too_long_…)
 //! - a checksum of four bytes, wrong, or twice: once, outermost after decryption (`tests`: the_checksum_is_…,
 //!   each_layer_…)
@@ -32,7 +32,7 @@
 //!   the subject. The limit is not 128 because host names have up to 253 bytes (here; `tests`)
 //! - a push/pull that declares −1, 2³¹ or a million members, or a state length of −1, 2³¹ or more than is present: at
 //!   most 65,536 members, allocated as they arrive (`stream_tests`: a_header_that_claims_too_much_…,
-//!   a_claim_makes_no_memory)
+//!   declared_sizes_do_not_cause_allocation)
 //! - a member in state 4 or −1, or twice: read, and ignored by the merge (`stream_tests`:
 //!   a_member_that_we_do_not_accept_…; here)
 //! - dskit's framing: an unknown type, cut, a wrong digest, without end: refused; a wrong digest too, which dskit lets
@@ -84,7 +84,7 @@ fn lzw_begins_with_a_literal() {
     assert_eq!(
         reason(&packed(0, &lzw(&[8, u16::from(b'h'), 257]))).unwrap().messages,
         hi,
-        "no code to clear comes first"
+        "a leading clear code is optional"
     );
 }
 
@@ -104,7 +104,7 @@ fn lzw_that_never_clears_its_table_is_read_or_refused_within_the_limit() {
 }
 
 #[test]
-fn snappy_copies_only_what_is_there() {
+fn snappy_rejects_out_of_range_copies_and_literals() {
     let data = |tail: &[u8]| [&[8][..], &[0b1100], b"\x08abc", tail].concat();
     // A valid copy of four bytes from offset four.
     let good = reason(&packed(1, &data(&[0b001, 4]))).unwrap();
@@ -165,7 +165,7 @@ fn names_are_printable() {
 }
 
 #[test]
-fn what_a_member_of_an_unprintable_name_says_about_others_is_heard_without_the_name() {
+fn invalid_sender_name_is_blanked_and_the_message_is_accepted() {
     let long = "n".repeat(256);
     for (name, heard) in [("web1\n", ""), ("\u{9b}", ""), (long.as_str(), ""), ("web1", "web1"), ("", "")] {
         let (node, name, heard) = (NodeName::from("n"), NodeName::from(name), NodeName::from(heard));
@@ -207,7 +207,7 @@ fn what_a_member_of_an_unprintable_name_says_about_others_is_heard_without_the_n
 }
 
 #[test]
-fn a_push_pull_of_nobody_and_one_that_names_a_member_twice_are_read() {
+fn push_pull_with_no_members_or_a_duplicate_member_decodes() {
     let decode = |hex: &str| {
         let mut decoder = StreamDecoder::new(&PacketOptions::default(), StreamSide::Dialed);
         decoder.feed(&hex::decode(hex.replace(' ', "")).unwrap())?;

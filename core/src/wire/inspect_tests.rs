@@ -71,7 +71,7 @@ fn every_layer_is_shown_in_its_order() {
 }
 
 #[test]
-fn the_byte_at_which_a_message_is_wrong_is_named() {
+fn message_errors_report_the_byte_offset() {
     let plain = PacketOptions::default();
     // 00 82 | a4 Node | a1 ff
     assert_eq!(stop("0082a44e6f6465a1ff", &plain), ("message", 7, "Node: not UTF-8".to_owned()));
@@ -110,7 +110,7 @@ impl Cut for (&'static str, usize, String) {
 }
 
 #[test]
-fn the_byte_at_which_a_layer_is_wrong_is_named() {
+fn layer_errors_report_the_byte_offset() {
     let plain = PacketOptions::default();
     assert_eq!(stop("f4", &plain), ("label", 1, "truncated".to_owned()));
     assert_eq!(stop("f4036c", &plain), ("label", 3, "truncated".to_owned()));
@@ -130,17 +130,17 @@ fn the_byte_at_which_a_layer_is_wrong_is_named() {
 }
 
 #[test]
-fn any_label_is_shown_unless_one_is_asked_for() {
+fn inspection_shows_the_label_whether_accepted_or_rejected() {
     let seen = packet(&unhex("f4036c6162086869"), &any_label());
     assert!(seen.is_ok());
     assert_eq!(seen.layers, [Layer::Label("lab".parse().unwrap())]);
     let refused = packet(&unhex("f4036c6162086869"), &PacketOptions::default());
     assert_eq!(refused.error.unwrap().stage, Stage::Label);
-    assert_eq!(refused.layers, [Layer::Label("lab".parse().unwrap())], "and it is shown which it was");
+    assert_eq!(refused.layers, [Layer::Label("lab".parse().unwrap())], "the rejected label is shown");
 }
 
 #[test]
-fn what_is_encrypted_says_so_when_there_is_no_key_for_it() {
+fn encrypted_input_without_a_key_is_reported_as_encrypted() {
     for version in [EncryptionVersion::V0, EncryptionVersion::V1] {
         for label in ["", "lab"] {
             let sender = PacketOptions { encryption_version: version, label: label.parse().unwrap(), ..keyed() };
@@ -170,7 +170,7 @@ fn what_is_encrypted_says_so_when_there_is_no_key_for_it() {
 }
 
 #[test]
-fn a_stream_is_explained_to_the_byte() {
+fn stream_errors_report_the_layer_and_byte_offset() {
     let plain = PacketOptions::default();
     // 06 | 83 … header (31 bytes) | 87 a4 Addr a3 …
     let header = "0683a44a6f696ec3a54e6f64657301ac5573657253746174654c656e00";
@@ -206,7 +206,7 @@ fn a_stream_is_explained_to_the_byte() {
 }
 
 #[test]
-fn what_a_push_pull_says_has_the_names_of_the_wire() {
+fn push_pull_json_uses_wire_field_names() {
     let hex = "0683a44a6f696ec3a54e6f64657301ac5573657253746174654c656e0287a441646472a47f000001ab496e6361726e6174696f6e01a4\
                4d657461c0a44e616d65a26e31a4506f7274cd46b4a5537461746503a356736ea60105020000007573";
     let json = stream(&unhex(hex), &PacketOptions::default(), StreamSide::Dialed).to_json();

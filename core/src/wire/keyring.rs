@@ -321,7 +321,7 @@ mod tests {
         let before = ring.clone();
         ring.use_key(&c).unwrap();
         assert_eq!(order(&ring), [c.clone(), a.clone(), b.clone()]);
-        assert_eq!(order(&before), [a.clone(), b.clone(), c.clone()], "a clone is its own keyring");
+        assert_eq!(order(&before), [a.clone(), b.clone(), c.clone()], "a clone is independent");
         assert_eq!(ring.remove(&c), Err(KeyError::Primary));
         ring.remove(&a).unwrap();
         ring.remove(&a).unwrap();
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_found_by_an_id_that_tells_nothing_of_its_bytes() {
+    fn key_is_found_by_its_sha256_prefix_id() {
         let ring = Keyring::new([key(1), Key::new(&[1; 32]).unwrap()]).unwrap();
         // The beginning of the SHA-256 of sixteen bytes 01.
         assert_eq!(key(1).id(), "cc8cd41c");
@@ -344,6 +344,6 @@ mod tests {
         let keys = || (0..9).map(key);
         assert_eq!(Keyring::new(keys().take(8)).unwrap().len(), 8);
         assert_eq!(Keyring::new(keys()), Err(KeyError::Full));
-        assert_eq!(Keyring::new(keys().take(8).chain([key(3)])).unwrap().len(), 8, "a key that is there takes no room");
+        assert_eq!(Keyring::new(keys().take(8).chain([key(3)])).unwrap().len(), 8, "a duplicate key uses no slot");
     }
 }

@@ -253,8 +253,8 @@ fn each_layer_of_a_stream_comes_once_and_in_order() {
     assert_eq!(nack(framed(&framed(&plain))), Err("misplaced_type"));
     assert_eq!(nack(framed(&packed(&framed(&plain)))), Err("misplaced_type"));
     assert_eq!(nack(packed(&framed(&plain)).into()), Err("not_encrypted"));
-    assert_eq!(nack(framed(b"")), Err("truncated"), "nothing was encrypted");
-    assert_eq!(nack(framed(&plain[..5])), Err("truncated"), "all of it is there, and it is not enough");
+    assert_eq!(nack(framed(b"")), Err("truncated"), "empty plaintext");
+    assert_eq!(nack(framed(&plain[..5])), Err("truncated"), "complete frame, truncated message");
     assert_eq!(nack(framed(b"\xf4\x01x\x08")), Err("misplaced_type"));
     let more = Bytes::from([&framed(&plain)[..], b"more of it"].concat());
     assert_eq!(nack(more), Ok(()), "what follows the frame is ignored");
@@ -266,7 +266,7 @@ fn each_layer_of_a_stream_comes_once_and_in_order() {
     assert_eq!(
         unkeyed(&packed(b"\x08\x81\xaaUserMsgLen\xcd\x10\x00")),
         Err(WireError::Truncated),
-        "4 096 zeros are not there"
+        "the declared 4096 bytes are missing"
     );
 }
 
@@ -373,7 +373,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_survived_with_a_key(kind in prop_oneof![0..=13u8, any::<u8>()], rest in vec(any::<u8>(), 0..200)) {
+    fn random_bytes_never_panic_with_encryption_enabled(kind in prop_oneof![0..=13u8, any::<u8>()], rest in vec(any::<u8>(), 0..200)) {
         let bytes = Bytes::from([&[kind], &rest[..]].concat());
         for options in [keyed(), PacketOptions { verify_incoming: false, ..keyed() }] {
             let _ = decode_packet(&bytes, &options);

@@ -74,7 +74,7 @@ fn numbers_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn truth_is_also_zero_or_one() {
+fn booleans_also_decode_from_zero_and_one() {
     for (form, value) in [("c2", false), ("c3", true), ("00", false), ("01", true), ("c0", false)] {
         assert_eq!(truth(form), Ok(value), "{form}");
     }
@@ -188,7 +188,7 @@ fn eight_levels_are_the_deepest() {
 }
 
 #[test]
-fn lengths_are_claims_until_the_bytes_are_there() {
+fn declared_lengths_are_checked_against_limits_and_available_bytes() {
     assert_eq!(bytes("dbffffffff"), Err(WireError::TooLong { field: "Bytes", len: 0xffff_ffff, max: 8 }));
     assert_eq!(bytes("ddffffffff00"), Err(WireError::TooLong { field: "Bytes", len: 0xffff_ffff, max: 8 }));
     assert_eq!(bytes("98"), Err(WireError::Truncated));
@@ -219,7 +219,7 @@ fn a_scan_continues_where_it_stopped() {
     }
     let more = [&whole[..], b"and more"].concat();
     assert_eq!(scanner.scan(&more, &mut budget), Ok(Some(whole.len())));
-    assert_eq!(scanner.scan(&more, &mut budget), Ok(Some(whole.len())), "and says so again");
+    assert_eq!(scanner.scan(&more, &mut budget), Ok(Some(whole.len())), "a repeated scan gives the same result");
 
     // Each value is charged to the budget once, however the input is split.
     let mut at_once = Budget::stream();
@@ -228,7 +228,7 @@ fn a_scan_continues_where_it_stopped() {
 }
 
 #[test]
-fn a_scan_refuses_a_claim_without_waiting_for_it() {
+fn scan_rejects_an_oversized_declared_length_immediately() {
     for value in ["dbffffffff", "ddffffffff", "dfffffffff", "c9ffffffff", "da0401"] {
         let error = Scanner::new(1024, 0).scan(&unhex(value), &mut Budget::stream()).unwrap_err();
         assert_eq!(error.reason(), "too_long", "{value}");

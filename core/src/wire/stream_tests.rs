@@ -181,7 +181,7 @@ fn a_header_that_claims_too_much_is_refused_at_once() {
     let user = decode(&unhex("0881aa557365724d73674c656ed201400001"));
     assert_eq!(user, too_long("UserMsgLen", (20 << 20) + 1, MAX_USER_MESSAGE));
     let error = decode(&unhex("0d81a54572726f72db00010001")).unwrap_err();
-    assert_eq!(error, WireError::Truncated, "65 537 bytes may still come, in an object of that size");
+    assert_eq!(error, WireError::Truncated, "65 537 bytes fit the object limit, so more input is awaited");
     let error = decode(&[&unhex("0d81a54572726f72db00010001")[..], &[b'x'; 65_537]].concat());
     assert_eq!(error, too_long("Error", 65_537, 65_536));
     let error = decode(&unhex("0d81a54572726f72db7fffffff")).unwrap_err();
@@ -218,7 +218,7 @@ fn the_order_of_fields_in_arrays_is_that_of_go() {
 }
 
 #[test]
-fn a_claim_makes_no_memory() {
+fn declared_sizes_do_not_cause_allocation() {
     let mut decoder = StreamDecoder::new(&PacketOptions::default(), StreamSide::Dialed);
     decoder.feed(&unhex("0682a54e6f646573ce00010000ac5573657253746174654c656ed201400000")).unwrap();
     assert_eq!(decoder.poll(), Ok(None));
@@ -227,7 +227,7 @@ fn a_claim_makes_no_memory() {
 }
 
 #[test]
-fn a_member_that_we_do_not_accept_does_not_spoil_the_others() {
+fn invalid_member_is_skipped_and_the_rest_are_decoded() {
     let mut bytes = unhex("0682a54e6f64657306ac5573657253746174654c656e02");
     bytes.extend(unhex("81a44e616d65a16f")); // "o"
     bytes.extend(unhex("81a44e616d65a1ff")); // not UTF-8
@@ -256,7 +256,7 @@ fn a_member_that_is_no_msgpack_ends_the_stream() {
 }
 
 #[test]
-fn layers_and_types_of_packets_are_told_apart() {
+fn first_byte_errors_distinguish_layers_misplaced_types_and_unknown_types() {
     let reason = |kind: u8| decode(&[kind]).unwrap_err().reason();
     assert_eq!(reason(9), "truncated");
     assert_eq!(reason(10), "no_key");
@@ -290,7 +290,7 @@ fn an_error_is_final() {
 }
 
 #[test]
-fn a_stream_cannot_be_fed_without_end() {
+fn stream_decoder_enforces_the_size_limit() {
     let mut decoder = StreamDecoder::new(&PacketOptions::default(), StreamSide::Dialed);
     let mut piece = unhex("0681a54e6f646573ce00010000");
     let refused = std::iter::from_fn(|| {

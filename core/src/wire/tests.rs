@@ -187,7 +187,7 @@ fn a_packet_that_ends_too_early_is_refused() {
 }
 
 #[test]
-fn a_compound_that_is_cut_keeps_what_is_whole() {
+fn truncated_compound_keeps_its_complete_parts() {
     // Two parts of which the second runs past the end, and a third that would fit but can no longer be found.
     let packet = decode_packet(&unhex("0703000200050001086108"), &plain()).unwrap();
     assert_eq!(packet.messages, [Message::User(Bytes::from_static(b"a"))]);
@@ -195,7 +195,7 @@ fn a_compound_that_is_cut_keeps_what_is_whole() {
 }
 
 #[test]
-fn a_label_says_whose_packet_it_is() {
+fn packet_label_is_verified_against_the_accepted_labels() {
     let (bare, lab) = (unhex("086869"), unhex("f4036c6162086869"));
     let reason = |bytes, options: &PacketOptions| decode_packet(bytes, options).map_err(|error| error.reason()).err();
     assert_eq!(reason(&bare, &plain()), None);
@@ -226,7 +226,7 @@ fn many_messages_become_compounds_of_255_and_large_ones_go_alone() {
     let mut heard: Vec<Bytes> = decoded.iter().flat_map(|packet| &packet.messages).map(encode_message).collect();
     sent.sort();
     heard.sort();
-    assert!(sent == heard, "what was sent is what was heard");
+    assert!(sent == heard, "decoded messages match those sent");
     assert_eq!(encode_packets(&[], &plain(), true), Vec::<Bytes>::new());
 }
 
@@ -328,7 +328,7 @@ fn the_order_of_fields_in_arrays_is_that_of_go() {
 }
 
 #[test]
-fn what_a_member_keeps_does_not_keep_the_packet() {
+fn decoded_metadata_does_not_retain_the_packet_buffer() {
     let mut packet = Vec::new();
     packet.extend_from_slice(&encode_message(&Message::Alive(Alive {
         incarnation: 1,
@@ -345,7 +345,7 @@ fn what_a_member_keeps_does_not_keep_the_packet() {
 }
 
 #[test]
-fn a_compressed_packet_becomes_as_large_as_its_transport_allows_and_no_larger() {
+fn decompressed_packet_size_is_limited_by_max_unpacked() {
     let message = Message::User(Bytes::from(vec![7; 2 << 20]));
     for compression in [Compression::Lzw, Compression::Snappy] {
         let packing = PacketOptions { compression, ..plain() };

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_came_in_one_batch_is_published_once() {
+    fn writes_in_one_batch_are_published_once() {
         let codecs = Arc::new(Codecs::default());
         codecs.register("flags", Arc::new(LwwMap::<u8>::codec()));
         // With a zero buffer, every publication counts as skipped.

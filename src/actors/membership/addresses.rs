@@ -126,14 +126,14 @@ mod tests {
     }
 
     #[test]
-    fn a_loopback_address_is_reported_only_where_somebody_is_elsewhere() {
+    fn loopback_address_is_reported_only_with_a_remote_member_or_seed() {
         let (events, mut reports) = (EventHub::default(), AddressReports::default());
         let (here, there) = ("127.0.0.1:7946".parse().unwrap(), "10.0.0.1:7946".parse().unwrap());
         let all_here = members(&[("me", "127.0.0.1:7946"), ("a", "127.0.0.1:1")]);
         reports.loopback(&events, ("me", here), &all_here, &[here]);
         assert!(subjects(&events).is_empty(), "a cluster on one machine");
         reports.loopback(&events, ("me", here), &all_here, &["10.0.0.2:7946".parse().unwrap()]);
-        assert_eq!(subjects(&events), [(LOOPBACK.into(), "me".to_owned())], "with a seed elsewhere");
+        assert_eq!(subjects(&events), [(LOOPBACK.into(), "me".to_owned())], "with a remote seed");
         reports.loopback(&events, ("me", here), &all_here, &[]);
         assert!(subjects(&events).is_empty(), "over");
         let mixed = members(&[("me", "10.0.0.1:7946"), ("a", "127.0.0.1:1"), ("b", "10.0.0.2:1")]);

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn one_member_is_named_many_are_our_own_fault_and_what_is_over_is_cleared() {
+    fn probe_fallbacks_blame_one_peer_or_the_local_node_and_clear_on_recovery() {
         let (events, own, mut reports) = (EventHub::default(), NodeName::from("me"), DetourReports::default());
         let shown = || {
             let problems = events.current_problems();

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_that_lacks_a_bridge_for_long_and_a_bridge_that_says_it_is_none_are_told() {
+    fn zone_without_a_bridge_and_a_demoted_bridge_are_reported() {
         use NodeRole::{Bridge, Member};
         let (events, mut reports, start) = (EventHub::default(), ZoneReports::default(), Instant::now());
         let own = ("me", Place { zone: "a", role: Bridge });

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_without_a_quorum_says_how_many_it_has_and_needs() {
+    fn ring_without_a_quorum_reports_healthy_and_required_counts() {
         let patience = Duration::from_secs(60);
         for (count, fresh) in [(0, 0), (1, 1), (3, 1)] {
             let text = too_few("colectors/ring", &snapshot(count, fresh, patience)).unwrap();
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_told_when_it_lasts_unless_the_store_is_lost() {
+    fn lasting_quorum_loss_is_reported_unless_the_store_is_unreachable() {
         let (events, mut few) = (EventHub::new(Env::default()), FewInstances::default());
         let is_told = || !events.problems().list(Instant::now()).is_empty();
         let (patient, at_once) = (snapshot(1, 1, Duration::from_secs(60)), snapshot(1, 1, Duration::ZERO));
@@ -94,6 +94,6 @@ mod tests {
         few.look(("r", "ring"), &at_once, false, &events);
         assert!(is_told());
         few.look(("r", "ring"), &at_once, true, &events);
-        assert!(!is_told(), "the store has to be mended first");
+        assert!(!is_told(), "a store outage takes precedence");
     }
 }

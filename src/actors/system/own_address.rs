@@ -217,7 +217,7 @@ Local:
     }
 
     #[test]
-    fn an_instance_without_a_host_is_where_gossip_is_unless_it_names_an_interface() {
+    fn instance_address_without_a_host_uses_the_gossip_ip_unless_an_interface_is_named() {
         let of = |change: &dyn Fn(&mut Config)| {
             let mut config = Config::default();
             config.node.address = ":9095".to_owned();
@@ -245,7 +245,7 @@ Local:
     }
 
     #[test]
-    fn the_only_private_address_is_taken_and_several_are_named_with_the_setting() {
+    fn sole_private_address_is_chosen_and_multiple_candidates_are_listed_in_the_error() {
         let only = |list: &[&str]| only_address(&ips(list));
         assert_eq!(only(&["127.0.0.1", "172.30.0.2"]), Ok("172.30.0.2".parse().unwrap()));
         assert_eq!(only(&["10.0.0.1", "203.0.113.9"]), Ok("10.0.0.1".parse().unwrap()), "as memberlist does");

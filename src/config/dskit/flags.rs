@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_flags_is_told_from_one_in_yaml() {
+    fn flags_file_is_distinguished_from_a_yaml_config() {
         let found = ["-a.b=c".to_owned(), "--d".to_owned()];
         for text in ["-a.b=c\n--d\n", "# x\n- -a.b=c\n- \"--d\"\n", "  -a.b=c \\\n  --d\n"] {
             assert_eq!(in_file(text).unwrap(), found, "{text}");

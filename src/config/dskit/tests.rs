@@ -8,7 +8,7 @@ use super::*;
 use crate::config::schema;
 
 #[test]
-fn every_key_that_the_table_names_is_there() {
+fn every_key_in_the_conversion_table_exists_in_the_schema() {
     let named = BLOCKS.iter().flat_map(|(_, _, settings)| settings.iter());
     let named = named.filter_map(|setting| match setting.here {
         Here::Key(key) | Here::Part(key, _) => Some(key),
@@ -17,12 +17,12 @@ fn every_key_that_the_table_names_is_there() {
     let missing: BTreeSet<&str> = named.filter(|key| schema::find(key).is_none()).collect();
     assert!(
         missing.is_empty(),
-        "src/config/dskit/table.rs names {missing:?}, which are no keys of ours: were they renamed?"
+        "src/config/dskit/table.rs names {missing:?}, which are not in the schema: were they renamed?"
     );
 }
 
 #[test]
-fn keys_of_theirs_say_what_to_write() {
+fn dskit_keys_get_a_hint_with_the_annulus_equivalent() {
     for (path, part) in [
         ("memberlist.compression_enabled", "memberlist.compression: none"),
         ("memberlist.acquire_writer_timeout", "remove it, because"),
@@ -49,7 +49,7 @@ fn mimir(text: &str) -> Converted {
 }
 
 #[test]
-fn a_ring_in_another_store_is_left_out_and_said() {
+fn ring_in_another_store_is_omitted_with_a_note() {
     let made =
         mimir("ingester: {ring: {kvstore: {store: memberlist}}}\ndistributor: {ring: {kvstore: {store: consul}}}\n");
     assert!(
@@ -69,7 +69,7 @@ fn rings_below_several_prefixes_have_them_in_their_keys() {
 }
 
 #[test]
-fn flags_that_may_be_repeated_add_to_the_file_and_others_go_over_it() {
+fn repeatable_flags_append_to_the_file_and_other_flags_override_it() {
     let theirs = "memberlist: {join_members: [a], bind_port: 1}";
     let flags = ["-memberlist.join=b,c", "-memberlist.join=d", "-memberlist.bind-port=2"];
     let made = Converter::new(Program::Mimir).text(theirs).flags(flags).convert().unwrap();
@@ -79,14 +79,14 @@ fn flags_that_may_be_repeated_add_to_the_file_and_others_go_over_it() {
 }
 
 #[test]
-fn the_port_that_they_announce_counts_with_an_address_only() {
+fn advertise_port_is_converted_only_with_an_advertise_addr() {
     let has_port = |theirs| mimir(theirs).yaml.lines().any(|line| line.trim() == "advertise_port: 7946");
     assert!(!has_port("memberlist: {bind_port: 7950, advertise_port: 7946, advertise_addr: ''}"));
     assert!(has_port("memberlist: {bind_port: 7950, advertise_port: 7946, advertise_addr: 10.0.0.1}"));
 }
 
 #[test]
-fn what_is_wrong_or_unknown_is_said_and_secrets_are_not() {
+fn invalid_and_unknown_settings_are_reported_without_leaking_secrets() {
     let made = mimir(
         "ingester: {ring: {num_tokens: many, nmu_tokens: 1, heartbeat_timeout: 1s, kvstore: {consul: {acl_token: hunter2}}}}\n\
          memberlist: {bind_port: 99999}\ndistributor: {ring: {kvstore: {consul: {acl_token: hunter3}}}}\n",
@@ -100,13 +100,13 @@ fn what_is_wrong_or_unknown_is_said_and_secrets_are_not() {
     ] {
         assert!(made.yaml.contains(part), "{part}: {}", made.yaml);
     }
-    assert!(!format!("{made:?}").contains("hunter"), "the file has them, and no log");
+    assert!(!format!("{made:?}").contains("hunter"), "Debug output must not contain secrets");
     assert!(!made.yaml.contains("hunter3") && made.yaml.matches("hunter2").count() == 1, "{}", made.yaml);
     assert_eq!(made.problems[0].key, "rings[0].heartbeat_timeout");
 }
 
 #[test]
-fn variables_stay_for_the_start_unless_they_are_wanted_now() {
+fn conversion_leaves_variables_unexpanded() {
     let made = mimir("memberlist: {bind_port: '${PORT}', cluster_label: '${NAME:-x}'}\n");
     assert!(
         made.yaml.contains("bind_port: ${PORT}") && made.yaml.contains("cluster_label: \"${NAME:-x}\""),

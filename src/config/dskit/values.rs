@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_written_for_the_key_that_takes_them() {
+    fn values_are_formatted_for_the_type_of_the_target_key() {
         let of = |kind, value: Value| written(kind, &value).map_err(|_| ());
         assert_eq!(of(Kind::Integer(0, 9), "7".into()), Ok("7".to_owned()));
         assert_eq!(of(Kind::Integer(0, 9), 70_i64.into()), Err(()));

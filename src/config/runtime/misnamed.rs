@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_section_is_found_under_other_names_and_in_other_places() {
+    fn misspelled_or_misplaced_section_is_detected() {
         for (text, expected) in [
             ("Multi_kv_config: {primary: memberlist}", "Multi_kv_config"),
             ("multi-kv-config: {primary: memberlist}", "multi-kv-config"),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn our_section_in_its_place_and_what_others_have_are_none_of_them() {
+    fn correctly_placed_section_and_unrelated_keys_are_not_flagged() {
         for text in [
             "",
             "multi_kv_config: {primary: memberlist}\noverrides: {tenant: {max: 1, multi: 2, kv_config: 3}}",

@@ -56,7 +56,7 @@ fn parse(text: &str) -> Result<RuntimeConfig, RuntimeError> {
 }
 
 #[test]
-fn later_files_go_over_earlier_ones_key_by_key() {
+fn later_files_override_earlier_ones_key_by_key() {
     for (files, mirror, primary) in [
         (
             vec!["multi_kv_config: {mirror_enabled: true}", "multi_kv_config: {primary: consul}"],
@@ -110,7 +110,7 @@ fn the_same_bytes_are_no_change() {
 }
 
 #[test]
-fn an_emptied_file_is_a_change_to_no_opinion_and_not_an_error() {
+fn emptied_file_resets_to_defaults_without_an_error() {
     let mut files = Files::new(&["multi_kv_config: {primary: memberlist}"]);
     assert_eq!(files.loader.poll(), Poll::Changed(config(None, Some("memberlist"))));
     files.write(0, "");
@@ -156,7 +156,7 @@ fn a_missing_file_a_forbidden_one_and_a_huge_one_are_told_apart() {
 
 #[cfg(unix)]
 #[test]
-fn a_file_that_may_not_be_read_says_so() {
+fn unreadable_file_is_a_permission_error() {
     use std::os::unix::fs::PermissionsExt;
     let mut files = Files::new(&["multi_kv_config: {}"]);
     let path = files.path(0);

@@ -28,7 +28,7 @@ fn aliases_are_followed_while_they_stay_small() {
 }
 
 #[test]
-fn merge_keys_bring_sections_in_below_what_stands_there() {
+fn merge_keys_have_lower_priority_than_explicit_keys() {
     let same = |merged: &str, plain: &str| assert_eq!(yaml(merged).unwrap().get("c"), yaml(plain).unwrap().get("c"));
     same("a: &a {x: 1, y: 1}\nc: {<<: *a, y: 2}\n", "c: {x: 1, y: 2}");
     same("a: &a {x: 1}\nb: &b {x: 2, y: 2}\nc:\n  <<: [*a, *b]\n  z: 3\n", "c: {x: 1, y: 2, z: 3}");

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_belongs_to_the_next_token() {
+    fn circle_segment_belongs_to_the_next_token() {
         let half = 1 << 31;
         let ring = ring(&[("a", &[half]), ("b", &[u32::MAX])]);
         let instances: Vec<_> = ring.instances().iter().collect();
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_the_last_token_the_first_one_owns() {
+    fn segments_after_the_last_token_wrap_to_the_first() {
         let ring = ring(&[("a", &[10]), ("b", &[1 << 31])]);
         let instances: Vec<_> = ring.instances().iter().collect();
         let owners = owners(&instances);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn names_show_what_they_hide_and_do_nothing() {
+    fn names_escape_html_and_invisible_characters() {
         let hostile = "<script>alert(1)</script>\u{202e}\n&\"'";
         let shown = name(hostile).into_string();
         assert_eq!(shown, "<bdi>&lt;script&gt;alert(1)&lt;/script&gt;\\u{202e}\\u{a}&amp;&quot;'</bdi>");

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn open_metrics_is_for_those_who_name_it_and_do_not_prefer_text() {
+    fn open_metrics_is_served_when_accepted_and_text_is_not_preferred() {
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.6,\
                           application/openmetrics-text;version=0.0.1;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
         for accept in
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_rewritten_line_by_line() {
+    fn open_metrics_output_converts_to_the_text_format() {
         let page = "# HELP a_b What # it is.\n# TYPE a_b counter\n# UNIT a_b seconds\na_b_total{c=\"x # y\"} 1\n\
                     # HELP g G.\n# TYPE g gauge\ng 2\n# TYPE u unknown\nu 3\n# TYPE h histogram\n\
                     h_bucket{le=\"0.5\",c=\"1.0\"} 1\nh_bucket{le=\"10.0\",c=\"1.0\"} 2\n# EOF\n";

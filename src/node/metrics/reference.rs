@@ -101,7 +101,7 @@ fn page() -> String {
 }
 
 #[test]
-fn every_metric_has_a_name_of_its_own_in_the_form_that_prometheus_asks_for() {
+fn metric_names_are_unique_and_valid_for_prometheus() {
     let names: BTreeSet<_> = all().map(|metric| metric.name).collect();
     assert_eq!(names.len(), all().count(), "a name stands in the tables twice");
     for metric in all() {
@@ -111,7 +111,7 @@ fn every_metric_has_a_name_of_its_own_in_the_form_that_prometheus_asks_for() {
 }
 
 #[test]
-fn what_is_said_to_be_as_in_dskit_has_its_kind_and_its_labels() {
+fn dskit_compatible_metrics_have_the_same_type_and_labels() {
     let ours: BTreeMap<_, _> =
         all().map(|metric| (shown(metric), metric)).map(|((name, kind), metric)| (name, (kind, metric))).collect();
     for Upstream { name, kind, labels, here } in DSKIT.iter().flat_map(|(_, rows)| *rows) {
@@ -130,7 +130,7 @@ fn what_is_said_to_be_as_in_dskit_has_its_kind_and_its_labels() {
 }
 
 #[test]
-fn the_reference_of_metrics_is_what_the_tables_say() {
+fn the_reference_of_metrics_matches_the_tables() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
     let page = page();
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {

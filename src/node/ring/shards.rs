@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_are_shared_out_where_tokens_lie_evenly_as_well() {
+    fn shards_are_balanced_with_evenly_spaced_tokens() {
         for tokens in [128_u32, 256] {
             let mut counts = [0; 3];
             for shard in 0..tokens {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shard_is_told_by_a_key_of_its_own() {
+    fn each_shard_key_maps_back_to_its_shard() {
         for shards in [1, 3, 64, 1000] {
             assert!((0..shards).all(|shard| shard_of(key_of(shard, shards), shards) == shard), "{shards}");
         }

@@ -15,13 +15,13 @@ fn pair(key: &str, value: &str, version: u64) -> Pair {
 }
 
 #[test]
-fn the_position_follows_the_index_and_asks_the_leader_before_it_goes_back() {
+fn watch_position_confirms_an_index_regression_with_the_leader() {
     let mut position = WatchPosition::default();
     assert_eq!(position.wait_for(), None);
     for nothing in [None, Some(0)] {
         let mut position = WatchPosition::default();
         assert_eq!(position.answered(nothing), IndexChange::Forward);
-        assert_eq!(position.wait_for(), Some(1), "waiting for 0 would not wait");
+        assert_eq!(position.wait_for(), Some(1), "index 0 would not block");
     }
     assert_eq!(position.answered(Some(10)), IndexChange::Forward);
     assert_eq!(position.wait_for(), Some(10));
@@ -30,7 +30,7 @@ fn the_position_follows_the_index_and_asks_the_leader_before_it_goes_back() {
     assert_eq!(position.answered(Some(4)), IndexChange::Behind);
     assert!(position.asks_leader() && position.wait_for().is_none());
     position.failed();
-    assert!(position.asks_leader(), "a failure is no answer of the leader");
+    assert!(position.asks_leader(), "a failure is not a response from the leader");
     assert_eq!(position.answered(Some(12)), IndexChange::Forward);
     assert!(!position.asks_leader());
 
@@ -58,7 +58,7 @@ fn the_rate_limit_lets_a_burst_through_and_then_the_rate() {
 }
 
 #[test]
-fn answers_are_believed_only_if_they_fit_the_question() {
+fn responses_are_validated_against_the_request() {
     let key = Target::Key("key".into());
     let read = |body: &str| parse_pairs(body.as_bytes(), &key);
     let good =
@@ -100,7 +100,7 @@ fn no_answer_makes_the_parser_panic() {
 }
 
 #[test]
-fn an_escaped_key_has_no_character_with_a_meaning_and_unescapes_to_itself() {
+fn escaped_key_has_no_reserved_characters_and_round_trips() {
     arbitrary::each(|rng| {
         let key = arbitrary::text(rng);
         let escaped = escape(&key);

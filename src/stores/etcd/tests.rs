@@ -36,7 +36,7 @@ fn a_write_compares_the_mod_revision_also_when_it_is_zero() {
 }
 
 #[test]
-fn the_end_of_a_prefix_is_the_next_text() {
+fn prefix_range_ends_at_the_next_byte_string() {
     let range = |target| range_of("list", &target).unwrap();
     assert_eq!(range(Target::Prefix("a/".into())), (b"a/".to_vec(), b"a0".to_vec()));
     assert_eq!(range(Target::Prefix("ä".into())), (vec![0xc3, 0xa4], vec![0xc3, 0xa5]));
@@ -46,7 +46,7 @@ fn the_end_of_a_prefix_is_the_next_text() {
 }
 
 #[test]
-fn answers_to_a_read_are_believed_only_if_they_fit_the_question() {
+fn range_responses_are_validated_against_the_request() {
     let (key, prefix) = (Target::Key("k".into()), Target::Prefix("k".into()));
     let answer = |header, kvs| RangeResponse { header, kvs };
     let one = checked_range(answer(header(9), vec![kv("k", "v", 5)]), &key).unwrap();
@@ -72,7 +72,7 @@ fn answers_to_a_read_are_believed_only_if_they_fit_the_question() {
 }
 
 #[test]
-fn answers_of_a_watch_are_believed_only_if_they_fit_the_question() {
+fn watch_responses_are_validated_against_the_request() {
     let target = Target::Prefix("k".into());
     let check = |answer| checked_watch(answer, &target);
     let events = |events| WatchResponse { header: header(9), events, ..WatchResponse::default() };
@@ -100,22 +100,22 @@ fn answers_of_a_watch_are_believed_only_if_they_fit_the_question() {
 }
 
 #[test]
-fn a_watch_skips_what_it_has_read_and_notices_that_the_history_went_back() {
+fn watch_skips_seen_revisions_and_detects_a_revision_rollback() {
     let at = |revision| Position { cluster: 1, revision };
     let mut place = WatchPosition::default();
     assert!(!place.read(at(10)));
-    assert!(!place.follows(10), "it was read already");
+    assert!(!place.follows(10), "the revision was already read");
     assert!(place.follows(11) && place.follows(12));
-    assert!(!place.read(at(12)), "a read may find what was followed");
+    assert!(!place.read(at(12)), "a read may return a revision already watched");
     assert!(!place.follows(11), "a late event");
     assert!(place.follows(20));
     assert!(place.read(at(19)), "a backup was restored");
-    assert!(place.follows(20), "another history has another revision 20");
+    assert!(place.follows(20), "revision 20 is new after the restore");
     assert!(place.read(Position { cluster: 2, revision: 100 }), "another cluster");
 }
 
 #[test]
-fn refusals_are_told_from_failures_and_stale_tokens_from_both() {
+fn status_codes_are_classified_as_refusal_failure_or_stale_token() {
     for (code, expected) in [
         (Code::PermissionDenied, Meaning::Refusal),
         (Code::InvalidArgument, Meaning::Refusal),

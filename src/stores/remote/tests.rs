@@ -103,7 +103,7 @@ fn shown(changes: Vec<KeyChange>) -> Vec<String> {
 }
 
 #[test]
-fn a_missing_key_is_shown_once_and_then_when_it_appears_or_goes() {
+fn missing_key_is_delivered_once_and_again_on_creation_or_deletion() {
     let (mut view, now) = (one_key(), Now::read());
     assert_eq!(shown(view.found(vec![], false, now)), ["key -"]);
     assert!(view.found(vec![], false, now).is_empty());
@@ -114,7 +114,7 @@ fn a_missing_key_is_shown_once_and_then_when_it_appears_or_goes() {
 }
 
 #[test]
-fn an_outage_shows_what_is_known_and_its_end_shows_it_again() {
+fn cached_value_is_delivered_as_stale_on_outage_and_as_fresh_on_recovery() {
     let (mut view, now) = (one_key(), Now::read());
     assert_eq!(shown(view.out_of_reach()), ["!key -"]);
     assert_eq!(shown(view.found(vec![pair("key", "a=1", 7)], true, now)), ["key a=1@7"]);
@@ -153,7 +153,7 @@ fn an_entry_that_the_store_has_caught_up_with_can_be_removed_while_others_are_re
 }
 
 #[test]
-fn a_store_that_lost_a_key_takes_it_from_its_reader_only_after_the_left_timeout() {
+fn key_lost_in_an_index_rollback_is_removed_only_after_the_left_timeout() {
     let (mut view, now) = (one_key(), Now::read());
     view.found(vec![pair("key", "a=5", 100)], false, now);
     view.index_went_back(now);
@@ -178,13 +178,13 @@ fn a_value_that_does_not_decode_leaves_the_last_one_marked_as_not_fresh() {
     assert!(view.found(vec![pair("key", "?", 5)], false, now).is_empty());
     assert_eq!(shown(view.found(vec![pair("key", "a=1", 6)], false, now)), ["key a=1@6"]);
     assert_eq!(shown(view.found(vec![pair("key", "?", 7)], false, now)), ["!key a=1@6"]);
-    assert!(view.found(vec![pair("key", "?", 8)], false, now).is_empty(), "told once");
+    assert!(view.found(vec![pair("key", "?", 8)], false, now).is_empty(), "reported once");
     assert_eq!(shown(view.found(vec![pair("key", "?", 8)], true, now)), ["!key a=1@6"]);
     assert_eq!(shown(view.found(vec![], false, now)), ["key -"]);
 }
 
 #[test]
-fn a_prefix_shows_its_keys_and_forgets_those_that_went() {
+fn prefix_watch_delivers_its_keys_and_drops_deleted_ones() {
     let (mut view, now) = (view(Target::Prefix("k".into())), Now::read());
     assert!(view.found(vec![], false, now).is_empty());
     assert_eq!(shown(view.out_of_reach()), ["!k -"]);
@@ -198,7 +198,7 @@ fn a_prefix_shows_its_keys_and_forgets_those_that_went() {
 }
 
 #[test]
-fn pauses_grow_to_their_bound_and_are_random() {
+fn backoff_grows_to_its_limit_with_jitter() {
     let longest = Duration::from_secs(1);
     let mut backoff = Backoff::new(Duration::from_millis(100), longest);
     let mut delays: Vec<_> = (0..50).map(|_| next_delay(&mut backoff)).collect();
@@ -212,21 +212,21 @@ fn pauses_grow_to_their_bound_and_are_random() {
 }
 
 #[test]
-fn watches_are_as_old_as_the_one_that_has_waited_longest() {
+fn watch_age_is_that_of_the_longest_silent_watch() {
     let start = Now::read();
     let after = |seconds| Now { mono: start.mono + Duration::from_secs(seconds), ..start };
     let watches = Watches::default();
-    assert_eq!(watches.age(start), None, "nobody watches");
+    assert_eq!(watches.age(start), None, "no open watches");
     let (busy, _busy) = watches.open(start);
     let (silent, reader) = watches.open(after(1));
     busy.heard(after(8));
-    assert_eq!(watches.age(after(10)), Some(Duration::from_secs(9)), "one was never answered");
+    assert_eq!(watches.age(after(10)), Some(Duration::from_secs(9)), "one watch never got a response");
     silent.heard(after(9));
     assert_eq!(watches.age(after(10)), Some(Duration::from_secs(2)));
     busy.send(KeyChange { key: "a".into(), entry: None, fresh: false });
-    assert_eq!(watches.age(after(10)), Some(Duration::from_secs(2)), "a report is no answer of the store");
+    assert_eq!(watches.age(after(10)), Some(Duration::from_secs(2)), "a notification is not a store response");
     drop(busy);
-    assert_eq!(watches.age(after(20)), Some(Duration::from_secs(12)), "its task died, and somebody still reads it");
+    assert_eq!(watches.age(after(20)), Some(Duration::from_secs(12)), "its task died, but it still has a reader");
     drop((silent, reader));
     drop(_busy);
     assert_eq!(watches.age(after(20)), None);

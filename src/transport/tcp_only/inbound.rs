@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_accepts_goes_on_after_a_panic() {
+    async fn accept_loop_restarts_after_a_panic() {
         let runs = Arc::new(AtomicU32::new(0));
         let work = || {
             let run = runs.fetch_add(1, Ordering::Relaxed);

@@ -267,7 +267,7 @@ mod tests {
                 outbox.push(now, addr(gone), "x".into()).unwrap();
             }
         }
-        assert_eq!(take(&mut outbox, now).len(), 4, "half of them hang");
+        assert_eq!(take(&mut outbox, now).len(), 4, "failing peers get half of the writers");
         outbox.push(now, addr(100), "first".into()).unwrap();
         outbox.push(now, addr(101), "second".into()).unwrap();
         let jobs = take(&mut outbox, now);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn one_destination_has_two_writers_and_the_turns_go_round() {
+    fn destination_gets_at_most_two_writers_in_round_robin_order() {
         let now = Instant::now();
         let mut outbox = PacketOutbox::new(8, PER_DESTINATION);
         for _ in 0..3 {
@@ -290,11 +290,11 @@ mod tests {
         for job in &jobs[1..] {
             outbox.done(now, job, Delivery::Written);
         }
-        assert_eq!(outbox.destinations.len(), 1, "who is served is forgotten");
+        assert_eq!(outbox.destinations.len(), 1, "drained destinations are removed");
     }
 
     #[test]
-    fn what_waits_is_bounded_and_the_oldest_of_the_same_destination_goes() {
+    fn outbox_is_bounded_and_drops_the_oldest_packet_of_the_same_destination() {
         let now = Instant::now();
         let mut outbox = PacketOutbox::new(2, PER_DESTINATION);
         let dropped: usize = (0..QUEUE + 3).map(|_| outbox.push(now, addr(1), "x".into()).unwrap()).sum();
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn old_news_is_not_sent_and_who_cannot_be_reached_loses_what_waits() {
+    fn expired_packets_and_packets_for_unreachable_peers_are_dropped() {
         let now = Instant::now();
         let mut outbox = PacketOutbox::new(2, PER_DESTINATION);
         for _ in 0..4 {
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_packet_does_not_wait_for_those_behind_it() {
+    fn flush_does_not_wait_for_later_packets() {
         let now = Instant::now();
         let mut outbox = PacketOutbox::new(8, PER_DESTINATION);
         outbox.push(now, addr(1), "goodbye".into()).unwrap();
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_failures_does_not_grow_without_end() {
+    fn failed_destination_tracking_is_bounded() {
         let now = Instant::now();
         let mut outbox = PacketOutbox::new(2, PER_DESTINATION);
         for port in 1..=20_000 {

@@ -15,7 +15,7 @@ use crate::transport::tests::TestFraming;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn soon<T>(work: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, work).await.expect("this should have happened long ago")
+    timeout(PATIENCE, work).await.expect("the operation timed out")
 }
 
 fn bind(settings: TcpSettings) -> TcpTransport {
@@ -54,7 +54,7 @@ fn sent(packet: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_packet_comes_from_where_its_sender_says_that_it_can_be_reached() {
+async fn packet_source_is_the_senders_advertised_address() {
     let (a, b) = (bind(TcpSettings::default()), bind(TcpSettings::default()));
     a.advertise("10.9.8.7:6543".parse().unwrap());
     a.try_send_packet(b.local_addr(), b"ping").unwrap();
@@ -95,7 +95,7 @@ async fn a_damaged_packet_is_dropped_and_counted() {
 }
 
 #[tokio::test]
-async fn a_connection_that_carries_neither_is_closed_and_a_probe_of_the_port_is_no_error() {
+async fn unknown_connection_type_is_closed_and_a_port_probe_is_not_an_error() {
     let transport = bind(TcpSettings::default());
     say(&transport, b"GET / HTTP/1.1\r\n\r\n").await;
     say(&transport, b"").await;
@@ -117,7 +117,7 @@ async fn a_packet_over_the_largest_size_is_neither_sent_nor_received() {
 }
 
 #[tokio::test]
-async fn who_says_nothing_or_does_not_end_is_hung_up_on() {
+async fn silent_or_unfinished_connections_time_out() {
     let transport = bind(TcpSettings::default());
     let mut silent = TcpStream::connect(transport.local_addr()).await.unwrap();
     let mut endless = TcpStream::connect(transport.local_addr()).await.unwrap();
@@ -153,11 +153,11 @@ async fn peers_that_hang_do_not_keep_packets_from_the_others() {
         a.try_send_packet(b.local_addr(), b"probe").unwrap();
     }
     receive(&b, 10).await;
-    assert!(a.counters().snapshot().packets_dropped > 0, "what waits for the one that hangs is bounded");
+    assert!(a.counters().snapshot().packets_dropped > 0, "the queue for the hung peer is bounded");
 }
 
 #[tokio::test]
-async fn packets_for_nobody_are_counted_as_failed() {
+async fn packets_to_a_closed_port_are_counted_as_failed() {
     let (a, gone) = (bind(TcpSettings::default()), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let addr = gone.local_addr().unwrap();
     drop(gone);
@@ -196,7 +196,7 @@ impl Secure for HangsUp {
 }
 
 #[tokio::test]
-async fn who_hangs_up_in_a_handshake_is_dialled_once_more_and_what_waits_for_it_stays() {
+async fn handshake_disconnect_is_retried_once_without_dropping_queued_packets() {
     let b = bind(TcpSettings::default());
     let hanging_up = |times| {
         let secure = Arc::new(HangsUp { times, dialed: AtomicUsize::new(0) });
@@ -224,7 +224,7 @@ async fn who_hangs_up_in_a_handshake_is_dialled_once_more_and_what_waits_for_it_
 }
 
 #[tokio::test]
-async fn close_hangs_up_on_whoever_was_not_accepted() {
+async fn close_disconnects_streams_not_yet_accepted() {
     let (a, b) = (bind(TcpSettings::default()), bind(TcpSettings::default()));
     let mut stream = a.connect(b.local_addr(), Instant::now() + PATIENCE).await.unwrap();
     until(|| b.counters().snapshot().streams_in == 1).await;

@@ -32,7 +32,7 @@ async fn a_partition_swallows_packets_both_ways_until_it_heals() {
 }
 
 #[tokio::test]
-async fn an_address_that_is_down_neither_sends_nor_receives_and_healing_does_not_raise_it() {
+async fn down_address_neither_sends_nor_receives_even_after_heal() {
     let (network, a, b) = pair();
     network.set_down(b.local_addr(), true);
     network.heal();
@@ -78,7 +78,7 @@ async fn an_open_stream_stalls_in_a_partition_and_goes_on_when_it_heals() {
 }
 
 #[tokio::test]
-async fn loss_takes_its_part_of_the_packets_and_repeats_with_its_seed() {
+async fn packet_loss_matches_its_rate_and_is_deterministic_per_seed() {
     let mut counts = Vec::new();
     for seed in [1, 1, 2] {
         let (network, a, b) = pair();
@@ -117,12 +117,12 @@ async fn a_port_that_was_asked_for_is_not_handed_out_again() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_comes_back_replaces_the_former_which_cannot_take_it_away() {
+async fn rebound_endpoint_replaces_the_old_one_and_survives_its_drop() {
     let (network, a, b) = pair();
     let mut waiting = a.connect(b.local_addr(), in_time()).await.unwrap();
     let again = network.endpoint(b.local_addr());
     assert_eq!(b.accept().await.err().unwrap().kind(), ErrorKind::NotConnected);
-    assert!(is_hung_up(&mut waiting).await, "who waited to be accepted is told");
+    assert!(is_hung_up(&mut waiting).await, "the pending connection is closed");
     drop(b);
     stream_pair(&a, &again).await;
 }

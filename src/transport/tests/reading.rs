@@ -35,12 +35,12 @@ async fn the_last_byte_that_is_allowed_is_read_and_the_next_is_not() {
             Ok(received) => assert!(fits && received.len() == 10),
             Err(error) => assert!(!fits && matches!(error, ReadError::TooLarge { max: 9 }), "{error}"),
         }
-        assert_eq!(bytes.len(), 10 - max, "not one byte more was taken");
+        assert_eq!(bytes.len(), 10 - max, "no byte beyond the limit was read");
     }
 }
 
 #[tokio::test]
-async fn memory_follows_what_arrived_and_not_what_could_come() {
+async fn read_buffer_grows_with_received_bytes_and_not_with_the_limit() {
     let budget = ByteBudget::new(1 << 20);
     let mut least = budget.free();
     let mut bytes = &[1_u8; 10][..];
@@ -54,7 +54,7 @@ async fn memory_follows_what_arrived_and_not_what_could_come() {
 }
 
 #[tokio::test]
-async fn a_node_that_holds_too_many_bytes_takes_no_more() {
+async fn read_fails_as_overloaded_when_the_byte_budget_is_exhausted() {
     let budget = ByteBudget::new(10_000);
     let mut endless = tokio::io::repeat(1);
     let read = read_until(&mut endless, &limits(1 << 30), &budget, at_least(1 << 20)).await;
@@ -100,7 +100,7 @@ async fn a_decoder_is_never_fed_more_than_the_limit_or_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_decoder_waits_no_longer_for_a_silent_peer() {
+async fn feed_until_times_out_on_a_silent_peer() {
     let (_ours, mut theirs) = tokio::io::duplex(64);
     let start = Instant::now();
     let mut permit = ByteBudget::default().permit();
@@ -117,7 +117,7 @@ async fn the_callers_refusal_ends_the_read() {
 }
 
 #[tokio::test]
-async fn a_peer_that_closes_without_a_word_is_told_from_one_that_closes_early() {
+async fn closed_error_reports_the_number_of_bytes_received() {
     for bytes in [&b""[..], b"half"] {
         let mut stream = bytes;
         let read = read_until(&mut stream, &limits(100), &ByteBudget::default(), at_least(10)).await;

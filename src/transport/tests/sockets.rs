@@ -87,7 +87,7 @@ async fn a_family_that_is_not_bound_cannot_be_sent_to_and_a_mapped_address_is_ip
 }
 
 #[tokio::test]
-async fn the_receive_buffer_can_be_asked_for_and_seen() {
+async fn receive_buffer_size_is_configurable_and_reported() {
     let small = Limits { receive_buffer: 64 * 1024, ..Limits::default() };
     let small = NetTransport::bind(&[LOCAL], 0, small).unwrap();
     let large = NetTransport::bind(&[LOCAL], 0, Limits::default()).unwrap();

@@ -95,7 +95,7 @@ pub(super) async fn a_port_where_nobody_listens_refuses_streams(network: &dyn Ne
     let gone = b.local_addr();
     b.close();
     drop(b);
-    let Err(error) = a.connect(gone, in_time()).await else { panic!("nobody can have answered") };
+    let Err(error) = a.connect(gone, in_time()).await else { panic!("connected to a closed port") };
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     assert_eq!(a.counters().snapshot().stream_errors, 1);
     a.try_send_packet(gone, b"into the void").unwrap();

@@ -34,7 +34,7 @@ impl Loopback {
                 return Self { ip, _lease: lease };
             }
         }
-        panic!("no address of 127.64.0.0/10 can be had");
+        panic!("no free address in 127.64.0.0/10");
     }
 
     /// The address.

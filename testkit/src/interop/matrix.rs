@@ -210,8 +210,8 @@ fn write_page() {
     let lock = std::fs::File::create(results().join(".lock")).unwrap();
     lock.lock().unwrap();
     let page_before = std::fs::read_to_string(page()).unwrap();
-    let (before, rest) = page_before.split_once(BEGIN).expect("the page says where the table is");
-    let (_, after) = rest.split_once(END).expect("the page says where the table ends");
+    let (before, rest) = page_before.split_once(BEGIN).expect("the table's start marker in the page");
+    let (_, after) = rest.split_once(END).expect("the table's end marker in the page");
     std::fs::write(page(), format!("{before}{BEGIN}{}{END}{after}", table())).unwrap();
 }
 

@@ -51,7 +51,7 @@ pub async fn until<T: Debug>(what: &str, seen: impl AsyncFn() -> T, mut holds: i
         if holds(&now) {
             return begin.elapsed();
         }
-        assert!(begin.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain until {what}; there is: {now:?}");
+        assert!(begin.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}; last seen: {now:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

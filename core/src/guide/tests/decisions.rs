@@ -51,12 +51,12 @@ impl Obedient {
                 return stages;
             }
         }
-        panic!("it never ends: {:?}", self.chain.latest());
+        panic!("migration did not finish: {:?}", self.chain.latest());
     }
 }
 
 #[test]
-fn a_fleet_goes_to_its_goal_and_back_and_not_back_from_where_the_old_store_is_given_up() {
+fn fleet_advances_and_rolls_back_but_cannot_roll_back_once_finished() {
     let mut fleet = Obedient::new(rest(Stage::Wired, Stage::Flipped));
     assert_eq!(fleet.go(), [Stage::Wired, Stage::Dual, Stage::Shadow, Stage::Flipped]);
     let back = aim(fleet.chain.latest().unwrap(), Stage::Dual).unwrap();
@@ -71,7 +71,7 @@ fn a_fleet_goes_to_its_goal_and_back_and_not_back_from_where_the_old_store_is_gi
 }
 
 #[test]
-fn a_closed_gate_holds_everybody_until_somebody_takes_it_upon_himself() {
+fn closed_gate_blocks_the_fleet_until_overridden() {
     let mut fleet = Obedient::new(rest(Stage::Wired, Stage::Dual));
     fleet.closed.insert("size".to_owned(), because("too large"));
     fleet.step(false, true);
@@ -87,7 +87,7 @@ fn a_closed_gate_holds_everybody_until_somebody_takes_it_upon_himself() {
 }
 
 #[test]
-fn a_stage_is_found_by_the_name_that_people_read_and_by_the_one_in_json() {
+fn stage_parses_from_its_display_name_and_its_json_name() {
     for stage in Stage::ALL {
         assert_eq!(stage.as_str().parse::<Stage>(), Ok(stage));
         let json = serde_json::to_string(&stage).unwrap();
@@ -105,7 +105,7 @@ fn a_stage_is_found_by_the_name_that_people_read_and_by_the_one_in_json() {
 }
 
 #[test]
-fn the_log_says_since_when_a_fleet_is_where_it_is() {
+fn decision_log_reports_when_the_current_stage_was_reached() {
     let mut chain = Chain::default();
     assert_eq!(chain.since(), None);
     let first = Epoch { unix_ms: 5, ..rest(Stage::Flipped, Stage::Sealed) };
@@ -116,7 +116,7 @@ fn the_log_says_since_when_a_fleet_is_where_it_is() {
 }
 
 #[test]
-fn a_canary_goes_first_and_the_others_when_it_has_been_well() {
+fn canary_flips_first_and_the_rest_follow_after_a_healthy_soak() {
     let canary = Some(BTreeSet::from(["b".to_owned()]));
     let mut fleet = Obedient::new(Epoch { canary, ..rest(Stage::Shadow, Stage::Flipped) });
     let (shadow, flipped) = (Stage::Shadow, Stage::Flipped);
@@ -130,7 +130,7 @@ fn a_canary_goes_first_and_the_others_when_it_has_been_well() {
 }
 
 #[test]
-fn who_does_not_come_sends_all_back() {
+fn unresponsive_node_triggers_a_fleet_rollback() {
     let mut fleet = Obedient::new(rest(Stage::Shadow, Stage::Flipped));
     fleet.step(false, true);
     fleet.step(false, true);
@@ -153,7 +153,7 @@ fn who_does_not_come_sends_all_back() {
 }
 
 #[test]
-fn the_log_joins_keeps_a_hundred_and_tells_what_was_changed_in_it() {
+fn decision_log_merges_keeps_100_entries_and_detects_tampering() {
     let mut epochs = vec![rest(Stage::Wired, Stage::Wired)];
     for number in 0..120 {
         let goal = if number % 2 == 0 { Stage::Dual } else { Stage::Wired };
@@ -178,7 +178,7 @@ fn the_log_joins_keeps_a_hundred_and_tells_what_was_changed_in_it() {
 }
 
 #[test]
-fn nobody_and_those_who_cannot_answer_are_not_taken_for_a_yes() {
+fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
     let first = rest(Stage::Flipped, Stage::Sealed);
     let Next::Wait(waits) = advance((&first.id(), &first), &Fleet::default(), true, true) else { panic!() };
     assert_eq!(waits.len(), 1);
@@ -213,14 +213,14 @@ fn nobody_and_those_who_cannot_answer_are_not_taken_for_a_yes() {
 }
 
 #[test]
-fn a_canary_that_dies_sends_the_others_back_and_an_abort_that_is_given_up_releases_nobody() {
+fn dead_canary_triggers_rollback_and_a_timed_out_abort_does_not_release_the_fleet() {
     let canary = Some(BTreeSet::from(["b".to_owned()]));
     let mut fleet = Obedient::new(Epoch { canary, ..rest(Stage::Shadow, Stage::Flipped) });
     fleet.step(false, false);
     fleet.step(false, false);
     fleet.step(false, false);
     fleet.followers.remove("b");
-    assert!(matches!(fleet.step(false, true).0, Next::Wait(_)), "however long it is watched");
+    assert!(matches!(fleet.step(false, true).0, Next::Wait(_)), "a dead canary never passes the soak");
     assert!(matches!(fleet.step(true, true).0, Next::Issue(epoch) if epoch.step == Step::Return));
 
     let mut fleet = Obedient::new(Epoch { releases: true, ..rest(Stage::Flipped, Stage::Wired) });
@@ -238,7 +238,7 @@ fn a_canary_that_dies_sends_the_others_back_and_an_abort_that_is_given_up_releas
         }
         fleet.step(false, true);
     }
-    panic!("it is never called off");
+    panic!("the fleet was never released");
 }
 
 /// A fleet whose canary `b` has reached the goal and is observed for a minute.
@@ -291,7 +291,7 @@ impl Watched {
 }
 
 #[test]
-fn who_went_first_is_watched_by_the_clock_of_the_leader_and_anew_after_it_was_unwell() {
+fn canary_soak_uses_the_leader_clock_and_restarts_after_a_closed_gate() {
     let mut watched = Watched::new();
     assert_eq!(watched.at(0), Next::Watch);
     watched.says("b", Some("ready"));
@@ -303,7 +303,7 @@ fn who_went_first_is_watched_by_the_clock_of_the_leader_and_anew_after_it_was_un
 }
 
 #[test]
-fn who_went_first_and_is_unwell_sends_all_back() {
+fn unhealthy_canary_triggers_a_fleet_rollback() {
     let mut watched = Watched::new();
     assert_eq!(watched.at(0), Next::Watch);
     watched.says("b", Some("ready"));
@@ -335,7 +335,7 @@ fn who_went_first_and_is_unwell_sends_all_back() {
 }
 
 #[test]
-fn who_went_first_has_a_minute_to_compare_its_stores_anew() {
+fn canary_gets_one_minute_for_its_first_parity_check() {
     let mut watched = Watched::new();
     let why = crate::migration::Objection::NotCompared { age_ms: None, error: None };
     watched.answers.nodes.get_mut("b").unwrap().as_mut().unwrap().closed.insert("parity".to_owned(), why);
@@ -346,7 +346,7 @@ fn who_went_first_has_a_minute_to_compare_its_stores_anew() {
 }
 
 #[test]
-fn a_node_that_comes_while_the_first_are_watched_is_given_time_to_answer() {
+fn node_joining_during_the_canary_soak_gets_time_to_acknowledge() {
     let mut watched = Watched::new();
     assert_eq!(watched.at(0), Next::Watch);
     assert_eq!(watched.at(59), Next::Watch);
@@ -360,11 +360,11 @@ fn a_node_that_comes_while_the_first_are_watched_is_given_time_to_answer() {
 }
 
 #[test]
-fn the_others_follow_only_while_their_gates_are_open() {
+fn non_canary_nodes_flip_only_while_their_gates_are_open() {
     let mut watched = Watched::new();
     assert_eq!(watched.at(0), Next::Watch);
     watched.says("a", Some("members"));
-    assert_eq!(watched.at(60), Next::Watch, "it need not go yet");
+    assert_eq!(watched.at(60), Next::Watch, "its gates do not matter during the soak");
     assert!(matches!(watched.at(61), Next::Wait(waits) if waits == ["a: members: it is so"]));
     watched.says("a", None);
     watched.goes_on(62);

@@ -75,7 +75,7 @@ impl Scene {
 }
 
 #[test]
-fn an_instance_that_beats_and_is_no_member_is_an_island_however_many_members_there_are() {
+fn live_instance_without_a_gossip_member_closes_the_islands_gate() {
     let mut scene = Scene::new();
     scene.members = vec!["a", "b", "c", "querier"];
     assert_eq!(scene.after(1), ["islands"]);
@@ -83,11 +83,11 @@ fn an_instance_that_beats_and_is_no_member_is_an_island_however_many_members_the
     assert_eq!(scene.after(1), OPEN, "the member's name has dskit's random suffix");
     scene.members.pop();
     scene.ages.insert("d", 32);
-    assert_eq!(scene.after(1), OPEN, "it is dead");
+    assert_eq!(scene.after(1), OPEN, "dead instances are ignored");
 }
 
 #[test]
-fn a_ring_is_steady_some_time_after_its_last_change() {
+fn steady_gate_opens_two_minutes_after_the_last_ring_change() {
     let mut scene = Scene::new();
     scene.ages.remove("d");
     assert_eq!([scene.after(1), scene.after(119)], [["steady"]; 2]);
@@ -95,7 +95,7 @@ fn a_ring_is_steady_some_time_after_its_last_change() {
 }
 
 #[test]
-fn a_lookup_that_differs_counts_for_two_heartbeats() {
+fn lookup_mismatch_closes_the_gate_for_two_heartbeats() {
     let mut scene = Scene::new();
     scene.mismatches = 1;
     assert_eq!([scene.after(1), scene.after(31)], [["lookups"]; 2]);
@@ -112,13 +112,13 @@ fn a_flip_must_fit_four_times_into_the_heartbeat_timeout() {
 }
 
 #[test]
-fn who_goes_first_is_compared_with_how_it_was_before() {
+fn canary_health_is_compared_with_its_pre_flip_baseline() {
     let mut scene = Scene::new();
     scene.ages.insert("d", 100);
     assert_eq!(scene.after(1), OPEN);
     scene.goes_first = true;
     scene.ages.insert("c", 100);
-    assert_eq!(scene.after(1), OPEN, "one more may be chance");
+    assert_eq!(scene.after(1), OPEN, "one more unhealthy instance is tolerated");
     scene.ages.insert("b", 40);
     assert_eq!(scene.after(1), ["watch"]);
     scene.ages.insert("b", 100);
@@ -126,7 +126,7 @@ fn who_goes_first_is_compared_with_how_it_was_before() {
 }
 
 #[test]
-fn another_minor_version_or_a_clock_that_is_off_holds_the_flip_and_not_the_way_back() {
+fn minor_version_mismatch_or_clock_skew_blocks_the_flip_but_not_rollback() {
     let waits = |goal, version: &str, ahead| {
         let next = Stage::Shadow.toward(goal).unwrap();
         let chain = Chain::from(vec![Epoch { step: Step::Prepare { next }, ..rest(Stage::Shadow, goal) }]);
@@ -147,7 +147,7 @@ fn another_minor_version_or_a_clock_that_is_off_holds_the_flip_and_not_the_way_b
 }
 
 #[test]
-fn every_gate_holds_back_the_steps_that_it_is_for() {
+fn each_gate_blocks_only_its_own_transitions() {
     use Stage::{Dual, Flipped, Sealed, Shadow, Wired};
     let status = crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0].core.status(Now::read());
     let steps =
@@ -175,7 +175,7 @@ fn every_gate_holds_back_the_steps_that_it_is_for() {
 }
 
 #[test]
-fn at_its_goal_a_node_says_what_would_hold_up_the_next_order_either_way() {
+fn ack_at_the_goal_stage_reports_blockers_for_both_directions() {
     let status = crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0].core.status(Now::read());
     let (epoch, mut follower) = (rest(Stage::Flipped, Stage::Flipped), Follower::default());
     follower.see(&epoch.id(), &epoch);

@@ -8,7 +8,7 @@ use super::rest;
 use crate::clock::Now;
 
 #[test]
-fn who_sees_no_more_than_half_decides_nothing_until_somebody_takes_it_upon_himself() {
+fn leader_without_a_majority_issues_no_decision_unless_overridden() {
     let (begun, mut leader) = (Now::read().mono, Leader::default());
     let mut decide = |epoch: &Epoch, gone: &[&str], seconds: u64| {
         let fleet = Fleet {
@@ -25,7 +25,7 @@ fn who_sees_no_more_than_half_decides_nothing_until_somebody_takes_it_upon_himse
         let says = |waits: &[String]| waits.len() == 1 && waits[0].starts_with("majority: this node sees 2 of 4 nodes");
         assert!(matches!(&next, Next::Wait(waits) if says(waits)), "{next:?}");
     }
-    assert!(matches!(decide(&first, &["c"], 0), Next::Issue(_)), "two of three");
+    assert!(matches!(decide(&first, &["c"], 0), Next::Issue(_)), "two of three is a majority");
     let overrides = BTreeMap::from([("majority".to_owned(), "they are dead".to_owned())]);
     let taken = Epoch { overrides, ..first.clone() };
     assert!(matches!(decide(&taken, &["c", "d"], 0), Next::Issue(_)));

@@ -345,7 +345,7 @@ fn holds(from: Stage, nodes: usize, server: bool, numbers: u64, crashes: u8) {
 }
 
 #[test]
-fn nothing_that_can_happen_takes_live_nodes_further_apart_or_stops_them_for_good() {
+fn model_keeps_live_nodes_within_one_stage_and_never_deadlocks() {
     holds(Stage::Dual, 2, true, 3, 1);
     holds(Stage::Dual, 3, true, 3, 0);
     holds(Stage::Dual, 2, false, 3, 0);
@@ -355,7 +355,7 @@ fn nothing_that_can_happen_takes_live_nodes_further_apart_or_stops_them_for_good
 
 #[test]
 #[ignore = "takes minutes and gigabytes: scripts/soak model"]
-fn the_same_holds_for_four_nodes_and_longer_moves() {
+fn model_invariants_hold_for_four_nodes_and_longer_migrations() {
     holds(Stage::Dual, 2, true, 4, 1);
     holds(Stage::Dual, 2, false, 3, 1);
     holds(Stage::Dual, 4, true, 3, 0);
@@ -367,7 +367,7 @@ fn the_same_holds_for_four_nodes_and_longer_moves() {
 }
 
 #[test]
-fn a_node_that_takes_the_greater_of_two_decisions_is_noticed() {
+fn model_checker_catches_a_node_following_the_greater_of_two_decisions() {
     let model = Fleets {
         from: Stage::Dual,
         nodes: 2,

@@ -70,7 +70,7 @@ fn flips(scenario: &str, harm: impl Fn(u64, &mut World, &Shared)) -> Tally {
 }
 
 #[test]
-fn nodes_hear_of_decisions_at_different_times() {
+fn fleet_flips_when_decisions_arrive_at_different_times() {
     flips("decisions heard 0 to 600 s late", |seed, world, guides| {
         let late = [0, 10, 100, 600][(seed % 4) as usize];
         for n in 0..NODES {
@@ -83,7 +83,7 @@ fn nodes_hear_of_decisions_at_different_times() {
 }
 
 #[test]
-fn consuls_answers_are_late() {
+fn fleet_flips_despite_late_consul_responses() {
     let all = flips("late answers of Consul", |seed, world, _| {
         world.late_permille = [20, 200][(seed % 2) as usize];
         for second in 6..36 {
@@ -159,7 +159,7 @@ fn a_clock_is_two_hours_off() {
 }
 
 #[test]
-fn a_node_joins_and_one_leaves_on_the_way() {
+fn fleet_flips_while_one_node_joins_and_another_leaves() {
     flips("join and leave", |seed, world, _| {
         let at = on_the_way(world);
         world.plan(at, |world| {
@@ -178,7 +178,7 @@ fn a_node_joins_and_one_leaves_on_the_way() {
 }
 
 #[test]
-fn two_lead_and_one_of_them_wants_to_go_back() {
+fn fleet_flips_despite_conflicting_orders_from_a_second_leader() {
     let all = flips("two who lead", |_, world, guides| {
         for _ in 0..3 {
             let (at, n, guides) = (on_the_way(world), any(world), guides.clone());
@@ -194,7 +194,7 @@ fn two_lead_and_one_of_them_wants_to_go_back() {
 }
 
 #[test]
-fn the_fleet_is_called_back_on_the_way() {
+fn fleet_rolls_back_mid_migration() {
     seeds("called back", |seed| {
         let goal = [Stage::Wired, Stage::Dual][(seed % 2) as usize];
         led(seed, goal, Fault::None, |world, guides| {
@@ -205,7 +205,7 @@ fn the_fleet_is_called_back_on_the_way() {
 }
 
 #[test]
-fn consul_is_set_back_to_a_snapshot() {
+fn fleet_flips_despite_a_consul_snapshot_restore() {
     let all = flips("Consul set back to a snapshot", |seed, world, guides| {
         // Restore only once the mirror is on. An earlier restore loses the writes since the snapshot, guided or not.
         let (at, age) = (secs(ORDER + 6) + world.upto(20_000), secs(1) + world.upto(4000));
@@ -222,7 +222,7 @@ fn consul_is_set_back_to_a_snapshot() {
 }
 
 #[test]
-fn watches_lose_their_place() {
+fn fleet_flips_despite_watches_losing_their_position() {
     let all = flips("watches that lost their place", |_, world, guides| {
         let (n, at, lasts, guides) = (any(world), on_the_way(world), secs(1) + world.upto(8000), guides.clone());
         world.plan(at, move |world| {
@@ -234,7 +234,7 @@ fn watches_lose_their_place() {
 }
 
 #[test]
-fn keys_that_nobody_writes_move_too() {
+fn idle_keys_are_migrated_too() {
     flips("keys that nobody writes", |seed, world, _| {
         (0..5).for_each(|key| _ = world.put(key % 3, &format!("collectors/elected/{key}"), "replica"));
         if seed % 2 == 0 {
@@ -244,7 +244,7 @@ fn keys_that_nobody_writes_move_too() {
 }
 
 #[test]
-fn whoever_leads_is_killed_over_each_of_his_decisions() {
+fn fleet_flips_when_the_leader_is_killed_at_any_decision() {
     let all = flips("leader killed over a decision", |seed, _, guides| {
         // Going from Wired to Flipped takes ten decisions.
         guides.borrow_mut().deadly = Some(1 + seed % 10);
@@ -253,7 +253,7 @@ fn whoever_leads_is_killed_over_each_of_his_decisions() {
 }
 
 #[test]
-fn whoever_leads_is_killed_over_each_decision_of_seal_and_finish() {
+fn fleet_finishes_when_the_leader_is_killed_at_any_seal_or_finish_decision() {
     let all = seeds("leader killed after the flip", |seed| {
         // One decision for the order, and three for each of the two steps.
         led(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 7))
@@ -262,7 +262,7 @@ fn whoever_leads_is_killed_over_each_decision_of_seal_and_finish() {
 }
 
 #[test]
-fn a_rollout_begins_while_the_first_are_watched() {
+fn fleet_flips_despite_a_rolling_restart_during_the_canary_soak() {
     let all = seeds("rollout during the soak", |seed| {
         led(seed, Stage::Flipped, Fault::None, |world, guides| {
             let first = any(world);
@@ -279,7 +279,7 @@ fn a_rollout_begins_while_the_first_are_watched() {
 }
 
 #[test]
-fn a_node_that_follows_no_decisions_is_changed_by_hand() {
+fn fleet_flips_with_a_manually_reconfigured_go_node() {
     seeds("a Go node", |seed| {
         let mut world = fleet(seed, NODES, Fault::None);
         world.make_go(3, 50);
@@ -318,16 +318,16 @@ fn busy(seed: u64, fault: Fault) -> World {
 }
 
 #[test]
-fn the_known_faults_are_noticed_in_led_fleets_too() {
+fn injected_faults_are_detected_in_guided_fleets() {
     for fault in [Fault::BlindOverwrite, Fault::NoCarryOver, Fault::RemovalByAbsence, Fault::NoFirstValue] {
         let seed = (0..200).find(|seed| !busy(*seed, fault).violations.is_empty());
-        let seed = seed.unwrap_or_else(|| panic!("{fault:?} is not noticed"));
+        let seed = seed.unwrap_or_else(|| panic!("{fault:?} was not detected"));
         assert_eq!(busy(seed, Fault::None).violations, [""; 0], "seed {seed}, without {fault:?}");
     }
 }
 
 #[test]
-fn a_mirror_that_waits_for_the_primary_is_noticed_in_a_led_fleet() {
+fn mirror_only_after_success_fault_is_detected_in_a_guided_fleet() {
     let oldest_heartbeat = |fault: Fault| {
         let mut world = fleet(7, NODES, fault);
         let guides = guide(&mut world);

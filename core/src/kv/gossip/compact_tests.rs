@@ -153,7 +153,7 @@ fn flags(codecs: &Codecs) {
 }
 
 #[test]
-fn what_got_lost_is_found_within_seconds() {
+fn lost_updates_are_repaired_within_seconds_without_a_full_exchange() {
     for seed in 0..40 {
         let mut cluster = Cluster::new(5, flags, seed);
         cluster.loss = 60;
@@ -170,7 +170,7 @@ fn what_got_lost_is_found_within_seconds() {
 }
 
 #[test]
-fn hundreds_of_differences_take_a_larger_sketch_and_no_exchange() {
+fn hundreds_of_differences_are_reconciled_without_a_full_exchange() {
     let mut cluster = Cluster::new(2, flags, 10);
     let mut map = LwwMap::new();
     map.insert(cluster.now, "a", 1_u32);
@@ -187,7 +187,7 @@ fn hundreds_of_differences_take_a_larger_sketch_and_no_exchange() {
 }
 
 #[test]
-fn a_deleted_key_stays_deleted_where_that_was_missed() {
+fn missed_delete_is_repaired_and_the_key_stays_deleted() {
     let mut cluster = Cluster::new(3, flags, 7);
     cluster.write(0, "a", Some(1));
     cluster.pass(SECOND);
@@ -201,19 +201,19 @@ fn a_deleted_key_stays_deleted_where_that_was_missed() {
 }
 
 #[test]
-fn nodes_that_agree_say_hardly_anything() {
+fn converged_nodes_send_under_three_bytes_per_second() {
     let mut cluster = Cluster::new(3, flags, 8);
     cluster.write(0, "a", Some(1));
     cluster.pass(60 * SECOND);
     cluster.said = 0;
     cluster.pass(600 * SECOND);
     let bytes = cluster.said as f64 / 600.0 / 3.0;
-    assert!(bytes < 3.0, "{bytes} bytes a second and node");
+    assert!(bytes < 3.0, "{bytes} bytes per second per node");
 }
 
 /// Messages for Go nodes must decode as key-value pairs, and compact messages for Annulus nodes must not.
 #[test]
-fn no_message_in_few_bytes_passes_for_a_pair() {
+fn compact_message_never_decodes_as_a_key_value_pair() {
     for said in [Said::Ask(vec![1]), Said::Larger(64), Said::Beats(Vec::new())] {
         let bytes = Compact { from: name(1), said }.encode();
         assert!(KeyValuePair::from_bytes(bytes).is_err());
@@ -248,7 +248,7 @@ impl Codec for Restless {
 }
 
 #[test]
-fn what_cannot_be_compared_is_exchanged_now_and_then_and_no_more() {
+fn incomparable_values_fall_back_to_rate_limited_full_exchanges() {
     let number = std::cell::Cell::new(0);
     let restless = |codecs: &Codecs| {
         number.set(number.get() + 1);

@@ -131,7 +131,7 @@ impl Net {
                 }
                 Output::Changed { key, entry: Some(entry) } => {
                     let before = self.versions[node].insert(key, entry.version);
-                    assert!(before.is_none_or(|before| before < entry.version), "a version went back");
+                    assert!(before.is_none_or(|before| before < entry.version), "version did not increase");
                 }
                 _ => {}
             }
@@ -220,7 +220,7 @@ fn assert_converged(net: &mut Net) {
     assert!(states.iter().all(|state| *state == states[0]), "replicas differ after they exchanged their states");
     net.in_flight.clear();
     net.heal();
-    assert!(net.in_flight.is_empty(), "equal replicas still found something to tell");
+    assert!(net.in_flight.is_empty(), "converged replicas still sent messages");
     for store in &net.stores {
         let stats = store.stats();
         let invalid = stats.invalid_pair + stats.invalid_key + stats.invalid_value + stats.invalid_time;

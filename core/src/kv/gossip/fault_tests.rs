@@ -102,7 +102,7 @@ impl Bench {
 }
 
 #[test]
-fn a_key_over_which_the_codec_panics_is_in_quarantine_and_heard_again_afterwards() {
+fn codec_panic_quarantines_the_key_until_the_quarantine_expires() {
     let mut bench = Bench::new();
     bench.bug("decode");
     bench.hears("bad/k", "a");
@@ -111,7 +111,7 @@ fn a_key_over_which_the_codec_panics_is_in_quarantine_and_heard_again_afterwards
         bench.hears("bad/k", "a");
     }
     bench.hears("bad/other", "a");
-    assert_eq!(*bench.decoded.lock(), decoded + 1, "the key's pairs are not looked at, another key's are");
+    assert_eq!(*bench.decoded.lock(), decoded + 1, "only the quarantined key is skipped");
     let stats = *bench.store.stats();
     assert_eq!((stats.panicked, stats.quarantined, stats.invalid_value), (2, 100, 0));
     bench.bug("");
@@ -123,7 +123,7 @@ fn a_key_over_which_the_codec_panics_is_in_quarantine_and_heard_again_afterwards
 }
 
 #[test]
-fn the_rest_of_a_state_is_taken_when_one_of_its_values_panics() {
+fn rest_of_a_remote_state_is_merged_when_one_value_panics() {
     let mut bench = Bench::new();
     bench.bug("decode");
     let mut state = BytesMut::new();
@@ -135,7 +135,7 @@ fn the_rest_of_a_state_is_taken_when_one_of_its_values_panics() {
 }
 
 #[test]
-fn what_does_not_encode_is_left_out_of_our_state_and_can_still_be_deleted() {
+fn unencodable_value_is_omitted_from_local_state_and_deletable_after_recovery() {
     let mut bench = Bench::new();
     bench.write("bad/k", "a").unwrap();
     bench.write("app/k", "a").unwrap();
@@ -145,15 +145,15 @@ fn what_does_not_encode_is_left_out_of_our_state_and_can_still_be_deleted() {
     assert_eq!(other.store.list(""), ["app/k"]);
     let error = bench.write("bad/k", "b").unwrap_err();
     assert!(matches!(&error, StoreError::Panicked { key, .. } if key == "bad/k"), "{error}");
-    assert_eq!(bench.names("bad/k"), ["a"], "the stored value is what it was");
-    assert!(bench.store.delete(bench.now, "bad/k").is_err(), "nothing of this codec encodes");
+    assert_eq!(bench.names("bad/k"), ["a"], "the stored value is unchanged");
+    assert!(bench.store.delete(bench.now, "bad/k").is_err(), "the codec cannot encode the delete");
     bench.bug("");
     bench.store.delete(bench.now, "bad/k").unwrap();
     assert_eq!(bench.store.list(""), ["app/k"]);
 }
 
 #[test]
-fn a_write_that_was_decided_elsewhere_is_refused_when_somebody_wrote_in_between() {
+fn write_if_is_rejected_after_a_concurrent_write_or_delete() {
     let mut bench = Bench::new();
     let contents = bench.store.contents();
     let value = |name: &str| {
@@ -172,7 +172,7 @@ fn a_write_that_was_decided_elsewhere_is_refused_when_somebody_wrote_in_between(
     let (found, version) = contents.current("app/k");
     assert!(found.is_some());
     bench.store.delete(bench.now, "app/k").unwrap();
-    assert!(write(&mut bench.store, version, &second).is_none(), "deleted in between");
+    assert!(write(&mut bench.store, version, &second).is_none(), "the key was deleted concurrently");
     let (found, version) = contents.current("app/k");
     assert!(found.is_none() && version > 0);
     assert!(matches!(write(&mut bench.store, version, &second), Some(CasOutcome::Written { .. })));

@@ -31,7 +31,7 @@ fn write(store: &mut GossipStore, now: Now, name: &str) -> Bytes {
 }
 
 #[test]
-fn what_was_said_is_there_on_both_sides_with_what_it_changed() {
+fn history_records_sent_and_received_messages_with_their_versions() {
     let (mut here, mut there, now) = (store(1 << 20), store(1 << 20), Now::read());
     let said = write(&mut here, now, "a");
     there.handle(now, Input::UserMessage(said.clone()));
@@ -47,9 +47,9 @@ fn what_was_said_is_there_on_both_sides_with_what_it_changed() {
 
     let PastMessages { sent, received } = there.contents().past_messages();
     let versions: Vec<_> = received.iter().map(|message| message.version).collect();
-    assert_eq!(versions, [1, 0], "the second time it changed nothing");
+    assert_eq!(versions, [1, 0], "the duplicate changed nothing");
     let ways: Vec<_> = sent.iter().map(|message| message.way).collect();
-    assert_eq!(ways, [MessageWay::Broadcast, MessageWay::PushPull], "it was passed on, and sent with everything");
+    assert_eq!(ways, [MessageWay::Broadcast, MessageWay::PushPull], "forwarded, then sent in a push/pull");
     let received = here.contents().past_messages().received;
     assert_eq!((received.len(), received[0].way, received[0].version), (1, MessageWay::PushPull, 0));
 
@@ -61,7 +61,7 @@ fn what_was_said_is_there_on_both_sides_with_what_it_changed() {
 }
 
 #[test]
-fn the_oldest_make_room_and_numbers_are_never_used_again() {
+fn history_evicts_the_oldest_messages_and_never_reuses_ids() {
     let (mut store, now) = (store(4096), Now::read());
     for number in 0..200 {
         write(&mut store, now, &format!("entry-{number}"));
@@ -74,7 +74,7 @@ fn the_oldest_make_room_and_numbers_are_never_used_again() {
 }
 
 #[test]
-fn one_that_is_larger_than_all_the_room_does_not_drive_the_others_out() {
+fn oversized_message_does_not_evict_the_history() {
     let (mut store, now) = (store(4096), Now::read());
     write(&mut store, now, "small");
     let kept = store.contents().past_messages();
@@ -83,7 +83,7 @@ fn one_that_is_larger_than_all_the_room_does_not_drive_the_others_out() {
 }
 
 #[test]
-fn nothing_is_kept_unless_somebody_wants_it() {
+fn history_is_disabled_at_zero_capacity() {
     let (mut here, mut there, now) = (store(0), store(0), Now::read());
     there.handle(now, Input::UserMessage(write(&mut here, now, "a")));
     for store in [here, there] {

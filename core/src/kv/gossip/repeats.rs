@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_date_of_the_same_entry_is_a_repeat() {
+    fn only_the_same_fingerprint_and_timestamp_is_a_duplicate() {
         let (mut repeats, beat) = (Repeats::default(), Beat { print: 5, date: 100 });
         assert!(!repeats.has(&beat));
         repeats.note(beat, 4);

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_tells_some_forty_differences_of_any_number_of_entries() {
+    fn initial_sketch_decodes_up_to_36_differences_regardless_of_set_size() {
         let mut rng = StdRng::seed_from_u64(1);
         for (common, alone, at_least) in
             [(0, [1, 0], 200), (1000, [0, 1], 200), (1000, [10, 10], 195), (50, [18, 18], 180)]
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn more_symbols_tell_more() {
+    fn larger_sketch_decodes_more_differences() {
         let mut rng = StdRng::seed_from_u64(2);
         let [ours, theirs] = sets(&mut rng, 2000, [500, 300]);
         let tells = |symbols| of(&ours, symbols).differences(of(&theirs, symbols).symbols()).is_some();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn forged_symbols_end() {
+    fn decoding_forged_symbols_terminates() {
         let mut rng = StdRng::seed_from_u64(3);
         for _ in 0..2000 {
             let count = rng.random_range(-1..=1);

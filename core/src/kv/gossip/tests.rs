@@ -63,9 +63,9 @@ fn outputs(store: &mut GossipStore) -> (Vec<UserBroadcast>, Vec<(String, Option<
         match output {
             Output::Broadcast(broadcast) => broadcasts.push(broadcast),
             Output::Changed { key, entry } => changed.push((key.to_string(), entry.map(|entry| entry.version))),
-            Output::Refused { .. } => panic!("these values have no rules of admission"),
+            Output::Refused { .. } => panic!("these values have no admission rules"),
             Output::DatedAhead { .. } | Output::NoRoom { .. } => {}
-            _ => panic!("this store has no name, so it says nothing in few bytes"),
+            _ => panic!("an unnamed store sends no compact messages"),
         }
     }
     (broadcasts, changed)
@@ -126,7 +126,7 @@ fn only_the_change_is_broadcast() {
 }
 
 #[test]
-fn what_a_writer_leaves_out_becomes_a_tombstone_that_travels() {
+fn omitted_entry_becomes_a_tombstone_that_propagates() {
     let (mut here, mut there, now) = (store(), store(), start());
     insert(&mut here, now, KEY, "a", 1);
     insert(&mut here, now, KEY, "b", 2);
@@ -141,7 +141,7 @@ fn what_a_writer_leaves_out_becomes_a_tombstone_that_travels() {
 }
 
 #[test]
-fn writing_what_is_there_already_succeeds_without_a_change() {
+fn no_op_write_succeeds_as_unchanged() {
     let (mut store, now) = (store(), start());
     insert(&mut store, now, KEY, "a", 1);
     outputs(&mut store);
@@ -153,7 +153,7 @@ fn writing_what_is_there_already_succeeds_without_a_change() {
 }
 
 #[test]
-fn a_callback_that_gives_up_or_writes_another_type_changes_nothing() {
+fn aborted_or_wrongly_typed_cas_changes_nothing() {
     let (mut store, now) = (store(), start());
     insert(&mut store, now, KEY, "a", 1);
     outputs(&mut store);
@@ -180,7 +180,7 @@ fn keys_without_a_codec_and_keys_of_impossible_length_are_refused() {
 }
 
 #[test]
-fn join_neither_removes_nor_ages() {
+fn join_never_removes_entries_or_lowers_timestamps() {
     let (mut store, now) = (store(), start());
     insert(&mut store, now, KEY, "a", 1);
     insert(&mut store, now, KEY, "b", 1);
@@ -193,7 +193,7 @@ fn join_neither_removes_nor_ages() {
 }
 
 #[test]
-fn a_received_change_is_passed_on_once_and_only_what_was_new() {
+fn only_the_new_part_of_a_received_change_is_forwarded_once() {
     let (mut store, now) = (store(), start());
     insert(&mut store, now, KEY, "a", 1);
     outputs(&mut store);
@@ -207,11 +207,11 @@ fn a_received_change_is_passed_on_once_and_only_what_was_new() {
     assert!(!broadcasts[0].local);
     assert_eq!(changed, [(KEY.to_owned(), Some(2))]);
     store.handle(now, Input::UserMessage(message));
-    assert!(store.poll_output().is_none(), "nothing new, nothing to say");
+    assert!(store.poll_output().is_none(), "a duplicate produces no output");
 }
 
 #[test]
-fn a_joining_node_does_not_broadcast_what_the_cluster_knows() {
+fn joining_node_does_not_rebroadcast_keys_learned_from_the_cluster() {
     let (mut old, mut new, now) = (store(), store(), start());
     insert(&mut old, now, KEY, "a", 1);
     insert(&mut new, now, "app/mine", "b", 1);
@@ -222,7 +222,7 @@ fn a_joining_node_does_not_broadcast_what_the_cluster_knows() {
     assert_eq!(changed.len(), 1);
     insert(&mut old, now, KEY, "c", 1);
     new.handle(now, Input::RemoteState { bytes: old.local_state(), join: true });
-    assert_eq!(names(&outputs(&mut new).0[0]), ["c"], "changes of a known key do travel on");
+    assert_eq!(names(&outputs(&mut new).0[0]), ["c"], "changes to a known key are forwarded");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn expired_tombstones_are_neither_stored_nor_passed_on() {
 }
 
 #[test]
-fn tombstones_of_entries_are_forgotten_after_their_time() {
+fn entry_tombstones_are_purged_after_their_timeout() {
     let (mut store, now) = (store(), start());
     insert(&mut store, now, KEY, "a", 1);
     insert(&mut store, now, KEY, "b", 1);
@@ -260,11 +260,11 @@ fn tombstones_of_entries_are_forgotten_after_their_time() {
     assert_eq!(store.get(KEY).unwrap().value.content(), ["b"]);
     assert!(store.local_state().len() < before);
     assert_eq!(store.stats().tombstones_removed, 1);
-    assert_eq!(store.next_deadline(), None, "nothing is left to forget");
+    assert_eq!(store.next_deadline(), None, "nothing is left to purge");
 }
 
 #[test]
-fn with_timeouts_of_zero_nothing_is_forgotten() {
+fn zero_timeouts_disable_purging() {
     let config = GossipConfig { left_timeout: Duration::ZERO, obsolete_timeout: Duration::ZERO, ..Default::default() };
     let (mut store, now) = (GossipStore::new(config, codecs()), start());
     insert(&mut store, now, KEY, "a", 1);
@@ -289,7 +289,7 @@ fn a_store_resumed_after_a_crash_has_everything_and_its_pending_outputs() {
     let mut second = GossipStore::resume(GossipConfig::default(), codecs(), contents);
     assert_eq!(second.local_state(), state);
     assert_eq!(second.stats(), &stats);
-    assert_eq!(outputs(&mut second).0.len(), 3, "what the dead actor had not sent yet");
+    assert_eq!(outputs(&mut second).0.len(), 3, "outputs pending at the crash are kept");
     let outcome = insert(&mut second, now, KEY, "b", 1);
     assert!(matches!(outcome, CasOutcome::Written { version: 4, .. }));
 }
@@ -341,7 +341,7 @@ fn the_description_shows_sizes_and_deleted_keys() {
 }
 
 #[test]
-fn values_that_only_annulus_has_are_for_members_that_know_them_unless_it_is_set_otherwise() {
+fn annulus_only_types_go_only_to_annulus_peers_unless_own_types_to_all() {
     for own_types_to_all in [false, true] {
         let config = GossipConfig { own_types_to_all, ..GossipConfig::default() };
         let mut store = GossipStore::new(config, codecs());

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn most_keys_have_their_own_count_and_the_rest_a_sum() {
+    fn tombstones_are_counted_per_key_up_to_a_limit_and_then_aggregated() {
         let mut counts = TombstoneCounts::default();
         let keys: Vec<Arc<str>> = (0..NAMED + 2).map(|number| format!("key-{number:03}").into()).collect();
         for key in &keys {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_tombstones_takes_no_place() {
+    fn key_without_tombstones_has_no_counter() {
         let mut counts = TombstoneCounts::default();
         counts.counted(&"plain".into(), 0, 0, 0);
         assert!(counts.0.is_empty());

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_a_bounded_number_of_keys_and_old_ones_make_room() {
+    fn unknown_keys_are_bounded_and_expired_ones_are_evicted() {
         let (mut keys, start) = (UnknownKeys::default(), Instant::now());
         (0..1_000).for_each(|number| keys.heard(start, &number.to_string(), "ringDesc"));
         assert_eq!(keys.of_codec(start, "ringDesc").len(), MOST);

@@ -100,7 +100,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn a_block_is_the_same_whether_it_is_packed_by_and_by_or_at_once(
+        fn incremental_and_one_shot_compression_give_the_same_block(
             parts in prop::collection::vec((0..100_000_usize, 0..3_u8), 0..5),
             expected in prop::sample::select(vec![0, 100, 1 << 14, 300_000, 1 << 21]),
             seed in any::<u64>(),

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_is_read_by_its_name_and_another_name_is_answered_with_all_that_there_are() {
+    fn store_kind_parses_by_name_and_the_error_lists_valid_names() {
         assert_eq!("etcd".parse(), Ok(StoreKind::Etcd));
         assert_eq!(
             "Etcd".parse::<StoreKind>().unwrap_err().to_string(),

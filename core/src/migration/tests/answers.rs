@@ -66,7 +66,7 @@ impl Stores {
         let mut answered = 0;
         while let Some((id, side, task_of)) = tasks.pop() {
             answered += 1;
-            assert!(answered < ENDLESS, "it never ends: {task_of:?}");
+            assert!(answered < ENDLESS, "too many tasks: {task_of:?}");
             let answer = self.answer(side, &task_of, bench.now);
             bench.task_done(id, Ok(answer));
             tasks.extend(bench.out.iter().filter_map(task));
@@ -103,7 +103,7 @@ pub(super) fn report(said: &[Output]) -> Arc<ParityReport> {
             Output::Parity { result: Ok(report), .. } => Some(report.clone()),
             _ => None,
         })
-        .expect("a report")
+        .expect("a parity report")
 }
 
 pub(super) fn closed(bench: &Bench) -> Vec<Cow<'static, str>> {

@@ -37,7 +37,7 @@ fn backfilled(stores: &mut Stores) -> Bench {
 }
 
 #[test]
-fn tombstones_and_emptiness_that_the_other_store_does_not_keep_are_not_waited_for() {
+fn backfill_does_not_wait_for_tombstones_or_empty_values_the_secondary_drops() {
     let mut stores = Stores(Default::default(), Some(Side::B));
     stores.put(Side::A, "ring", &ring(&["a", "k"], Now::read()));
     stores.put(Side::A, "empty", &Map::default().value());
@@ -56,7 +56,7 @@ fn tombstones_and_emptiness_that_the_other_store_does_not_keep_are_not_waited_fo
 }
 
 #[test]
-fn a_tombstone_of_what_is_alive_in_the_other_store_is_copied() {
+fn backfill_copies_a_tombstone_for_an_entry_live_in_the_secondary() {
     let mut stores = Stores::default();
     stores.put(Side::A, "map", &with_tombstone("gone"));
     stores.put(Side::B, "map", &live("gone", 1));
@@ -73,7 +73,7 @@ fn a_tombstone_of_what_is_alive_in_the_other_store_is_copied() {
 }
 
 #[test]
-fn what_the_other_store_takes_and_does_not_have_is_sent_again_later_and_later() {
+fn write_acknowledged_but_not_stored_is_resent_with_backoff() {
     let mut bench = Bench::new();
     bench.runtime(mirror(true));
     let list = bench.tasks()[0].0;
@@ -94,7 +94,7 @@ fn what_the_other_store_takes_and_does_not_have_is_sent_again_later_and_later() 
                     }
                 }),
             );
-            assert!(sent < 100, "without a pause: {took:?}");
+            assert!(sent < 100, "retried without backoff: {took:?}");
         }
         bench.wait(secs(1));
     }
@@ -109,7 +109,7 @@ fn what_the_other_store_takes_and_does_not_have_is_sent_again_later_and_later() 
 }
 
 #[test]
-fn left_instances_that_are_not_kept_do_not_keep_a_flipped_ring_from_going_back() {
+fn left_instances_dropped_by_the_old_store_do_not_block_rollback() {
     let (mut bench, mut stores) = mirroring(false);
     stores.1 = Some(Side::A);
     bench.runtime(super::world::to(StoreKind::Memberlist));
@@ -140,10 +140,10 @@ fn seen(found: Option<&Map>, wanted: &Map) -> Option<Vec<String>> {
 }
 
 #[test]
-fn a_tombstone_counts_where_it_hides_something_and_nowhere_else() {
+fn tombstone_counts_as_a_difference_only_when_it_hides_a_live_entry() {
     let (alive, tombstone, other) = (Map::one("a", 1, Some(1)), Map::one("a", 2, None), Map::one("b", 1, Some(1)));
     assert_eq!(seen(Some(&alive), &tombstone), Some(vec!["a".to_owned()]));
-    assert_eq!(seen(Some(&other), &tombstone), Some(vec![]), "it may be sent, and nobody waits for it");
+    assert_eq!(seen(Some(&other), &tombstone), Some(vec![]), "may be sent, but does not block verification");
     assert_eq!(seen(Some(&tombstone), &alive), None);
     assert_eq!(seen(None, &tombstone), None);
     assert_eq!(seen(None, &Map::default()), None);
@@ -152,7 +152,7 @@ fn a_tombstone_counts_where_it_hides_something_and_nowhere_else() {
 }
 
 #[test]
-fn a_key_that_cannot_be_read_is_named_and_keeps_no_other_waiting() {
+fn undecodable_key_is_reported_and_does_not_block_other_keys() {
     let mut bench = Bench::with(MultiConfig::default());
     bench.runtime(mirror(true));
     let keys = ["a.bak", "b", "c"];
@@ -179,7 +179,7 @@ fn a_key_that_cannot_be_read_is_named_and_keeps_no_other_waiting() {
             told += usize::from(
                 bench.said(|event| matches!(event, MigrationEvent::KeyNotCopied { key, .. } if key == "a.bak")),
             );
-            assert!(asked < 60, "without a pause");
+            assert!(asked < 60, "retried without backoff");
         }
         bench.wait(secs(1));
         tasks.extend(bench.tasks());
@@ -196,7 +196,7 @@ fn a_key_that_cannot_be_read_is_named_and_keeps_no_other_waiting() {
 }
 
 #[test]
-fn a_key_that_a_store_leaves_unanswered_does_not_keep_the_others_waiting() {
+fn key_that_times_out_does_not_block_other_keys() {
     let mut bench = Bench::with(MultiConfig::default());
     bench.runtime(mirror(true));
     let mut tasks = bench.tasks();

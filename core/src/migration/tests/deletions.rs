@@ -285,7 +285,7 @@ impl Moves {
 }
 
 #[test]
-fn a_deleted_key_stays_deleted_through_a_whole_move_and_what_was_not_deleted_is_in_both_stores() {
+fn deleted_keys_stay_deleted_through_a_migration_and_other_keys_reach_both_stores() {
     let (mut left, mut lost) = (0, 0);
     for seed in 0..60 {
         let moves = Moves::there_and_back(seed, false);
@@ -293,17 +293,17 @@ fn a_deleted_key_stays_deleted_through_a_whole_move_and_what_was_not_deleted_is_
         left += moves.left;
         lost += moves.lost.len();
     }
-    assert!(lost > 0, "no deletion was ever left unanswered");
-    assert!(left > 0, "no write ever waited for a key that was deleted");
+    assert!(lost > 0, "no deletion ever timed out");
+    assert!(left > 0, "no write was ever queued for a deleted key");
 }
 
 #[test]
-fn the_suite_notices_a_mirror_that_creates_what_was_deleted() {
+fn suite_detects_a_mirror_that_resurrects_deleted_keys() {
     assert!((0..20).any(|seed| !Moves::there_and_back(seed, true).wrong().is_empty()));
 }
 
 #[test]
-fn a_write_of_a_key_that_is_gone_on_both_sides_is_dropped_and_told() {
+fn mirror_write_for_a_key_absent_from_both_stores_is_dropped_and_reported() {
     let mut bench = Bench::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(Map::one("a", 1, Some(1)).value())));
@@ -315,7 +315,7 @@ fn a_write_of_a_key_that_is_gone_on_both_sides_is_dropped_and_told() {
 }
 
 #[test]
-fn after_a_flip_what_only_the_new_primary_has_is_copied_back_only_if_it_stays() {
+fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
     let mut bench = Bench::new();
     bench.runtime(mirror(true));
     bench.runtime(to(StoreKind::Memberlist));
@@ -328,10 +328,10 @@ fn after_a_flip_what_only_the_new_primary_has_is_copied_back_only_if_it_stays() 
     let check = bench.tasks().pop().unwrap();
     assert_eq!(check.1, Side::A);
     bench.task_done(check.0, Ok(TaskResult::Value(None)));
-    assert!(bench.tasks().is_empty(), "its deletion may be on its way");
+    assert!(bench.tasks().is_empty(), "a delete may still be in flight");
     bench.wait(secs(60));
     let again = bench.tasks().pop().unwrap();
-    assert_eq!(again.1, Side::B, "it is read again first");
+    assert_eq!(again.1, Side::B, "the primary is re-read first");
     bench.task_done(again.0, Ok(TaskResult::Value(Some(value))));
     let check = bench.tasks().pop().unwrap().0;
     bench.task_done(check, Ok(TaskResult::Value(None)));
@@ -368,7 +368,7 @@ fn answer(bench: &mut Bench) -> bool {
 }
 
 #[test]
-fn what_is_compared_while_a_key_settles_does_not_make_it_wait_longer() {
+fn rechecks_do_not_extend_the_settling_delay_of_a_key() {
     let mut bench = settling();
     let created = (1..=60).find(|_| {
         // Request a recheck, as a comparison would on finding the key missing.
@@ -377,11 +377,11 @@ fn what_is_compared_while_a_key_settles_does_not_make_it_wait_longer() {
         answer(&mut bench)
     });
     // The outbox's maximum backoff plus the duration of one attempt.
-    assert_eq!(created, Some(32), "not before its deletion must have arrived, and not never");
+    assert_eq!(created, Some(32), "copied only once any in-flight delete must have arrived");
 }
 
 #[test]
-fn a_run_that_begins_anew_soon_after_a_flip_waits_with_keys_that_only_the_new_primary_has() {
+fn backfill_restarted_after_a_flip_delays_keys_only_in_the_new_primary() {
     for restart in [false, true] {
         let mut bench = settling();
         bench.wait(secs(10));
@@ -393,7 +393,7 @@ fn a_run_that_begins_anew_soon_after_a_flip_waits_with_keys_that_only_the_new_pr
         } else {
             bench.input(Input::Prefixes(vec![String::new(), "other/".into()]));
         }
-        assert!(!answer(&mut bench), "its deletion may be on its way");
+        assert!(!answer(&mut bench), "a delete may still be in flight");
         bench.wait(secs(15));
         assert!(!answer(&mut bench));
         bench.wait(secs(60));

@@ -63,7 +63,7 @@ fn goes_on(
 }
 
 #[test]
-fn a_node_that_does_not_mirror_and_finds_others_fresh_in_its_other_store_says_so() {
+fn non_mirroring_node_reports_live_instances_in_its_secondary() {
     let mut node = joiner();
     // The other nodes mirror, so this node sees them, but they do not see it.
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "own"], 3), |now| ring(now, &["a", "b"], 2));
@@ -76,7 +76,7 @@ fn a_node_that_does_not_mirror_and_finds_others_fresh_in_its_other_store_says_so
 }
 
 #[test]
-fn a_node_of_a_fleet_that_mirrors_to_a_store_of_which_it_reads_old_heartbeats_says_so() {
+fn mirroring_node_reports_heartbeats_stale_in_its_primary_but_fresh_in_its_secondary() {
     let mut node = joiner();
     mirrors(&mut node);
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "c"], 500), |now| ring(now, &["a", "b", "own"], 2));
@@ -86,20 +86,24 @@ fn a_node_of_a_fleet_that_mirrors_to_a_store_of_which_it_reads_old_heartbeats_sa
 }
 
 #[test]
-fn what_is_old_in_the_other_store_or_ones_own_is_no_sign_of_a_fleet() {
+fn stale_own_or_transient_entries_in_the_secondary_raise_no_problem() {
     let wired = |now| ring(now, &["a", "b", "own"], 3);
-    assert_eq!(goes_on(&mut joiner(), wired, |_| Value::new(Desc::default())), None, "before the mirror was ever on");
-    assert_eq!(goes_on(&mut joiner(), wired, |now| ring(now, &["a", "b"], 500)), None, "it was on once");
-    assert_eq!(goes_on(&mut joiner(), wired, |now| ring(now, &["own"], 2)), None, "its own of before its restart");
+    assert_eq!(goes_on(&mut joiner(), wired, |_| Value::new(Desc::default())), None, "the mirror was never enabled");
+    assert_eq!(
+        goes_on(&mut joiner(), wired, |now| ring(now, &["a", "b"], 500)),
+        None,
+        "stale entries from earlier mirroring"
+    );
+    assert_eq!(goes_on(&mut joiner(), wired, |now| ring(now, &["own"], 2)), None, "own entry from before a restart");
     let mut dual = joiner();
     mirrors(&mut dual);
-    assert_eq!(goes_on(&mut dual, wired, |now| ring(now, &["a", "b", "own"], 4)), None, "all is well");
+    assert_eq!(goes_on(&mut dual, wired, |now| ring(now, &["a", "b", "own"], 4)), None, "both stores are current");
     let passing = std::cell::Cell::new(0);
     let for_a_moment = |now| {
         passing.set(passing.get() + 1);
         ring(now, &["a"], if passing.get() < 40 { 2 } else { 500 })
     };
     let mut node = joiner();
-    assert_eq!(goes_on(&mut node, wired, for_a_moment), None, "nodes read their files one after the other");
+    assert_eq!(goes_on(&mut node, wired, for_a_moment), None, "nodes reload their config at different times");
     assert!(Duration::from_secs(40) < node.0.core.shared.config.heartbeat_timeout);
 }

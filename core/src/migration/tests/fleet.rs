@@ -71,7 +71,7 @@ pub(super) fn migration(seed: u64, fault: Fault) -> World {
 }
 
 #[test]
-fn a_fleet_with_trouble_moves_without_losing_an_acknowledged_write() {
+fn fleet_migrates_under_faults_without_losing_an_acknowledged_write() {
     let (mut late, mut flips, mut failed, mut acked) = (0, 0, 0, 0);
     for seed in 0..240 {
         let world = migration(seed, Fault::None);
@@ -108,14 +108,14 @@ pub(super) fn plain_swap(seed: u64, fault: Fault) -> World {
 }
 
 #[test]
-fn a_swap_without_mirror_carries_over_what_every_node_knows() {
+fn flip_without_mirroring_carries_over_known_keys() {
     for seed in 0..60 {
         let world = plain_swap(seed, Fault::None);
         assert_clean(&world, "plain swap", seed);
         for n in 0..4 {
             assert_eq!(world.nodes[n].core.view().primary, Side::B);
             let copied = world.raw(n, Side::B, STATIC).unwrap();
-            assert!(copied.live("once").is_some(), "a key that nobody writes stayed behind");
+            assert!(copied.live("once").is_some(), "an idle key was not carried over");
         }
     }
 }
@@ -151,7 +151,7 @@ fn a_dead_secondary_never_delays_or_fails_a_write() {
         for n in 0..3 {
             assert_eq!(world.nodes[n].failed, 0);
             let status = world.nodes[n].core.status(world.now());
-            assert!(status.outbox_len == 1 || status.outbox_len == 2, "one entry a key: {status:?}");
+            assert!(status.outbox_len == 1 || status.outbox_len == 2, "one entry per key: {status:?}");
             assert!(status.mirror_errors_total > 0 && status.last_error_secondary.is_some());
             assert!(status.oldest_outbox_age_ms > 60_000, "{status:?}");
         }
@@ -161,7 +161,7 @@ fn a_dead_secondary_never_delays_or_fails_a_write() {
 }
 
 #[test]
-fn a_flip_to_a_dead_store_waits_serves_on_and_says_why() {
+fn flip_to_a_dead_store_stays_pending_with_a_reason_and_keeps_serving() {
     for seed in 0..20 {
         let mut world = fleet(seed, 3, Fault::None);
         world.late_permille = 0;
@@ -182,7 +182,7 @@ fn a_flip_to_a_dead_store_waits_serves_on_and_says_why() {
 }
 
 #[test]
-fn the_actor_may_die_in_every_phase() {
+fn migration_survives_actor_crashes_in_every_phase() {
     for seed in 0..12 {
         let mut world = fleet(seed, 4, Fault::None);
         world.plan(secs(20), |world| world.runtime_all(mirror(true)));

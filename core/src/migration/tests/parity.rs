@@ -43,7 +43,7 @@ fn the_stores_are_read_primary_secondary_primary_and_compared() {
 }
 
 #[test]
-fn an_instance_dated_ahead_is_named_closes_the_gate_and_is_not_copied() {
+fn instance_with_a_future_timestamp_is_reported_closes_the_gate_and_is_not_copied() {
     let (mut bench, mut stores) = mirroring(true);
     assert!(!closed(&bench).contains(&"parity".into()));
     let mut with = ring(&["a", "k", "x"], bench.now).downcast_ref::<Desc>().unwrap().clone();
@@ -67,7 +67,7 @@ fn an_instance_dated_ahead_is_named_closes_the_gate_and_is_not_copied() {
 }
 
 #[test]
-fn a_value_that_nobody_can_read_is_named_and_the_others_are_compared() {
+fn undecodable_value_is_reported_and_other_keys_are_still_compared() {
     let (mut bench, mut stores) = (Bench::new(), Stores::default());
     for key in ["bad", "good"] {
         stores.put(Side::A, key, &Map::one("n", 1, Some(1)).value());
@@ -91,7 +91,7 @@ fn a_value_that_nobody_can_read_is_named_and_the_others_are_compared() {
 }
 
 #[test]
-fn a_store_that_cannot_be_read_is_told_to_who_asked() {
+fn store_read_error_is_returned_to_the_parity_requester() {
     let mut bench = Bench::new();
     bench.input(Input::ParityAsked { id: 1 });
     let (id, _, _) = bench.tasks()[0].clone();
@@ -105,7 +105,7 @@ fn a_store_that_cannot_be_read_is_told_to_who_asked() {
 }
 
 #[test]
-fn while_mirroring_the_other_store_is_compared_all_the_time_at_the_cost_of_one_read_there() {
+fn periodic_parity_check_while_mirroring_costs_one_secondary_read() {
     let (mut bench, mut stores) = mirroring(false);
     let parity = bench.core.status(bench.now).parity.unwrap();
     assert!(parity.equal && parity.secondary_has_all);
@@ -144,12 +144,12 @@ fn asked_about_maps() -> (Bench, Stores) {
     stores.put(Side::B, "map", &Map::one("m", 1, Some(1)).value());
     bench.input(Input::ParityAsked { id: 7 });
     let said = stores.work(&mut bench);
-    assert!(!said.iter().any(|output| matches!(output, Output::Parity { .. })), "the writes may be on their way");
+    assert!(!said.iter().any(|output| matches!(output, Output::Parity { .. })), "the writes may still be in flight");
     (bench, stores)
 }
 
 #[test]
-fn values_that_are_on_their_way_are_no_difference_however_much_is_written() {
+fn in_flight_writes_do_not_count_as_differences() {
     let (mut bench, mut stores) = asked_about_maps();
     // Both entries arrive, and another write happens during the recheck.
     let both = Map::one("n", 2, Some(2)).value().join(&Map::one("m", 1, Some(1)).value(), bench.now).unwrap().value;
@@ -179,7 +179,7 @@ fn values_that_do_not_arrive_are_reported_after_a_while() {
 }
 
 #[test]
-fn what_the_other_store_lost_again_is_copied_from_the_primary_again() {
+fn data_lost_by_the_secondary_is_recopied_from_the_primary() {
     let (mut bench, mut stores) = mirroring(false);
     let once = Map::one("n", 2, Some(2)).value();
     stores.put(Side::A, "map", &once);
@@ -204,7 +204,7 @@ fn what_the_other_store_lost_again_is_copied_from_the_primary_again() {
 }
 
 #[test]
-fn a_key_that_another_node_deleted_closes_no_gate_for_good_and_keeps_no_node_from_flipping() {
+fn key_deleted_by_another_node_blocks_neither_gates_nor_the_flip() {
     let (mut bench, mut stores) = mirroring(true);
     // The key is known because this node wrote it. It has no watchers.
     bench.input(Input::Op { id: OpId(9), key: "map".into(), kind: OpKind::Cas });
@@ -237,11 +237,11 @@ fn asked_for(bench: &mut Bench, stores: &mut Stores, wanted: &str) -> TaskId {
             tasks.extend(bench.tasks());
         }
     }
-    panic!("nobody asks the primary for {wanted}")
+    panic!("the primary was never queried for {wanted}")
 }
 
 #[test]
-fn what_is_heard_of_a_key_while_the_primary_is_asked_for_it_is_not_forgotten() {
+fn key_delivered_during_a_pending_primary_read_stays_known() {
     for again in [false, true] {
         let (mut bench, mut stores) = mirroring(true);
         let value = Map::one("n", 1, Some(1)).value();
@@ -269,7 +269,7 @@ fn every_gate_closes_for_its_reason() {
     bench.wait(secs(15));
     assert_eq!(closed(&bench), ["outbox", "lag"]);
     bench.wait(secs(10));
-    assert_eq!(closed(&bench), ["outbox", "lag", "parity"], "nothing was compared for a while either");
+    assert_eq!(closed(&bench), ["outbox", "lag", "parity"], "the parity report is stale too");
     stores.work(&mut bench);
     bench.wait(secs(60));
     stores.work(&mut bench);
@@ -282,7 +282,7 @@ fn every_gate_closes_for_its_reason() {
 }
 
 #[test]
-fn instances_that_only_the_other_store_has_close_the_gate_unless_they_have_just_come() {
+fn instances_only_in_the_secondary_close_the_gate_unless_newly_joined() {
     let (mut bench, mut stores) = mirroring(true);
     let gate = |bench: &Bench| bench.core.gates(bench.now).into_iter().find(|gate| gate.name == "parity").unwrap();
     assert_eq!(gate(&bench).warning, None);
@@ -316,7 +316,7 @@ fn instances_that_only_the_other_store_has_close_the_gate_unless_they_have_just_
 }
 
 #[test]
-fn a_difference_closes_the_gate_although_its_instance_writes_heartbeats_all_the_time() {
+fn persistent_difference_closes_the_gate_despite_fresh_heartbeats() {
     // A joining instance whose tokens the primary rejected but the secondary holds.
     let (mut bench, mut stores) = mirroring(true);
     let mut open = Vec::new();
@@ -337,11 +337,11 @@ fn a_difference_closes_the_gate_although_its_instance_writes_heartbeats_all_the_
         stores.work(&mut bench);
         open.push(!closed(&bench).contains(&"parity".into()));
     }
-    assert_eq!(open, [true, true, false, false], "on its way for ten seconds, and then a difference");
+    assert_eq!(open, [true, true, false, false], "in flight for ten seconds, then a difference");
 }
 
 #[test]
-fn keys_that_only_the_other_store_has_close_the_gate_and_are_taken_over_when_somebody_says_so() {
+fn keys_only_in_the_secondary_close_the_gate_and_are_restored_on_request() {
     let (mut bench, mut stores) = mirroring(true);
     let lost = Map::one("n", 1, Some(1)).value();
     stores.put(Side::B, "lost", &lost);
@@ -352,13 +352,13 @@ fn keys_that_only_the_other_store_has_close_the_gate_and_are_taken_over_when_som
         bench.wait(secs(5));
         stores.work(&mut bench);
         seconds += 5;
-        assert!(seconds <= 45, "nobody looks");
+        assert!(seconds <= 45, "the gate never closed");
     }
     let troubles = |bench: &Bench| bench.core.troubles(bench.now);
     let reason = |bench: &Bench| bench.core.gates(bench.now).iter().find(|gate| !gate.open).unwrap().reason.clone();
     assert!(reason(&bench).starts_with("memberlist has 1 keys that consul lacks (\"lost\")"), "{}", reason(&bench));
     assert_eq!(troubles(&bench).iter().map(|one| one.code).collect::<Vec<_>>(), ["only_in_other_store"]);
-    assert!(!stores.0[Side::A.index()].contains_key("lost"), "nothing is taken over by itself");
+    assert!(!stores.0[Side::A.index()].contains_key("lost"), "nothing is restored automatically");
     bench.input(Input::RestoreAsked);
     stores.work(&mut bench);
     assert!(stores.0[Side::A.index()].contains_key("lost") && bench.core.status(bench.now).restore.is_none());

@@ -39,7 +39,7 @@ fn the_first_value_of_a_new_primary_is_joined_with_what_was_seen() {
 }
 
 #[test]
-fn an_instance_dated_ahead_does_not_outlive_a_flip_in_the_eyes_of_those_who_saw_it_before() {
+fn instance_with_a_future_timestamp_is_not_retained_by_watchers_after_a_flip() {
     let now = Now::read();
     let ring = |entries: &[(&str, i64)]| {
         let entry = |ahead: &i64| Instance { timestamp: now.unix_secs() + ahead, ..Instance::default() };
@@ -62,7 +62,7 @@ fn an_instance_dated_ahead_does_not_outlive_a_flip_in_the_eyes_of_those_who_saw_
 }
 
 #[test]
-fn a_deletion_by_the_store_that_showed_the_key_is_believed() {
+fn deletion_applies_when_it_comes_from_the_store_that_delivered_the_key() {
     let mut watch = watch();
     deliver(&mut watch, 0, Some(Map::one("a", 5, Some(5))));
     assert_eq!(deliver(&mut watch, 0, None), None);
@@ -91,7 +91,7 @@ fn a_late_report_of_the_old_primary_is_joined_but_deletes_nothing() {
 }
 
 #[test]
-fn a_new_primary_that_is_lost_right_after_the_flip_shows_nothing_older() {
+fn losing_the_new_primary_after_a_flip_does_not_regress_the_value() {
     let mut watch = watch();
     deliver(&mut watch, 0, Some(Map::one("a", 5, Some(5))));
     // The store was lagging, and delivers an old value or none at all.
@@ -102,7 +102,7 @@ fn a_new_primary_that_is_lost_right_after_the_flip_shows_nothing_older() {
 }
 
 #[test]
-fn a_tombstone_is_remembered_for_its_time_and_not_for_ever() {
+fn watch_keeps_a_tombstone_only_until_it_expires() {
     let mut watch = watch();
     let start = Now::read();
     let at = u64::try_from(start.unix.as_micros()).unwrap();

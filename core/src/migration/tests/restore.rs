@@ -38,7 +38,7 @@ fn work_without_consul(bench: &mut Bench, stores: &mut Stores) -> Vec<Output> {
 }
 
 #[test]
-fn a_node_with_nothing_in_gossip_takes_what_the_other_store_has_before_its_first_operation() {
+fn node_with_empty_gossip_state_restores_from_the_secondary_before_its_first_operation() {
     let (mut bench, mut stores) = started();
     bench.op(OpKind::Cas);
     bench.runtime(FLIPPED);
@@ -46,13 +46,13 @@ fn a_node_with_nothing_in_gossip_takes_what_the_other_store_has_before_its_first
     let said = stores.work(&mut bench);
     let restored =
         said.iter().position(|output| matches!(output, Output::Event(MigrationEvent::Restored { keys: 1, .. })));
-    assert!(restored.is_some() && restored < runs(&said), "first what there is, then what is new: {said:?}");
+    assert!(restored.is_some() && restored < runs(&said), "the restore precedes the operation: {said:?}");
     assert!(stores.0[Side::B.index()].contains_key("once"));
     assert!(!bench.view().waiting_for_runtime && bench.core.status(bench.now).restore.is_none());
 }
 
 #[test]
-fn a_node_that_joins_others_who_have_state_takes_nothing_and_says_what_only_the_other_store_has() {
+fn node_joining_a_cluster_with_state_skips_restore_and_reports_secondary_only_keys() {
     let (mut bench, mut stores) = started();
     stores.put(Side::B, "theirs", &Map::one("n", 1, Some(1)).value());
     bench.op(OpKind::Cas);
@@ -63,24 +63,24 @@ fn a_node_that_joins_others_who_have_state_takes_nothing_and_says_what_only_the_
         bench.wait(secs(5));
         stores.work(&mut bench);
     }
-    assert!(!stores.0[Side::B.index()].contains_key("once"), "they may have deleted it");
+    assert!(!stores.0[Side::B.index()].contains_key("once"), "the cluster may have deleted the key");
     let codes: Vec<_> = bench.core.troubles(bench.now).iter().map(|one| one.code).collect();
     assert_eq!(codes, ["only_in_other_store"]);
-    assert!(matches!(bench.core.rollback(bench.now), Rollback::Stale { .. }), "a flip would bring it back");
+    assert!(matches!(bench.core.rollback(bench.now), Rollback::Stale { .. }), "a rollback would resurrect the key");
 }
 
 #[test]
-fn a_node_waits_for_a_store_that_is_away_for_a_while_and_takes_what_it_has_later() {
+fn restore_waits_briefly_for_an_unavailable_store_and_completes_later() {
     let (mut bench, mut stores) = started();
     bench.op(OpKind::Cas);
     bench.runtime(FLIPPED);
     let mut said = work_without_consul(&mut bench, &mut stores);
     bench.wait(secs(9));
     said.extend(work_without_consul(&mut bench, &mut stores));
-    assert_eq!(runs(&said), None, "it waits");
+    assert_eq!(runs(&said), None, "the operation is held");
     bench.wait(secs(2));
     said.extend(work_without_consul(&mut bench, &mut stores));
-    assert!(runs(&said).is_some(), "and not for ever");
+    assert!(runs(&said).is_some(), "the wait is bounded");
     assert_eq!(bench.core.troubles(bench.now)[0].code, "restore_waits");
     // It has written something by now, and its actor dies.
     stores.put(Side::B, "new", &Map::one("n", 2, Some(2)).value());
@@ -96,7 +96,7 @@ fn a_node_waits_for_a_store_that_is_away_for_a_while_and_takes_what_it_has_later
 }
 
 #[test]
-fn nothing_is_taken_without_the_mirror_nor_out_of_gossip() {
+fn no_restore_without_mirroring_or_from_gossip() {
     for runtime in [
         RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(false) },
         RuntimeMulti { primary: Some(StoreKind::Consul), mirror_enabled: Some(true) },
@@ -110,7 +110,7 @@ fn nothing_is_taken_without_the_mirror_nor_out_of_gossip() {
         assert_eq!(
             stores.0[Side::B.index()].contains_key("once"),
             runtime.mirror_enabled == Some(true),
-            "the backfill"
+            "copied only by the backfill"
         );
     }
 }

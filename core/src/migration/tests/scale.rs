@@ -50,13 +50,13 @@ fn copied(size: usize) {
         let _ = bench.core.next_deadline();
         most = most.max(bench.core.outbox_len());
     }
-    assert!(most >= size, "all of it waited at once");
+    assert!(most >= size, "all keys were queued at once");
     let status = bench.core.status(bench.now);
     assert!(status.backfill.verified && status.outbox_len == 0, "{status:?}");
     assert_eq!(there.len(), size);
 }
 
 #[test]
-fn a_move_costs_what_its_keys_are_and_not_their_square() {
+fn migration_cost_is_near_linear_in_the_number_of_keys() {
     assert_near_linear("keys delivered, copied and verified", [250, 500, 1000], |size| Box::new(move || copied(size)));
 }

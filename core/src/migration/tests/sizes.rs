@@ -71,7 +71,7 @@ fn too_large(bench: &Bench) -> usize {
 }
 
 #[test]
-fn a_value_that_does_not_fit_closes_the_gate_before_the_mirror_is_on() {
+fn oversized_value_closes_the_size_gate_before_mirroring_starts() {
     let mut bench = Bench::with(sized());
     assert!(!gate(&bench, "size").open && gate(&bench, "size").reason.contains("not known yet"));
     serve(&mut bench, &[("ring", 12), ("near", 9), ("small", 1)], &[]);
@@ -80,7 +80,7 @@ fn a_value_that_does_not_fit_closes_the_gate_before_the_mirror_is_on() {
     assert!(size.warning.as_ref().unwrap().contains("\"near\" has 900 bytes (limit 1000)"), "{size:?}");
     assert_eq!(too_large(&bench), 1);
     let large = bench.core.status(bench.now).large_values;
-    assert_eq!(large.iter().map(|value| value.key.as_str()).collect::<Vec<_>>(), ["ring", "near"], "the worst first");
+    assert_eq!(large.iter().map(|value| value.key.as_str()).collect::<Vec<_>>(), ["ring", "near"], "largest first");
 
     // The size is rechecked automatically, but not reported again.
     bench.wait(secs(301));
@@ -94,13 +94,13 @@ fn a_value_that_does_not_fit_closes_the_gate_before_the_mirror_is_on() {
 }
 
 #[test]
-fn where_there_is_no_limit_nothing_is_read_and_there_is_no_gate() {
+fn no_size_limit_means_no_size_reads_and_no_size_gate() {
     let bench = Bench::with(MultiConfig::default());
     assert!(bench.tasks().is_empty() && bench.core.gates(bench.now).iter().all(|gate| gate.name != "size"));
 }
 
 #[test]
-fn the_backfill_leaves_out_what_does_not_fit_says_so_and_copies_it_when_it_does() {
+fn backfill_skips_and_reports_an_oversized_value_and_verifies_once_it_fits() {
     let mut bench = Bench::with(sized());
     serve(&mut bench, &[("ring", 12), ("small", 1)], &[]);
     bench.runtime(mirror(true));
@@ -121,7 +121,7 @@ fn the_backfill_leaves_out_what_does_not_fit_says_so_and_copies_it_when_it_does(
 }
 
 #[test]
-fn a_value_that_goes_away_while_the_backfill_still_waits_for_others_is_no_reason_to_stay_unverified() {
+fn backfill_verifies_when_an_oversized_key_is_deleted_mid_run() {
     let mut bench = Bench::with(sized());
     let held = [("ring", 12), ("small", 1)];
     serve(&mut bench, &held, &[]);
@@ -152,7 +152,7 @@ fn a_value_that_goes_away_while_the_backfill_still_waits_for_others_is_no_reason
 }
 
 #[test]
-fn what_the_store_refuses_for_its_size_waits_and_is_told_once() {
+fn write_rejected_as_too_large_stays_queued_and_is_reported_once() {
     let mut bench = Bench::with(sized());
     serve(&mut bench, &[], &[]);
     bench.runtime(mirror(true));
@@ -173,8 +173,8 @@ fn what_the_store_refuses_for_its_size_waits_and_is_told_once() {
         bench.wait(secs(10));
         joins += bench.tasks().iter().filter(|(.., task)| matches!(task, Task::Join { .. })).count();
     }
-    assert_eq!(joins, 0, "not tried again and again");
-    assert_eq!(bench.core.outbox_len(), 1, "and not lost");
+    assert_eq!(joins, 0, "no repeated retries");
+    assert_eq!(bench.core.outbox_len(), 1, "the write stays queued");
     // The limit was learned: another value of that size is known to be too large without trying.
     bench.wait(secs(20));
     let list = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::List { .. })).unwrap().0;
@@ -185,7 +185,7 @@ fn what_the_store_refuses_for_its_size_waits_and_is_told_once() {
 }
 
 #[test]
-fn a_limit_that_was_learned_is_forgotten_when_the_store_takes_more() {
+fn learned_size_limit_resets_after_a_larger_write_or_a_mirror_restart() {
     let mut bench = Bench::with(sized());
     serve(&mut bench, &[], &[]);
     bench.runtime(mirror(true));
@@ -216,17 +216,17 @@ fn a_limit_that_was_learned_is_forgotten_when_the_store_takes_more() {
 }
 
 #[test]
-fn a_prefix_that_comes_later_is_copied_and_compared() {
+fn prefix_added_later_is_backfilled_and_compared() {
     let config = MultiConfig { prefixes: vec!["collectors/".into()], parity_period: Duration::from_secs(5), ..sized() };
     let mut bench = Bench::with(config);
     let held = [("collectors/ring", 1), ("late/flags", 1)];
     serve(&mut bench, &held, &held[..1]);
     bench.runtime(mirror(true));
-    assert!(serve(&mut bench, &held, &held[..1]).is_empty(), "it is under none of our prefixes");
+    assert!(serve(&mut bench, &held, &held[..1]).is_empty(), "the key matches no configured prefix");
     assert!(bench.core.status(bench.now).backfill.verified);
 
     bench.input(Input::Prefixes(vec!["collectors/".into(), "late/".into()]));
-    assert!(!bench.core.status(bench.now).backfill.verified, "what came is not copied yet");
+    assert!(!bench.core.status(bench.now).backfill.verified, "the new prefix is not copied yet");
     let copied = serve(&mut bench, &held, &held[..1]);
     assert_eq!(copied.iter().map(|key| &**key).collect::<Vec<_>>(), ["late/flags"]);
     assert_eq!(bench.core.status(bench.now).backfill.keys, 2);
@@ -242,14 +242,14 @@ fn a_prefix_that_comes_later_is_copied_and_compared() {
         bench.wait(Duration::from_secs(2));
         compared
     });
-    assert_eq!(compared.unwrap().only_primary.count, 1, "it is compared, too");
+    assert_eq!(compared.unwrap().only_primary.count, 1, "the new prefix is compared too");
     // Setting the same prefixes again changes nothing.
     bench.input(Input::Prefixes(vec!["late/".into(), "collectors/".into()]));
     assert!(!bench.said(|event| matches!(event, MigrationEvent::BackfillStarted)));
 }
 
 #[test]
-fn phases_and_gates_are_told_when_they_change_and_not_each_time() {
+fn phase_and_gate_events_are_emitted_only_on_change() {
     let mut bench = Bench::new();
     bench.runtime(mirror(true));
     let phase = |from, to| move |event: &MigrationEvent| *event == MigrationEvent::Phase { from, to };
@@ -292,7 +292,7 @@ fn phases_and_gates_are_told_when_they_change_and_not_each_time() {
 }
 
 #[test]
-fn the_high_water_of_the_outbox_is_told_each_time_it_doubles() {
+fn outbox_high_water_mark_is_reported_each_time_it_doubles() {
     let mut bench = Bench::dual();
     let mut told = Vec::new();
     for n in 0..70_u64 {

@@ -28,7 +28,7 @@ fn shown_once() -> (Bench, Stores) {
 }
 
 #[test]
-fn what_the_primary_lost_is_told_although_this_node_was_shown_it_and_comes_back_when_somebody_says_so() {
+fn known_key_lost_by_the_primary_is_reported_and_restored_on_request() {
     let (mut bench, mut stores) = shown_once();
     // Consul comes back empty. Heartbeats recreate the ring, but nothing rewrites this key.
     stores.0[Side::A.index()].remove("once");
@@ -37,7 +37,7 @@ fn what_the_primary_lost_is_told_although_this_node_was_shown_it_and_comes_back_
         bench.wait(secs(5));
         stores.work(&mut bench);
         seconds += 5;
-        assert!(seconds <= 60, "nobody tells: {:?}", bench.core.gates(bench.now));
+        assert!(seconds <= 60, "no problem reported: {:?}", bench.core.gates(bench.now));
     }
     let trouble = bench.core.troubles(bench.now).remove(0);
     assert_eq!((trouble.code, trouble.subject.as_str()), ("only_in_other_store", "memberlist"));
@@ -45,7 +45,7 @@ fn what_the_primary_lost_is_told_although_this_node_was_shown_it_and_comes_back_
     assert_eq!(closed(&bench), ["parity"]);
     assert!(!bench.core.status(bench.now).parity.unwrap().equal);
     compare_for_good(&mut bench, &mut stores);
-    assert!(!stores.0[Side::A.index()].contains_key("once"), "nothing comes back by itself");
+    assert!(!stores.0[Side::A.index()].contains_key("once"), "nothing is restored automatically");
 
     bench.input(Input::RestoreAsked);
     stores.work(&mut bench);
@@ -56,7 +56,7 @@ fn what_the_primary_lost_is_told_although_this_node_was_shown_it_and_comes_back_
 }
 
 #[test]
-fn a_key_that_was_deleted_is_not_told_of() {
+fn deleted_key_is_not_reported_as_lost() {
     // Another node deletes it, and mirrors that a moment later.
     let (mut bench, mut stores) = shown_once();
     stores.0[Side::A.index()].remove("once");
@@ -78,7 +78,7 @@ fn a_key_that_was_deleted_is_not_told_of() {
     bench.input(Input::OpDone { id: OpId(9), side: Side::A, result: Ok(OpEffect::Deleted) });
     for _ in 0..20 {
         refusing(&mut bench, &mut stores, Side::B);
-        assert!(!told(&bench).contains(&"only_in_other_store"), "it is on its way out");
+        assert!(!told(&bench).contains(&"only_in_other_store"), "the delete is still queued");
         bench.wait(secs(5));
     }
     stores.work(&mut bench);
@@ -108,7 +108,7 @@ fn refusing(bench: &mut Bench, stores: &mut Stores, refuses: Side) {
 }
 
 #[test]
-fn a_mirror_that_takes_nothing_is_told_with_the_answer_until_it_takes_all() {
+fn failing_mirror_is_reported_with_its_error_until_it_catches_up() {
     let (mut bench, mut stores) = mirroring(false);
     bench.runtime(to(StoreKind::Memberlist));
     stores.work(&mut bench);
@@ -121,7 +121,7 @@ fn a_mirror_that_takes_nothing_is_told_with_the_answer_until_it_takes_all() {
     stores.put(Side::B, "once", &once());
     bench.input(Input::OpDone { id: OpId(9), side: Side::B, result: Ok(OpEffect::Written(once())) });
     refusing(&mut bench, &mut stores, Side::A);
-    assert_eq!(told(&bench), [""; 0], "it may be over in a moment");
+    assert_eq!(told(&bench), [""; 0], "the failure may be transient");
     for _ in 0..4 {
         bench.wait(secs(5));
         refusing(&mut bench, &mut stores, Side::A);
@@ -163,7 +163,7 @@ fn started_without_mirror(in_gossip: &[&str]) -> (Bench, Stores) {
 }
 
 #[test]
-fn after_a_crash_without_a_mirror_what_the_other_store_still_has_is_told_until_it_is_taken_over() {
+fn secondary_only_keys_are_reported_until_restored_after_a_crash_without_mirroring() {
     let (mut bench, mut stores) = started_without_mirror(&[]);
     assert_eq!(told(&bench), [""; 0], "the node may join its cluster a moment later");
     // A new key is written, and then the actor crashes.
@@ -178,7 +178,7 @@ fn after_a_crash_without_a_mirror_what_the_other_store_still_has_is_told_until_i
     let trouble = bench.core.troubles(bench.now).remove(0);
     assert_eq!((trouble.code, trouble.subject.as_str()), ("only_in_other_store", "consul"));
     assert!(trouble.text.contains("consul has 1 keys") && trouble.text.contains("\"once\""), "{trouble:?}");
-    assert!(!stores.0[Side::B.index()].contains_key("once"), "nothing is taken by itself");
+    assert!(!stores.0[Side::B.index()].contains_key("once"), "nothing is restored automatically");
 
     bench.input(Input::RestoreAsked);
     stores.work(&mut bench);
@@ -198,14 +198,14 @@ fn looks_no_more(bench: &mut Bench, stores: &mut Stores) -> bool {
 }
 
 #[test]
-fn a_node_that_joins_a_cluster_with_state_looks_once_and_says_nothing_of_what_that_may_have_deleted() {
+fn node_joining_a_cluster_with_state_checks_once_and_reports_nothing() {
     let (mut bench, mut stores) = started_without_mirror(&["theirs"]);
     assert!(looks_no_more(&mut bench, &mut stores));
     assert_eq!(told(&bench), [""; 0]);
 }
 
 #[test]
-fn a_store_that_was_given_up_is_not_asked_for_ever() {
+fn decommissioned_store_is_not_polled_forever() {
     let config = MultiConfig { wait_for_runtime: true, ..MultiConfig::default() };
     let mut bench = Bench::comparing(config, Now::read());
     bench.runtime(RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(false) });

@@ -85,7 +85,7 @@ fn a_key_that_one_store_cannot_hold_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn one_that_is_there_already_waits_nowhere_is_named_in_a_gate_and_goes_with_its_deletion() {
+fn existing_unstorable_key_is_not_queued_and_blocks_the_flip_until_deleted() {
     let mut bench = Bench::with(config());
     bench.input(Input::Delivered { key: BAD.into(), side: Side::A, value: Some(value()) });
     bench.runtime(mirror(true));
@@ -110,7 +110,7 @@ fn one_that_is_there_already_waits_nowhere_is_named_in_a_gate_and_goes_with_its_
 }
 
 #[test]
-fn what_the_primary_refused_for_certain_leaves_nothing_and_a_ring_goes_on() {
+fn write_definitely_rejected_by_the_primary_is_not_mirrored_except_for_rings() {
     let refused = |key: &str| StoreError::Refused {
         store: StoreKind::Consul,
         operation: "write",

@@ -9,7 +9,7 @@ use super::world::{mirror, secs, to};
 use crate::kv::{StoreError, StoreKind};
 
 #[test]
-fn a_node_that_has_to_be_sure_stays_says_why_and_flips_by_itself_when_the_gates_open() {
+fn gated_flip_is_held_with_a_reason_and_proceeds_when_the_gates_open() {
     let (mut bench, mut stores) = mirroring(true);
     stores.put(Side::B, "ring", &ring(&["a"], bench.now));
     bench.wait(secs(5));
@@ -31,7 +31,7 @@ fn a_node_that_has_to_be_sure_stays_says_why_and_flips_by_itself_when_the_gates_
 }
 
 #[test]
-fn a_node_that_has_to_be_sure_may_leave_a_primary_that_is_away_when_the_other_has_all_that_it_saw() {
+fn gated_flip_proceeds_with_the_primary_down_if_the_secondary_has_all_known_data() {
     let (mut bench, mut stores) = mirroring(true);
     // The primary stops responding. The comparison needs only the secondary.
     bench.wait(secs(5));
@@ -52,9 +52,9 @@ fn a_node_that_has_to_be_sure_may_leave_a_primary_that_is_away_when_the_other_ha
 }
 
 #[test]
-fn the_way_back_is_safe_while_the_old_store_follows_and_grows_stale_when_it_does_not() {
+fn rollback_is_safe_while_the_old_store_is_mirrored_and_stale_otherwise() {
     let (mut bench, mut stores) = mirroring(false);
-    assert_eq!(bench.core.rollback(bench.now), Rollback::Safe, "before the flip there is nothing to go back from");
+    assert_eq!(bench.core.rollback(bench.now), Rollback::Safe, "rollback is trivially safe before the flip");
     bench.runtime(to(StoreKind::Memberlist));
     stores.work(&mut bench);
     assert_eq!(bench.view().primary, Side::B);
@@ -84,7 +84,7 @@ fn the_way_back_is_safe_while_the_old_store_follows_and_grows_stale_when_it_does
 }
 
 #[test]
-fn a_store_that_the_fleet_gave_up_is_no_way_back_and_not_one_that_grows_old() {
+fn rollback_is_impossible_once_the_old_store_is_decommissioned() {
     let mut bench = Bench::with(MultiConfig::default());
     assert_eq!(bench.core.rollback(bench.now), Rollback::Safe);
     bench.core.set_given_up(true);
@@ -94,12 +94,12 @@ fn a_store_that_the_fleet_gave_up_is_no_way_back_and_not_one_that_grows_old() {
 }
 
 #[test]
-fn a_store_that_is_being_given_up_is_no_way_back() {
+fn rollback_is_impossible_during_teardown() {
     let bench = Bench::with(MultiConfig { teardown: true, ..MultiConfig::default() });
     assert_eq!(bench.core.rollback(bench.now), Rollback::Impossible);
     let other = Bench::with(MultiConfig::default());
     let with = MigrationStatus { rollback: Rollback::Safe, ..bench.core.status(bench.now) };
-    assert_eq!(with, other.core.status(other.now), "it changes nothing else");
+    assert_eq!(with, other.core.status(other.now), "teardown changes no other status field");
     assert_eq!(
         serde_json::to_value(Rollback::Stale { age_ms: 5 }).unwrap(),
         serde_json::json!({ "state": "stale", "age_ms": 5 })

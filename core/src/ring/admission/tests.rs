@@ -34,7 +34,7 @@ fn ids(desc: &Desc) -> Vec<&str> {
 }
 
 #[test]
-fn entries_without_a_date_never_enter() {
+fn entries_without_a_timestamp_are_rejected() {
     let incoming =
         ring([("a", 0, Active), ("b", i64::MIN, Active), ("c", -1, Left), ("d", 1, Active), ("e", NOW, Active)]);
     let admission = admit(&incoming, None, None, &RingRules::default(), now()).unwrap();
@@ -46,7 +46,7 @@ fn entries_without_a_date_never_enter() {
 }
 
 #[test]
-fn entries_are_taken_up_to_half_an_hour_ahead_and_not_a_second_more() {
+fn entries_are_accepted_up_to_exactly_30_minutes_in_the_future() {
     let rules = RingRules::default();
     let known = ring([("b", NOW, Active), ("c", NOW, Active)]);
     let taken = |timestamp| admit(&ring([("a", timestamp, Active)]), Some(&known), None, &rules, now()).is_none();
@@ -58,7 +58,7 @@ fn entries_are_taken_up_to_half_an_hour_ahead_and_not_a_second_more() {
 }
 
 #[test]
-fn the_removal_of_an_entry_from_the_future_is_taken_and_no_other_tombstone_from_there() {
+fn future_tombstone_is_accepted_only_for_a_known_future_entry() {
     let rules = RingRules::default();
     let ahead = NOW + 1000 * HOUR;
     let known = ring([("a", ahead, Active), ("b", NOW, Active), ("c", NOW, Active)]);
@@ -76,7 +76,7 @@ fn the_removal_of_an_entry_from_the_future_is_taken_and_no_other_tombstone_from_
 }
 
 #[test]
-fn a_node_whose_own_clock_is_hours_off_loses_nobody_and_says_so() {
+fn node_with_a_skewed_clock_admits_all_entries_and_counts_the_skew() {
     for off in [-2 * HOUR, 2 * HOUR] {
         let here = now();
         let here = Now { unix: Duration::from_secs((NOW + off) as u64), ..here };
@@ -95,7 +95,7 @@ fn a_node_whose_own_clock_is_hours_off_loses_nobody_and_says_so() {
 }
 
 #[test]
-fn one_clock_that_is_hours_off_does_not_decide_for_the_others() {
+fn entry_from_a_single_skewed_clock_is_rejected_and_the_known_entry_stays() {
     let known = ring([("a", NOW, Active), ("b", NOW, Active), ("bad", NOW - 20, Active)]);
     let admission =
         admit(&ring([("bad", NOW + 2 * HOUR, Active)]), Some(&known), None, &RingRules::default(), now()).unwrap();
@@ -107,17 +107,17 @@ fn one_clock_that_is_hours_off_does_not_decide_for_the_others() {
 }
 
 #[test]
-fn where_the_dead_are_forgotten_by_time_nobody_who_is_long_dead_is_added() {
+fn auto_forget_rejects_unknown_long_dead_instances() {
     let rules = RingRules::default().forgetting(MINUTE * 4, MINUTE * 5);
     let known = ring([("a", NOW, Active), ("b", NOW, Active), ("old", NOW - 9000, Active)]);
     let taken =
         |id: &str, age, state| admit(&ring([(id, NOW - age, state)]), Some(&known), None, &rules, now()).is_none();
     assert!(taken("new", 389, Active));
     assert!(!taken("new", 391, Active));
-    assert!(taken("old", 8000, Active), "known here");
-    assert!(taken("new", 9000, Left), "a removal");
+    assert!(taken("old", 8000, Active), "known locally");
+    assert!(taken("new", 9000, Left), "a tombstone");
     let others = RingRules::default();
-    assert_eq!(admit(&ring([("new", 1, Active)]), Some(&known), None, &others, now()), None, "nobody forgets it here");
+    assert_eq!(admit(&ring([("new", 1, Active)]), Some(&known), None, &others, now()), None, "auto-forget is disabled");
     // If the whole ring is dead, that is no evidence that its instances were removed.
     let dead = ring([("x", NOW - 9000, Active), ("y", NOW - 9000, Active), ("z", NOW - 9000, Active)]);
     assert_eq!(admit(&dead, None, None, &rules, now()).unwrap().admitted, dead);
@@ -186,7 +186,7 @@ fn cut_off_over_a_removal() -> (Node, Node, Now) {
         now = now + MINUTE;
         here.store.handle(now, Input::Tick);
     }
-    assert_eq!(ids(&here.ring()), ["b"], "the tombstone is forgotten");
+    assert_eq!(ids(&here.ring()), ["b"], "the tombstone was purged");
     here.broadcasts();
     there.broadcasts();
     (here, there, now)
@@ -216,7 +216,7 @@ fn a_removed_instance_stays_removed_over_a_partition_longer_than_its_tombstone()
 }
 
 #[test]
-fn a_removed_instance_that_registers_again_is_welcome() {
+fn removed_instance_can_register_again() {
     let (mut here, mut there, now) = cut_off_over_a_removal();
     let back = now.unix_secs();
     there.write(now, |desc| drop(desc.instances.insert("a".into(), entry(back, Active))));
@@ -258,7 +258,7 @@ fn an_instance_from_the_future_can_be_removed_everywhere() {
 }
 
 #[test]
-fn what_is_refused_is_counted_and_told_once_a_minute() {
+fn rejected_entries_are_counted_and_reported_once_a_minute() {
     let mut node = Node::new();
     let mut now = now();
     node.write(now, |desc| *desc = ring([("a", NOW, Active), ("b", NOW, Active)]));
@@ -277,7 +277,7 @@ fn what_is_refused_is_counted_and_told_once_a_minute() {
 }
 
 #[test]
-fn what_this_node_mirrors_is_judged_for_dates_ahead_only() {
+fn local_join_rejects_future_entries_but_not_old_ones() {
     let mut node = Node::new();
     let both = ring([("old", 1, Active), ("ahead", NOW + 9 * HOUR, Active)]);
     node.store.join(now(), "ring", &Value::new(both.clone())).unwrap();
@@ -287,7 +287,7 @@ fn what_this_node_mirrors_is_judged_for_dates_ahead_only() {
 }
 
 #[test]
-fn the_goodbye_of_a_node_that_knows_its_clock_to_be_ahead_holds_everywhere() {
+fn leave_from_a_node_with_a_known_fast_clock_is_accepted_by_peers() {
     let (mut here, clock) = (Node::new(), ClockOffset::default());
     let codecs = Arc::new(Codecs::default());
     codecs.register("ring", Arc::new(RingRules::default().codec_by(clock.clone())));
@@ -307,7 +307,7 @@ fn the_goodbye_of_a_node_that_knows_its_clock_to_be_ahead_holds_everywhere() {
 }
 
 #[test]
-fn an_entry_dated_ahead_is_replaced_everywhere_by_its_owner_once_its_clock_is_right() {
+fn owner_replaces_its_future_entry_everywhere_after_clock_correction() {
     let (mut here, mut there) = (Node::new(), Node::new());
     // The owner wrote this entry while its clock was ahead, and both nodes received it from the owner.
     let year = Now { unix: Duration::from_secs((NOW + 9000 * HOUR) as u64), ..now() };

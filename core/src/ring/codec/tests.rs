@@ -90,7 +90,7 @@ fn a_ring_survives_encoding_with_every_field_and_an_unknown_state() {
 
 proptest::proptest! {
     #[test]
-    fn the_bytes_are_those_of_a_protobuf_library(
+    fn encoding_matches_a_protobuf_library(
         texts in ("[a-z]{0,3}", "[a-z]{0,3}", "[a-z]{1,3}"), numbers in proptest::prelude::any::<(i64, i64, i64, bool)>(),
         state in proptest::prop_oneof![0..6_i32, proptest::prelude::any::<i32>()],
         tokens in proptest::collection::vec(proptest::prop_oneof![0..300_u32, proptest::prelude::any::<u32>()], 0..20),
@@ -114,7 +114,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_heartbeat_shares_all_but_its_date_with_the_known_entry() {
+fn decoded_heartbeat_shares_allocations_with_the_known_entry() {
     let known =
         Instance { addr: "a:1".into(), zone: "z".into(), timestamp: 1, tokens: [7, 8].into(), ..Instance::default() };
     let ring = |timestamp| Desc {
@@ -133,7 +133,7 @@ fn a_heartbeat_shares_all_but_its_date_with_the_known_entry() {
 }
 
 #[test]
-fn instances_share_the_text_of_their_zone() {
+fn instances_share_zone_string_allocations() {
     let zone = |number: usize| InstanceProto { zone: format!("zone-{}", number % 20), ..InstanceProto::default() };
     let bytes: Vec<u8> = (10..50).flat_map(|number| entry(&number.to_string(), zone(number))).collect();
     let ring = decode(&block(&bytes)).unwrap();
@@ -144,7 +144,7 @@ fn instances_share_the_text_of_their_zone() {
 }
 
 #[test]
-fn what_is_decoded_is_normalised() {
+fn decoded_instances_are_normalised() {
     let left = InstanceProto { state: 4, tokens: vec![1, 2], ..InstanceProto::default() };
     let unsorted = InstanceProto { tokens: vec![9, 1, 9, 4], ..InstanceProto::default() };
     let desc = decode(&block(&[entry("left", left), entry("unsorted", unsorted)].concat())).unwrap();
@@ -153,7 +153,7 @@ fn what_is_decoded_is_normalised() {
 }
 
 #[test]
-fn unknown_fields_of_the_ring_and_of_instances_are_written_again() {
+fn unknown_ring_and_instance_fields_are_preserved() {
     // A varint (field 3), eight bytes (4), a string (5) and four bytes (6) in front of an instance.
     let own = [0x18, 0x80, 0x01, 0x21, 0, 1, 2, 3, 4, 5, 6, 7, 0x2A, 2, b'h', b'i', 0x35, 0, 1, 2, 3];
     let known = InstanceProto { addr: "a:1".into(), timestamp: 5, id: "a".into(), ..InstanceProto::default() };
@@ -180,8 +180,8 @@ fn unknown_fields_travel_with_their_entry_and_those_of_the_ring_are_joined() {
     for (first, second) in [(&old, &new), (&new, &old)] {
         let mut joined = first.clone();
         joined.join(second, now);
-        assert_eq!(joined.instances["a"].unknown.to_bytes(), [0x68, 0x2B], "of the newer entry");
-        assert_eq!(joined.unknown.to_bytes(), [0x18, 1, 0x20, 9], "of both");
+        assert_eq!(joined.instances["a"].unknown.to_bytes(), [0x68, 0x2B], "taken from the newer entry");
+        assert_eq!(joined.unknown.to_bytes(), [0x18, 1, 0x20, 9], "merged from both rings");
     }
     // If everything else ties, the unknown fields decide, with the same result on both sides.
     let tie = ring(2, &[0x68, 0x2C], &[]);
@@ -202,7 +202,7 @@ fn ring_of(own: &[u8]) -> Desc {
 }
 
 #[test]
-fn a_ring_that_comes_in_pieces_is_the_one_that_comes_whole() {
+fn chunked_and_whole_ring_decoding_agree() {
     let instance = |number: u32| {
         let tokens = (0..128).map(|token: u32| (number * 128 + token).wrapping_mul(0x9E37_79B1)).collect();
         let mut instance = Instance { addr: format!("{number}:1").into(), timestamp: 5, tokens, ..Instance::default() };
@@ -232,7 +232,7 @@ fn a_ring_that_comes_in_pieces_is_the_one_that_comes_whole() {
 
 proptest::proptest! {
     #[test]
-    fn no_bytes_make_the_decoder_panic_or_lose_what_it_took(
+    fn arbitrary_bytes_never_panic_the_decoder_or_lose_decoded_data(
         bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..200),
         instance in proptest::prelude::any::<bool>(),
     ) {
@@ -241,7 +241,7 @@ proptest::proptest! {
     }
 
     #[test]
-    fn what_decodes_is_written_again_whole_and_equal_rings_have_equal_bytes(
+    fn unknown_fields_round_trip_without_loss(
         fields in proptest::collection::vec((13_u64..40, proptest::prelude::any::<u64>(), 0_u64..3), 0..20),
         shuffle in proptest::prelude::any::<u64>(),
     ) {
@@ -273,7 +273,7 @@ proptest::proptest! {
 
 /// Checks the decoded result of unusual inputs that are not errors.
 #[test]
-fn odd_rings_are_taken_as_they_are() {
+fn unusual_but_valid_rings_decode_as_in_go() {
     let odd = |instance: InstanceProto| decode(&block(&entry("a", instance))).unwrap().instances["a"].clone();
     for timestamp in [i64::MIN, i64::MAX] {
         let kept = odd(InstanceProto { timestamp, ..InstanceProto::default() });

@@ -48,7 +48,7 @@ fn the_codec_merges_by_its_strategy() {
 
 /// Shows why the lattice is the default: dskit's merge depends on order, and tokens lost in a conflict stay lost.
 #[test]
-fn dskits_merge_is_no_lattice() {
+fn dskit_merge_depends_on_update_order() {
     let b = one("b", entry(1, Active, &[1, 2, 3]));
     let a = one("a", entry(2, Joining, &[2, 9]));
     let gone = one("a", entry(3, InstanceState::Left, &[]));
@@ -68,7 +68,7 @@ proptest! {
     /// Grafana and Annulus instances contest tokens, change state, leave and return. A Grafana node and an Annulus node
     /// receive the same updates. They may disagree on owners, but not after two quiet rounds of heartbeats.
     #[test]
-    fn grafana_nodes_and_ours_name_the_same_owners_after_two_rounds_of_heartbeats(
+    fn dskit_and_annulus_nodes_agree_on_owners_after_two_heartbeat_rounds(
         steps in prop::collection::vec((0_usize..4, 0_usize..5, any::<bool>()), 0..30),
         grafana in prop::collection::vec(any::<bool>(), 4),
     ) {

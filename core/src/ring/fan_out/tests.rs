@@ -61,7 +61,7 @@ fn dskit(count: u16, spare: u16, answers: &[Option<Fault>]) -> (usize, Option<Fa
 }
 
 #[test]
-fn a_key_is_decided_as_dskit_decides_it_and_never_later() {
+fn key_outcome_matches_dskit_and_is_decided_no_later() {
     let rng = &mut SmallRng::seed_from_u64(2);
     let mut earlier = 0;
     for _ in 0..50_000 {
@@ -89,7 +89,7 @@ fn a_key_is_decided_as_dskit_decides_it_and_never_later() {
 }
 
 #[test]
-fn each_instance_is_asked_once_for_all_of_its_keys() {
+fn batch_calls_each_instance_once_with_all_its_keys() {
     let ring = ring(12, &RingOptions::default());
     let keys: Vec<u32> = (0..500_u32).map(|number| number.wrapping_mul(0x9E37_79B9)).collect();
     let asked = RefCell::new(BTreeMap::new());
@@ -139,7 +139,7 @@ fn a_batch_ends_when_every_key_has_a_quorum_or_one_cannot_have_it() {
 }
 
 #[test]
-fn a_batch_without_keys_asks_nobody_and_one_in_an_empty_ring_says_so() {
+fn empty_batch_makes_no_calls_and_an_empty_ring_is_an_error() {
     let empty = ring(0, &RingOptions::default());
     assert_eq!(batch(&empty, &[], &BTreeMap::new()), Some((Ok(()), 0)));
     let refused = batch(&empty, &[7], &BTreeMap::new()).unwrap().0.unwrap_err();
@@ -168,7 +168,7 @@ impl Asked {
 }
 
 #[test]
-fn answers_come_in_the_order_of_the_set_and_slow_ones_are_not_waited_for() {
+fn quorum_returns_results_in_set_order_without_waiting_for_slow_instances() {
     let (set, asked) = (all(false), Asked::default());
     let slow = |one: &RingInstance| asked.ask(one, (*one.id != *"n04").then_some(Ok(())));
     let answers = set.quorum(slow).now_or_never().unwrap().unwrap();
@@ -180,7 +180,7 @@ fn answers_come_in_the_order_of_the_set_and_slow_ones_are_not_waited_for() {
 }
 
 #[test]
-fn as_few_as_needed_are_asked_in_turn_and_another_where_one_fails_or_is_slow() {
+fn minimized_quorum_rotates_instances_and_adds_one_on_failure_or_hedge() {
     let set = all(false);
     let mut left_out = BTreeSet::new();
     for _ in 0..9 {
@@ -205,7 +205,7 @@ fn as_few_as_needed_are_asked_in_turn_and_another_where_one_fails_or_is_slow() {
 }
 
 #[test]
-fn a_terminal_error_ends_it_at_once() {
+fn terminal_error_fails_the_quorum_immediately() {
     let asked = Asked::default();
     let malformed = |one: &RingInstance| asked.ask(one, (*one.id == *"n03").then_some(Err("malformed")));
     let result = all(false).quorum(malformed).terminal_errors(|error| *error == "malformed").now_or_never();
@@ -214,7 +214,7 @@ fn a_terminal_error_ends_it_at_once() {
 
 /// One whole zone out of three may be missing.
 #[test]
-fn zones_answer_as_a_whole() {
+fn zone_aware_quorum_counts_whole_zones() {
     let set = all(true);
     assert_eq!(set.max_unavailable_zones(), 1);
     let asked = Asked::default();
@@ -236,7 +236,7 @@ fn zones_answer_as_a_whole() {
 
 /// In any response order, the call succeeds with the tolerated number of failures and fails with more.
 #[test]
-fn a_quorum_depends_on_who_fails_and_not_on_when() {
+fn quorum_outcome_is_independent_of_response_order() {
     let rng = &mut SmallRng::seed_from_u64(9);
     for round in 0..2000 {
         let (units, spare) = (rng.random_range(1..8_usize), rng.random_range(0..3_usize));

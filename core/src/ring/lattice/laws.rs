@@ -106,7 +106,7 @@ fn law_3_merging_is_idempotent() {
 }
 
 #[test]
-fn law_4_merging_never_loses_or_ages_anything() {
+fn law_4_merging_never_loses_entries_or_lowers_timestamps() {
     for a in &entries() {
         for b in &entries() {
             let (a, b) = (one(a), one(b));
@@ -166,7 +166,7 @@ fn every_token_has_one_owner_who_claims_it() {
 }
 
 #[test]
-fn equal_digests_mean_equal_owners_and_heartbeats_are_not_in_them() {
+fn equal_digests_imply_equal_owners_and_ignore_heartbeats() {
     let rings: Vec<Desc> =
         entries().iter().flat_map(|a| entries().iter().map(|b| ring(a, b)).collect::<Vec<_>>()).collect();
     let mut by_digest = std::collections::BTreeMap::new();
@@ -214,17 +214,17 @@ fn any_field_that_changes_changes_the_digest() {
             instances: changed.instances.iter().map(|(id, it)| (id.clone(), it.clone())).collect(),
             ..ring.clone()
         };
-        assert_eq!(anew.digest(), changed.digest(), "kept up, or worked out anew");
+        assert_eq!(anew.digest(), changed.digest(), "incremental and full digests match");
     }
     digests.sort_unstable();
-    assert!(digests.is_sorted_by(|one, next| one < next), "two are the same");
+    assert!(digests.is_sorted_by(|one, next| one < next), "two digests collide");
     let mut beat = ring.clone();
     beat.instances.get_mut("a").unwrap().timestamp += 1;
     assert_eq!(beat.digest(), ring.digest());
 }
 
 #[test]
-fn a_digest_is_kept_up_by_subtracting_and_adding_one_instance() {
+fn digest_updates_incrementally_per_instance() {
     let (old, new) = (entry(1, Joining, &[7]), entry(9, Active, &[7, 8]));
     let other = Some(entry(1, Active, &[1]));
     let (before, after) = (ring(&Some(old.clone()), &other), ring(&Some(new.clone()), &other));

@@ -91,7 +91,7 @@ fn a_delta_takes_every_small_ring_to_every_other() {
 }
 
 #[test]
-fn later_heartbeats_win_then_left_then_the_farther_state() {
+fn merge_prefers_later_heartbeat_then_left_then_more_advanced_state() {
     let order = [
         entry(1, Left, &[]),
         entry(2, Unknown(7), &[1]),
@@ -197,7 +197,7 @@ proptest! {
 
     /// A single entry takes the heartbeat fast path. Adding an unchanged entry forces the general path.
     #[test]
-    fn one_entry_alone_is_joined_as_it_is_among_others(
+    fn single_entry_join_matches_multi_entry_join(
         ring in any_ring(),
         id in prop::sample::select(vec!["a", "b", "c", "d"]),
         entry in any_entry(),
@@ -218,7 +218,7 @@ proptest! {
 
     /// The same with the ring's admission rules, under which entries with future timestamps yield.
     #[test]
-    fn one_entry_alone_meets_the_rules_as_it_does_among_others(
+    fn single_entry_join_applies_the_same_timestamp_rules_as_multi_entry_join(
         (ring, update) in (any_ring(), any_entry()),
         id in prop::sample::select(vec!["a", "b", "c"]),
         // It is 100 seconds after 1970, and clocks may differ by 1800.

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_living_that_stay_are_given_way_to_and_among_those_that_serve_the_smaller_id() {
+    fn tokens_yield_only_to_live_non_leaving_instances_and_by_right_to_the_smaller_id() {
         use InstanceState::{Active, Leaving};
         let now = Now { unix: Duration::from_secs(10_000), ..Now::read() };
         let desc = Desc {

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repairs_come_at_once_then_after_growing_pauses_and_at_once_again_after_a_quiet_while() {
+    fn repairs_back_off_exponentially_and_reset_after_a_quiet_period() {
         let start = Instant::now();
         let mut repairs = Repairs::new(Duration::from_secs(15));
         let (mut now, mut pauses) = (start, Vec::new());
@@ -87,6 +87,6 @@ mod tests {
         assert!(repairs.begin(now));
         repairs.damaged(now, true);
         repairs.whole();
-        assert!(!repairs.begin(now + Duration::from_secs(60)), "somebody else repaired it");
+        assert!(!repairs.begin(now + Duration::from_secs(60)), "the entry was already repaired");
     }
 }

@@ -83,7 +83,7 @@ impl World {
         let mut steps = 0;
         while let Some(at) = self.core.next_deadline().filter(|at| *at <= end.mono) {
             steps += 1;
-            assert!(steps < 10_000, "the core spins at {:?}", self.now.mono - self.start.mono);
+            assert!(steps < 10_000, "the core busy-loops at {:?}", self.now.mono - self.start.mono);
             self.now = self.now + at.saturating_duration_since(self.now.mono);
             self.give(Input::Tick);
         }
@@ -141,7 +141,7 @@ fn a_new_instance_registers_waits_observes_and_becomes_active() {
 }
 
 #[test]
-fn all_steps_within_one_second_are_each_stored_and_later_than_the_one_before() {
+fn state_changes_within_one_second_get_increasing_timestamps() {
     // join_after zero: registration and tokens are written in the same second.
     let mut world = World::new(config(), Desc::default());
     world.pass(Duration::ZERO);
@@ -152,7 +152,7 @@ fn all_steps_within_one_second_are_each_stored_and_later_than_the_one_before() {
 }
 
 #[test]
-fn heartbeats_come_at_the_period_give_or_take_a_tenth_and_are_not_all_alike() {
+fn heartbeats_have_ten_percent_jitter() {
     let mut world = World::running(config());
     world.edits.clear();
     world.pass(SECOND * 500);
@@ -170,7 +170,7 @@ fn tokens_from_the_file_make_a_complete_instance_active_at_once_and_are_topped_u
     let mut world = World::new(complete, Desc::default());
     world.pass(Duration::ZERO);
     assert_eq!((world.own().state, &*world.own().tokens), (Active, &[1, 3, 5, 7][..]));
-    assert!(!world.told.iter().any(|told| matches!(told, Output::SaveTokens(_))), "they are in the file already");
+    assert!(!world.told.iter().any(|told| matches!(told, Output::SaveTokens(_))), "the tokens are already in the file");
 
     let partial = LifecycleConfig { tokens: vec![7, 5], join_after: SECOND, ..config() };
     let mut world = World::new(partial, Desc::default());
@@ -182,7 +182,7 @@ fn tokens_from_the_file_make_a_complete_instance_active_at_once_and_are_topped_u
 }
 
 #[test]
-fn a_restart_takes_up_the_entry_that_it_finds_in_each_state() {
+fn restart_adopts_the_existing_entry_in_each_state() {
     let restart = |found: Instance| {
         let found = Instance { read_only: true, read_only_updated_timestamp: 40, versions: [(1, 1)].into(), ..found };
         // The tokens file is ignored when the ring has an entry.
@@ -224,7 +224,7 @@ fn a_restart_while_joining_goes_on_to_active() {
 }
 
 #[test]
-fn a_tombstone_of_an_earlier_life_is_no_entry_but_what_is_written_is_newer() {
+fn restart_over_a_tombstone_registers_afresh_with_a_newer_timestamp() {
     let buried = Instance { registered_timestamp: 1, ..entry(Left, 2500, &[]) };
     let mut world = World::new(config(), ring([("me", buried)]));
     world.pass(SECOND);
@@ -233,7 +233,7 @@ fn a_tombstone_of_an_earlier_life_is_no_entry_but_what_is_written_is_newer() {
 }
 
 #[test]
-fn tokens_that_somebody_else_takes_while_joining_are_replaced() {
+fn tokens_lost_to_a_conflict_while_joining_are_replaced() {
     let mut world = World::new(LifecycleConfig { observe_period: SECOND * 10, ..config() }, Desc::default());
     world.pass(SECOND);
     let first = world.own().tokens.clone();
@@ -251,7 +251,7 @@ fn tokens_that_somebody_else_takes_while_joining_are_replaced() {
 }
 
 #[test]
-fn an_entry_that_vanished_or_was_buried_comes_back_with_its_tokens_and_its_registration() {
+fn missing_or_tombstoned_entry_is_restored_with_its_tokens_and_registration_time() {
     for buried in [false, true] {
         let mut world = World::running(config());
         let before = world.own().clone();
@@ -270,11 +270,11 @@ fn an_entry_that_vanished_or_was_buried_comes_back_with_its_tokens_and_its_regis
 }
 
 #[test]
-fn what_is_observed_missing_or_changed_is_repaired_at_once_and_again_after_a_pause() {
+fn missing_or_altered_entry_is_repaired_immediately_and_then_with_backoff() {
     let mut world = World::running(config());
     let edits = world.edits.len();
     world.observe();
-    assert_eq!(world.edits.len(), edits, "nothing was wrong");
+    assert_eq!(world.edits.len(), edits, "no repair is needed");
     world.store = Desc::default();
     world.observe();
     assert_eq!((world.edits.len(), world.own().state), (edits + 1, Active));
@@ -292,7 +292,7 @@ fn what_is_observed_missing_or_changed_is_repaired_at_once_and_again_after_a_pau
 }
 
 #[test]
-fn a_store_that_is_down_at_the_start_delays_the_registration_and_no_more() {
+fn store_outage_at_startup_only_delays_registration() {
     let mut world = World::new(config(), Desc::default());
     world.down = true;
     world.pass(SECOND * 120);
@@ -307,7 +307,7 @@ fn a_store_that_is_down_at_the_start_delays_the_registration_and_no_more() {
 }
 
 #[test]
-fn a_write_that_happened_although_it_failed_is_taken_up() {
+fn write_that_applied_despite_an_error_is_adopted() {
     let mut world = World::new(config(), Desc::default());
     (world.down, world.writes_when_down) = (true, true);
     world.pass(SECOND);
@@ -319,7 +319,7 @@ fn a_write_that_happened_although_it_failed_is_taken_up() {
 }
 
 #[test]
-fn a_running_instance_outlives_its_store_and_beats_again_when_it_is_back() {
+fn instance_survives_a_store_outage_and_resumes_heartbeats() {
     let mut world = World::running(config());
     world.down = true;
     world.pass(SECOND * 600);
@@ -368,7 +368,7 @@ fn an_instance_whose_heartbeats_do_not_arrive_does_not_become_ready() {
 }
 
 #[test]
-fn the_long_dead_are_forgotten_while_a_majority_of_the_ring_lives() {
+fn long_dead_instances_are_forgotten_only_while_a_majority_is_healthy() {
     let forgets = |others: &[(&'static str, i64)]| {
         let config = LifecycleConfig { auto_forget_unhealthy_periods: 10, ..config() };
         let mut world = World::running(config);
@@ -429,7 +429,7 @@ fn a_live_instance_keeps_its_tokens_against_a_merge_that_takes_them() {
 }
 
 #[test]
-fn a_core_that_died_in_any_phase_is_resumed_where_it_was() {
+fn lifecycle_resumes_after_a_crash_in_any_phase() {
     let config =
         LifecycleConfig { join_after: SECOND * 7, observe_period: SECOND * 9, final_sleep: SECOND * 11, ..config() };
     // Run without a crash, then with a crash at each second that loses the write in flight.
@@ -461,7 +461,7 @@ fn a_core_that_died_in_any_phase_is_resumed_where_it_was() {
 }
 
 #[test]
-fn reads_only_is_written_with_its_time_and_survives_heartbeats() {
+fn read_only_flag_is_written_with_a_timestamp_and_survives_heartbeats() {
     let mut world = World::running(config());
     world.give(Input::SetReadOnly(true));
     assert_eq!((world.own().read_only, world.own().read_only_updated_timestamp), (true, 1001));

@@ -196,7 +196,7 @@ fn retain<K: Ord + Clone, V: Clone>(map: &mut SharedMap<K, V>, keep: impl Fn(&V)
 
 #[cfg(test)]
 #[test]
-fn only_what_was_written_counts_as_changed() {
+fn changed_since_lists_only_modified_partitions_and_owners() {
     let partitions = (0..100).map(|number| (number, Partition::default())).collect();
     let earlier = PartitionRingDesc { partitions, ..PartitionRingDesc::default() };
     let mut ring = earlier.clone();

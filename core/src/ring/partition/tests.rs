@@ -63,7 +63,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_read_are_the_ring_that_was_written(ring in any_ring()) {
+    fn partition_ring_round_trips_through_its_codec(ring in any_ring()) {
         let codec = PartitionRingCodec::default();
         let bytes = codec.encode(&Value::new(ring.clone())).unwrap();
         let read = codec.decode(&bytes).unwrap();
@@ -100,7 +100,7 @@ fn a_key_goes_to_the_next_partition_that_is_active() {
 }
 
 #[test]
-fn a_shard_has_active_partitions_and_looking_back_those_that_were() {
+fn shard_has_active_partitions_and_lookback_adds_recently_active_ones() {
     let now = Duration::from_secs(100_000);
     let states = |number: i32| match number {
         3 => (number, Inactive, 99_990),
@@ -128,7 +128,7 @@ fn a_shard_has_active_partitions_and_looking_back_those_that_were() {
 }
 
 #[test]
-fn a_batch_asks_each_partition_once() {
+fn batch_calls_each_partition_once() {
     let ring = PartitionRing::new(&ring(&[(0, Active, 1), (1, Active, 1), (2, Inactive, 1)]));
     let keys: Vec<u32> = (0..100_u32).map(|key| key_hash(key.to_le_bytes())).collect();
     let mut asked = Vec::new();
@@ -164,7 +164,7 @@ fn instances(ids: &[(&str, &str, InstanceState, bool)]) -> Arc<Snapshot> {
 }
 
 #[test]
-fn a_partition_is_read_from_those_of_its_owners_who_serve() {
+fn partition_replicas_are_its_healthy_owners() {
     use InstanceState::{Joining, Leaving};
     let (up, pending) = (InstanceState::Active, Joining);
     let instances = instances(&[("a-0", "a", up, false), ("b-0", "b", up, false), ("a-1", "a", pending, false)]);
@@ -198,10 +198,10 @@ fn a_partition_is_read_from_those_of_its_owners_who_serve() {
 }
 
 #[test]
-fn states_change_as_they_may_and_not_while_they_are_locked() {
+fn only_allowed_state_transitions_apply_and_none_while_locked() {
     let mut desc = ring(&[(0, Pending, 10), (1, Active, 10), (2, Deleted, 10)]);
     assert_eq!(desc.change_state(0, Active, 10), Ok(true));
-    assert_eq!(desc.partitions[&0].state_timestamp, 11, "later than before, whatever the clock says");
+    assert_eq!(desc.partitions[&0].state_timestamp, 11, "the timestamp increases regardless of the clock");
     assert_eq!(desc.change_state(0, Active, 20), Ok(false));
     assert_eq!(
         desc.change_state(1, Pending, 20),
@@ -217,7 +217,7 @@ fn states_change_as_they_may_and_not_while_they_are_locked() {
 }
 
 #[test]
-fn a_partition_waits_for_its_owners_and_goes_when_nobody_needs_it() {
+fn partition_activates_with_enough_owners_and_is_deleted_when_inactive_and_unowned() {
     let keeper = |instance: &str, partition| {
         let config = PartitionConfig::new(instance, partition);
         let delete_inactive_partition_after = Duration::from_secs(100);
@@ -238,7 +238,7 @@ fn a_partition_waits_for_its_owners_and_goes_when_nobody_needs_it() {
 
     ring = other.reconcile(Some(&ring), 1110).unwrap();
     ring.change_state(0, Inactive, 1200).unwrap();
-    assert_eq!(other.reconcile(Some(&ring), 1400), None, "somebody owns it");
+    assert_eq!(other.reconcile(Some(&ring), 1400), None, "the partition still has an owner");
     ring = second.leave(&first.leave(&ring).unwrap()).unwrap();
     assert_eq!(first.leave(&ring), None);
     assert_eq!(other.reconcile(Some(&ring), 1300), None);
@@ -254,11 +254,11 @@ fn a_partition_waits_for_its_owners_and_goes_when_nobody_needs_it() {
     let delta = again.delta(Some(&ring), now).unwrap();
     ring.join(&delta, now);
     assert_eq!((ring.partitions[&0].state, ring.live_owners().count()), (Pending, 2));
-    assert_eq!(ring.remove_tombstones(None), 0, "nothing is left of its first life");
+    assert_eq!(ring.remove_tombstones(None), 0, "no tombstones remain after recreation");
 }
 
 #[test]
-fn an_instance_that_owns_several_is_an_owner_for_each() {
+fn multi_partition_instance_has_one_owner_entry_per_partition() {
     let config = PartitionConfig { partitions: vec![3, 4], several: true, ..PartitionConfig::new("a", 0) };
     let ring = PartitionKeeper::new(config).reconcile(None, 1000).unwrap();
     let owners = |ring: &PartitionRingDesc| {

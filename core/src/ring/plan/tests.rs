@@ -38,7 +38,7 @@ fn a_newcomer_is_given_its_fair_share_and_nothing_else_moves() {
 }
 
 #[test]
-fn what_one_who_goes_had_is_copied_once() {
+fn removed_instances_keys_are_copied_exactly_once() {
     let (ring, options) = (ring(6), options(3, true));
     let plan = Plan::of(&ring, &options, &[remove("i4")]).unwrap();
     let gone = plan.instances.iter().find(|one| &*one.id == "i4").unwrap();
@@ -60,7 +60,7 @@ fn what_one_who_goes_had_is_copied_once() {
 }
 
 #[test]
-fn factors_zones_and_tokens_are_changes_too() {
+fn plan_covers_replication_factor_zone_and_token_changes() {
     let ring = ring(6);
     let plan = |changes: &[PlannedChange]| Plan::of(&ring, &options(2, false), changes).unwrap();
     // A third of the copies are new; the first replica stays where it was.
@@ -81,7 +81,7 @@ fn factors_zones_and_tokens_are_changes_too() {
 }
 
 #[test]
-fn a_change_that_does_not_fit_is_refused() {
+fn plan_rejects_unknown_or_duplicate_instances_and_handles_empty_rings() {
     let ring = ring(3);
     let error = |change| Plan::of(&ring, &options(3, false), &[change]).unwrap_err().to_string();
     assert_eq!(error(remove("i7")), "there is no instance \"i7\" in this ring");

@@ -25,7 +25,7 @@ fn range(start: u32, end: u32) -> KeyRange {
 }
 
 #[test]
-fn a_key_belongs_to_the_next_token_and_around_the_end_of_the_circle() {
+fn key_belongs_to_the_next_token_with_wraparound() {
     let snapshot = build(&ring([("a", &[100, 200]), ("b", &[300])]), 1);
     assert_eq!(snapshot.owned("a", Operation::Write), [range(0, 199), range(300, u32::MAX)]);
     assert_eq!(snapshot.owned("b", Operation::Write), [range(200, 299)]);
@@ -36,7 +36,7 @@ fn a_key_belongs_to_the_next_token_and_around_the_end_of_the_circle() {
 }
 
 #[test]
-fn a_newcomer_gains_what_the_owner_behind_it_loses() {
+fn new_instance_gains_the_range_its_successor_loses() {
     let before = build(&ring([("a", &[100]), ("b", &[300])]), 1);
     let after = build(&ring([("a", &[100]), ("b", &[300]), ("c", &[150, 200])]), 1);
     let moved = RangeMove { range: range(100, 199), from: vec!["b".into()], to: vec!["c".into()] };
@@ -50,7 +50,7 @@ fn a_newcomer_gains_what_the_owner_behind_it_loses() {
 }
 
 #[test]
-fn the_first_replica_is_told_from_the_others() {
+fn primary_replica_changes_are_reported_as_distinct_shifts() {
     let before = build(&ring([("a", &[100]), ("b", &[300])]), 2);
     let after = build(&ring([("a", &[100]), ("b", &[50, 300])]), 2);
     let moves = after.moved_since(&before, Operation::Write);
@@ -61,7 +61,7 @@ fn the_first_replica_is_told_from_the_others() {
 }
 
 #[test]
-fn who_leaves_hands_its_writes_over_before_it_is_gone() {
+fn leaving_instance_extends_writes_to_the_next_replica() {
     let all = ring([("a", &[100]), ("b", &[200]), ("c", &[300])]);
     let mut leaving = all.clone();
     leaving.instances.get_mut("b").unwrap().state = InstanceState::Leaving;
@@ -73,7 +73,7 @@ fn who_leaves_hands_its_writes_over_before_it_is_gone() {
 }
 
 #[test]
-fn what_an_instance_owns_changes_by_what_moves() {
+fn range_moves_account_for_all_ownership_changes() {
     let mut rng = SmallRng::seed_from_u64(11);
     for round in 0..200 {
         let mut random = || {

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_draws_what_go_draws() {
+    fn output_matches_go_math_rand() {
         // By seed: the first two numbers, and the 1500th with the next one.
         let drawn_by_go = [
             (0, [4_059_586_549, 1_052_117_029], [1_636_034_620, 3_957_726_987]),
@@ -138,7 +138,7 @@ mod tests {
     /// Derives the table independently: it is the generator's own state, starting from seed 1 with different shifts.
     /// Running that many steps is infeasible, but x^n modulo the recurrence's polynomial gives the state after n steps.
     #[test]
-    fn the_numbers_to_start_from_are_those_of_the_generator_itself_after_long() {
+    fn start_table_matches_the_generator_state_after_warm_up() {
         let mut seed = 1;
         let mut step = || {
             seed = seed * FACTOR % MODULUS;

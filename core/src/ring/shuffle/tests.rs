@@ -82,7 +82,7 @@ fn a_larger_shard_contains_the_smaller_ones_and_is_spread_over_the_zones() {
 
 /// After any ring changes, the read shard includes every remaining instance that was in the shard in the last hour.
 #[test]
-fn a_look_back_finds_all_who_were_written_to() {
+fn lookback_shard_includes_all_previously_written_instances() {
     let rng = &mut SmallRng::seed_from_u64(5);
     for round in 0..30 {
         let mut desc = ring(rng, 20);
@@ -123,7 +123,7 @@ fn a_look_back_finds_all_who_were_written_to() {
 
 /// A shard behaves like a ring that contains only the shard's members.
 #[test]
-fn a_key_of_a_shard_has_the_owners_of_a_ring_with_its_members_alone() {
+fn shard_lookups_match_a_ring_of_only_the_shard_members() {
     let rng = &mut SmallRng::seed_from_u64(6);
     for round in 0..20 {
         let zone_awareness = round % 2 == 0;
@@ -153,7 +153,7 @@ fn a_key_of_a_shard_has_the_owners_of_a_ring_with_its_members_alone() {
 }
 
 #[test]
-fn a_shard_is_chosen_once_and_one_that_has_all_once_for_all_tenants() {
+fn shards_are_cached_and_the_full_shard_is_shared_across_tenants() {
     let (desc, options) = (ring(&mut SmallRng::seed_from_u64(8), 12), RingOptions::default());
     let roster = Roster::of(&desc, &options, &Roster::default());
     let topology = Topology::build(&roster, &options, None);
@@ -180,7 +180,7 @@ fn entry(bytes: usize, size: usize) -> Entry {
 }
 
 #[test]
-fn shards_that_nobody_asks_for_are_dropped_when_their_topologies_take_too_much() {
+fn unused_shards_are_evicted_when_topologies_exceed_the_memory_limit() {
     let (desc, options) = (ring(&mut SmallRng::seed_from_u64(8), 12), RingOptions::default());
     let roster = Roster::of(&desc, &options, &Roster::default());
     let topology = Topology::build(&roster, &options, None);
@@ -201,7 +201,7 @@ fn shards_that_nobody_asks_for_are_dropped_when_their_topologies_take_too_much()
 
 /// The cache is bounded for any number of tenants and shard sizes.
 #[test]
-fn what_is_kept_is_bounded_and_what_is_in_use_stays() {
+fn shard_cache_is_bounded_and_keeps_entries_in_use() {
     let shards = Shards::new(7);
     let mut known = shards.known.lock();
     let request = |tenant, size| Request { tenant, size, lookback: None };
@@ -209,7 +209,7 @@ fn what_is_kept_is_bounded_and_what_is_in_use_stays() {
     const SIZE: usize = 10_000;
     for number in 0..MOST_BYTES / SIZE * 3 {
         known.keep(&format!("tenant-{number}"), entry(SIZE, 3));
-        assert!(known.find(&request("busy", 3)).is_some(), "gone after {number}");
+        assert!(known.find(&request("busy", 3)).is_some(), "evicted after {number}");
     }
     assert!(known.find(&request("tenant-0", 3)).is_none());
     assert!(known.young.len() + known.old.len() <= MOST_BYTES / SIZE + 2);

@@ -34,7 +34,7 @@ fn change_all(desc: &mut Desc, change: fn(&mut Instance)) {
 }
 
 #[test]
-fn a_key_whose_replicas_are_gone_has_an_owner_as_long_as_somebody_serves() {
+fn owner_falls_back_to_the_next_healthy_instance() {
     let dead = |tokens: &[u32]| Instance { timestamp: 0, ..instance("", tokens) };
     let desc = ring([("a", dead(&[10])), ("b", dead(&[20])), ("c", instance("", &[30])), ("d", instance("", &[40]))]);
     let snapshot = Arc::new(Snapshot::build(&desc, &options(1, false), at(1000)));
@@ -55,7 +55,7 @@ fn a_key_equal_to_a_token_belongs_to_the_next_one() {
 }
 
 #[test]
-fn an_empty_ring_and_one_of_tombstones_say_so() {
+fn empty_or_tombstone_only_ring_returns_the_empty_error() {
     let left = ring([("a", Instance { state: InstanceState::Left, ..instance("", &[]) })]);
     for desc in [Desc::default(), left] {
         let snapshot = Arc::new(Snapshot::build(&desc, &options(3, true), at(0)));
@@ -82,7 +82,7 @@ fn an_instance_is_healthy_up_to_the_timeout_and_not_a_moment_longer() {
 }
 
 #[test]
-fn a_heartbeat_further_ahead_than_clocks_differ_is_no_sign_of_life_until_time_gets_near_it() {
+fn heartbeat_beyond_max_clock_skew_is_unhealthy_until_within_range() {
     let ahead = |id: &'static str, timestamp: i64| (id, Instance { timestamp, ..instance("", &[id.len() as u32]) });
     let desc = ring([("a", instance("", &[1])), ("b", instance("", &[2])), ahead("near", 2800), ahead("fast", 2801)]);
     let snapshot = Snapshot::build(&desc, &options(3, false), at(1000));
@@ -105,7 +105,7 @@ fn a_heartbeat_further_ahead_than_clocks_differ_is_no_sign_of_life_until_time_ge
 }
 
 #[test]
-fn when_most_heartbeats_are_ahead_it_is_the_clock_that_is_wrong_and_nobody_is_dead_for_it() {
+fn majority_of_future_heartbeats_blames_the_local_clock_and_stays_healthy() {
     let ahead = |id: &'static str| (id, Instance { timestamp: 1000 + 7200, ..instance("", &[id.len() as u32]) });
     let desc = ring([("a", instance("", &[1])), ahead("bb"), ahead("ccc")]);
     let snapshot = Snapshot::build(&desc, &options(3, false), at(1000));
@@ -165,7 +165,7 @@ fn excluded_zones_are_not_in_the_ring() {
 }
 
 #[test]
-fn instances_are_counted_by_zone_with_what_they_can_do() {
+fn instance_counts_by_zone_include_token_holders_and_writable_instances() {
     let reader = Instance { read_only: true, ..instance("a", &[2]) };
     let gone = instance("c", &[]).tombstone(1);
     let desc = ring([
@@ -251,7 +251,7 @@ fn a_zone_that_leaves_as_a_whole_stops_no_writes() {
 }
 
 #[test]
-fn who_holds_nothing_is_not_missed_in_the_whole_ring() {
+fn dead_instances_without_tokens_do_not_fail_get_all() {
     let dead = |zone| Instance { timestamp: 0, ..instance(zone, &[]) };
     let holders = [("a", instance("a", &[1])), ("b", instance("b", &[2])), ("c", instance("c", &[3]))];
     let mut desc = ring(holders);

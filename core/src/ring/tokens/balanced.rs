@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn each_has_its_due_from_three_to_a_thousand_instances() {
+    fn ownership_stays_balanced_from_3_to_300_instances() {
         for (tokens, within) in [(32, 0.2), (128, 0.1)] {
             let (mut rng, mut instances) = (SmallRng::seed_from_u64(1), Vec::new());
             for count in 1..=300 {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_more_tokens_gets_more_and_gaps_are_filled() {
+    fn ownership_is_proportional_to_token_count_and_a_join_reduces_imbalance() {
         let (mut rng, mut instances) = (SmallRng::seed_from_u64(2), Vec::new());
         for count in [64, 128, 256, 64, 128, 256, 64, 128, 256] {
             let newcomer = join(&instances, count, &mut rng);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_that_are_missing_are_added_to_those_that_are_there() {
+    fn additional_tokens_are_distinct_from_existing_ones() {
         let mut rng = SmallRng::seed_from_u64(3);
         let first = join(&[], 8, &mut rng);
         let more = balanced_tokens(8, &first, [], &first.iter().copied().collect(), &mut rng);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_neighbourhood_and_one_token_are_no_trouble() {
+    fn generation_handles_densely_packed_tokens_and_a_single_token() {
         let mut rng = SmallRng::seed_from_u64(4);
         let others: Vec<u32> = (100..200).collect();
         let taken = others.iter().copied().collect();

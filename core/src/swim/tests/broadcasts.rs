@@ -57,7 +57,7 @@ fn push_pull_slows_down_above_thirty_two_members() {
 }
 
 #[test]
-fn news_about_a_member_replaces_older_news_about_it() {
+fn member_broadcast_replaces_an_older_one_for_the_same_member() {
     let mut broadcasts = Broadcasts::new();
     member(&mut broadcasts, 1, 10);
     member(&mut broadcasts, 2, 10);
@@ -136,7 +136,7 @@ fn neither_members_nor_the_application_starve_while_both_wait() {
 }
 
 #[test]
-fn ones_own_changes_go_before_those_passed_on() {
+fn local_broadcasts_are_sent_before_relayed_ones() {
     let mut broadcasts = Broadcasts::new();
     broadcasts.push_user_of_others(UserBroadcast { local: false, ..user("relayed", &["a"], 1, 300) });
     broadcasts.push_user_of_others(user("own", &["a"], 1, 200));
@@ -144,19 +144,19 @@ fn ones_own_changes_go_before_those_passed_on() {
 }
 
 #[test]
-fn too_large_a_broadcast_blocks_nothing_and_is_handed_out_apart() {
+fn oversized_broadcast_is_fetched_separately_and_blocks_nothing() {
     let mut broadcasts = Broadcasts::new();
     broadcasts.push_user_of_others(user("large", &["a"], 1, 5000));
     broadcasts.push_user_of_others(user("small", &["a"], 1, 50));
     assert_eq!(broadcasts.fetch(1400, [9; 2], false).len(), 1);
     assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).iter().map(Bytes::len).collect::<Vec<_>>(), [5001]);
     assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).len(), 1);
-    assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).len(), 0, "sent as often as the limit says");
+    assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).len(), 0, "the retransmit limit is reached");
     assert_eq!(broadcasts.len(), 1);
 }
 
 #[test]
-fn a_full_queue_drops_what_was_sent_most() {
+fn full_queue_drops_the_most_transmitted_broadcast() {
     let mut broadcasts = Broadcasts::new();
     broadcasts.push_user_of_others(user("sent", &["a"], 1, 10));
     broadcasts.fetch(1400, [9; 2], false);
@@ -166,16 +166,16 @@ fn a_full_queue_drops_what_was_sent_most() {
     assert_eq!(broadcasts.push_user_of_others(user("one more", &["a"], 1, 10)), 1);
     assert_eq!(broadcasts.len(), MAX_USER_QUEUE);
     broadcasts.push_user_of_others(user("sent", &["a"], 2, 10));
-    assert_eq!(broadcasts.len(), MAX_USER_QUEUE, "the one sent before is gone, so this one is new");
+    assert_eq!(broadcasts.len(), MAX_USER_QUEUE, "the transmitted one was evicted, so this one is new");
 }
 
 #[test]
-fn what_only_annulus_has_goes_to_those_who_know_it_and_to_nobody_else() {
+fn annulus_only_broadcasts_go_only_to_annulus_peers() {
     let (ours, others) = (Audience { ours: true, ..ALL }, ALL);
     let mut broadcasts = Broadcasts::new();
     let own_type = |version, len| UserBroadcast { only_ours: true, ..user("k", &["a"], version, len) };
     broadcasts.push_user(own_type(1, 9), others);
-    assert_eq!(broadcasts.len(), 0, "nobody is there for it, and nothing waits for ever");
+    assert_eq!(broadcasts.len(), 0, "not queued without an eligible recipient");
 
     broadcasts.push_user(own_type(2, 9), ours);
     broadcasts.push_user(own_type(3, 900), Audience { ours: true, compact: true, others: false });
@@ -187,7 +187,7 @@ fn what_only_annulus_has_goes_to_those_who_know_it_and_to_nobody_else() {
     assert_eq!(lens(broadcasts.fetch_oversized(500, 5, 9, true)), [901]);
 
     broadcasts.forget_unheard(others);
-    assert_eq!(broadcasts.len(), 1, "the last of them has gone");
+    assert_eq!(broadcasts.len(), 1, "dropped when the last Annulus peer is gone");
 }
 
 /// Returns a heartbeat of `len` bytes.
@@ -196,7 +196,7 @@ fn heartbeat(local: bool, len: usize) -> UserBroadcast {
 }
 
 #[test]
-fn whole_heartbeats_are_passed_on_as_often_as_memberlist_does_also_those_that_fit_no_packet() {
+fn full_heartbeats_are_relayed_as_often_as_in_memberlist_even_when_oversized() {
     for (len, streamed) in [(700, 0), (2800, 8)] {
         let now = Now::read();
         let mut shared = fixture::shared(now, 20);
@@ -209,7 +209,7 @@ fn whole_heartbeats_are_passed_on_as_often_as_memberlist_does_also_those_that_fi
 }
 
 #[test]
-fn an_own_heartbeat_goes_to_one_member_at_once_and_news_to_three() {
+fn immediate_gossip_sends_a_local_heartbeat_to_one_member_and_other_updates_to_three() {
     let (beat, news) = (heartbeat(true, 100), user("other", &["a"], 1, 100));
     for (written, members) in [(vec![beat.clone()], 1), (vec![news.clone()], 3), (vec![news, beat], 3)] {
         let now = Now::read();

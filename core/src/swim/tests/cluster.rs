@@ -57,7 +57,7 @@ fn storm(count: usize, user_state_takes: Duration, limit: Duration) {
         net.run(Duration::from_millis(50));
     }
     assert!(net.nodes[1..].iter().all(|node| node.joins == [(1, 1, vec![])]));
-    assert!(net.nodes[1..].iter().all(|node| !node.states.is_empty()), "everybody got the state with its join");
+    assert!(net.nodes[1..].iter().all(|node| !node.states.is_empty()), "every node received the state on join");
     assert!(net.nodes[0].swim.stats().push_pulls_turned_away > 0);
 }
 
@@ -67,7 +67,7 @@ fn a_thousand_nodes_that_start_at_once_know_each_other_within_two_seconds() {
 }
 
 #[test]
-fn a_newcomer_that_is_told_to_come_again_more_than_once_joins_all_the_same() {
+fn join_storm_converges_despite_repeated_retry_responses() {
     storm(400, Duration::from_millis(100), secs(5));
 }
 
@@ -113,7 +113,7 @@ fn a_lone_node_leaves_at_once() {
     assert_eq!(net.nodes[0].leaves, 1);
     net.input(0, Input::Join { id: 7, seeds: vec![([10, 0, 0, 1], 7001).into()] });
     assert_eq!(net.nodes[0].joins[0].1, 0);
-    assert_eq!(net.nodes[0].joins[0].2.len(), 1, "after leaving there is no way back, and it says so");
+    assert_eq!(net.nodes[0].joins[0].2.len(), 1, "a join after leaving returns an error");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_falsely_suspected_node_refutes_as_soon_as_it_is_heard() {
 }
 
 #[test]
-fn a_partition_longer_than_the_memory_of_the_dead_heals_by_itself() {
+fn partition_longer_than_dead_member_retention_heals_automatically() {
     for seed in 0..3 {
         let mut net = Net::cluster(seed, 10, &SwimConfig::lan());
         for node in &mut net.nodes[..4] {
@@ -207,7 +207,7 @@ fn after_a_leave_the_same_name_returns_at_once_with_another_port() {
 }
 
 #[test]
-fn a_node_that_restarts_before_anybody_noticed_refutes_what_is_known_of_it() {
+fn quickly_restarted_node_refutes_its_previous_incarnation() {
     let mut net = Net::cluster(6, 6, &SwimConfig::lan());
     for word in ["one", "two", "three", "four"] {
         net.input(2, Input::UpdateMeta(Bytes::from_static(word.as_bytes())));
@@ -232,7 +232,7 @@ fn a_dead_members_name_moves_to_a_new_address_after_the_reclaim_time() {
     net.input(again, Input::Join { id: 1, seeds });
     net.run(secs(2));
     let conflict = |(_, event): &(Duration, MemberEvent)| matches!(event, MemberEvent::Conflict { .. });
-    assert!(net.nodes[0].events.iter().any(conflict), "while the old one may live, the name is taken");
+    assert!(net.nodes[0].events.iter().any(conflict), "the name is taken while the old node may be alive");
     net.until(secs(120), "it has its name", |net| {
         net.all_alive(6) && [0, 1, 3, 4, 5].iter().all(|i| net.member(*i, "n2").unwrap().port == 7999)
     });
@@ -256,7 +256,7 @@ fn a_user_broadcast_reaches_all_of_twenty_nodes_by_packet_or_by_stream() {
 }
 
 #[test]
-fn one_fifth_of_all_packets_lost_delays_but_does_not_divide() {
+fn cluster_converges_with_20_percent_packet_loss() {
     let mut net = Net::unjoined(10, 15, &SwimConfig::lan());
     net.loss = 0.2;
     net.join_all_to_first();
@@ -281,7 +281,7 @@ fn user_state_travels_with_push_pull_both_ways() {
 }
 
 #[test]
-fn joining_reports_dead_seeds_and_is_silent_about_itself() {
+fn join_reports_dead_seeds_and_ignores_its_own_address() {
     let mut net = Net::unjoined(12, 2, &SwimConfig::lan());
     let own = net.nodes[0].addr;
     net.input(0, Input::Join { id: 1, seeds: vec![own] });
@@ -296,7 +296,7 @@ fn joining_reports_dead_seeds_and_is_silent_about_itself() {
 }
 
 #[test]
-fn a_member_whose_packets_are_lost_is_saved_by_streams() {
+fn stream_pings_keep_a_member_alive_when_its_packets_are_lost() {
     let mut net = Net::cluster(13, 5, &SwimConfig::lan());
     net.nodes[2].no_packets = true;
     net.run(secs(20));
@@ -306,9 +306,9 @@ fn a_member_whose_packets_are_lost_is_saved_by_streams() {
         assert_eq!(net.member(i, "n2").unwrap().state, MemberState::Alive);
         let detours = net.nodes[i].swim.detours();
         let shown: Vec<_> = detours.iter().map(|(name, detour)| (name.as_str(), detour.way)).collect();
-        assert_eq!(shown, [("n2", ProbeWay::Stream)], "that it is by streams only is not hidden");
+        assert_eq!(shown, [("n2", ProbeWay::Stream)], "the stream fallback is reported");
     }
-    assert_eq!(net.nodes[2].swim.detours().len(), 4, "and it finds that nobody's packets get to it");
+    assert_eq!(net.nodes[2].swim.detours().len(), 4, "the affected node reports a fallback for every peer");
     net.nodes[2].no_packets = false;
     net.until(secs(60), "it is over", |net| net.nodes.iter().all(|node| node.swim.detours().is_empty()));
 
@@ -320,7 +320,7 @@ fn a_member_whose_packets_are_lost_is_saved_by_streams() {
 }
 
 #[test]
-fn a_healthy_prober_of_a_dead_member_does_not_blame_itself() {
+fn probing_a_dead_member_does_not_degrade_local_health() {
     // memberlist's helpers send their nacks too late, and the prober's own health suffers.
     let mut net = Net::cluster(14, 6, &SwimConfig::lan());
     net.nodes[5].up = false;
@@ -348,7 +348,7 @@ fn a_core_that_resumes_keeps_its_incarnation_and_the_cluster_does_not_notice() {
         net.now,
         durable,
     );
-    assert_eq!(net.nodes[2].swim.stats().push_pulls_started, 2, "two members are asked at once");
+    assert_eq!(net.nodes[2].swim.stats().push_pulls_started, 2, "two push/pulls start immediately");
     assert_eq!(net.member(2, "n2").unwrap(), before);
     assert!(net.all_alive(8));
     let quiet = |net: &Net| net.nodes.iter().map(|node| node.events.len()).sum::<usize>();

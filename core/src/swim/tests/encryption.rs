@@ -38,7 +38,7 @@ fn says_nothing(message: &Message) -> bool {
 }
 
 #[test]
-fn a_cluster_with_key_label_and_compression_works_and_says_nothing_in_the_clear() {
+fn cluster_with_key_label_and_compression_works_and_sends_no_plaintext() {
     for encryption_version in [EncryptionVersion::V1, EncryptionVersion::V0] {
         let options = PacketOptions { encryption_version, ..keyed(7) };
         let config = config(options.clone());
@@ -75,7 +75,7 @@ fn a_cluster_with_key_label_and_compression_works_and_says_nothing_in_the_clear(
             let start = frame.map_or(7, |frame| frame + 6);
             // One packet may go to several peers, so a nonce may repeat for the same plaintext.
             let known = nonces.insert(bytes.slice(start..start + 12), bytes.clone());
-            assert!(known.is_none_or(|known| known == *bytes), "a nonce comes with one packet");
+            assert!(known.is_none_or(|known| known == *bytes), "a nonce is never reused for another packet");
             // Without a key, the version byte reads as the ping type, and one nonce in a few hundred starts like an
             // empty map.
             let heard = decode_packet(bytes, &eavesdropper).map_or(Vec::new(), |packet| packet.messages);
@@ -91,7 +91,7 @@ fn a_cluster_with_key_label_and_compression_works_and_says_nothing_in_the_clear(
 }
 
 #[test]
-fn strangers_with_another_key_or_none_stay_outside() {
+fn peers_with_a_wrong_key_wrong_label_or_no_encryption_cannot_join() {
     let mut net = Net::cluster(6, 3, &config(keyed(7)));
     let seed = net.nodes[0].addr;
     for (port, packet) in [
@@ -108,7 +108,7 @@ fn strangers_with_another_key_or_none_stay_outside() {
         net.run(secs(20));
         assert_eq!(net.nodes[stranger].swim.members().len(), 1, "{port} learned of members");
         net.nodes[stranger].up = false;
-        assert!(net.all_alive(3), "{port} was learned of");
+        assert!(net.all_alive(3), "{port} was admitted");
     }
 }
 

@@ -219,12 +219,12 @@ fn at_each_step(other: Other, rows: [Row; 6]) {
             }
         }
         // Unresponsive foreign members are declared dead, sometimes before every node has learned of them.
-        assert!(not_everywhere <= SEEDS / 20, "{step:?} beside {other:?}: {not_everywhere} times not everywhere");
+        assert!(not_everywhere <= SEEDS / 20, "{step:?} beside {other:?}: {not_everywhere} runs with partial spread");
     }
 }
 
 #[test]
-fn beside_a_cluster_without_a_label_others_are_safe_from_the_second_step_and_we_from_the_third() {
+fn beside_an_unlabelled_cluster_sending_labels_protects_it_and_verifying_protects_both() {
     at_each_step(
         Other::Unlabelled,
         [
@@ -239,7 +239,7 @@ fn beside_a_cluster_without_a_label_others_are_safe_from_the_second_step_and_we_
 }
 
 #[test]
-fn beside_a_cluster_with_a_label_others_are_always_safe_and_we_with_named_labels_from_the_first_step() {
+fn beside_a_labelled_cluster_only_accept_all_steps_admit_foreign_members() {
     at_each_step(
         Other::Labelled,
         [
@@ -254,7 +254,7 @@ fn beside_a_cluster_with_a_label_others_are_always_safe_and_we_with_named_labels
 }
 
 #[test]
-fn beside_a_cluster_at_the_same_step_named_labels_protect_both_from_the_second_step() {
+fn beside_a_cluster_at_the_same_step_sending_named_labels_protects_both() {
     at_each_step(
         Other::Same,
         [
@@ -270,7 +270,7 @@ fn beside_a_cluster_at_the_same_step_named_labels_protect_both_from_the_second_s
 
 /// A cluster in the middle of a round is as open as its most open node, and stays one cluster.
 #[test]
-fn in_the_middle_of_a_round_nothing_comes_that_no_node_accepts() {
+fn foreign_members_enter_mid_rollout_only_if_some_node_accepts_their_label() {
     for (before, after) in [
         (Before, AcceptAll),
         (AcceptAll, SendAll),

@@ -300,7 +300,7 @@ impl Net {
                     }
                 }
                 Output::RespondStream { exchange, bytes } => {
-                    let (to, exchange) = self.inbound.remove(&exchange.0).expect("one answer to each request");
+                    let (to, exchange) = self.inbound.remove(&exchange.0).expect("one response per request");
                     if self.reaches(from, to) {
                         self.send(Delivery::Reply { to, exchange, bytes });
                     }

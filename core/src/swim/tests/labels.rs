@@ -50,7 +50,7 @@ fn a_node_that_accepts_any_label_cannot_pull_a_verifying_one_into_its_cluster() 
         let contact = &net.nodes[strict].contacts[0];
         assert!(matches!(&contact.1, Contact::Failed(error) if error.kind == ContactErrorKind::Label), "{contact:?}");
         net.run(secs(30));
-        assert!(net.nodes[strict].states.is_empty(), "nothing of its state was taken");
+        assert!(net.nodes[strict].states.is_empty(), "none of its state was merged");
         assert!(net.member(strict, "open").is_none());
         let foreign: Vec<_> = net.nodes[strict].swim.foreign_labels().iter().map(|(label, _)| label.clone()).collect();
         assert_eq!(foreign, [label(open)]);
@@ -58,7 +58,7 @@ fn a_node_that_accepts_any_label_cannot_pull_a_verifying_one_into_its_cluster() 
 }
 
 #[test]
-fn an_unlabelled_node_does_not_fall_to_a_labelled_one_that_accepts_anything() {
+fn unlabelled_node_cannot_join_a_labelled_one_that_accepts_any_label() {
     let mut net = Net::new(4);
     let plain = net.add("plain", 7000, &config("", true, &[]));
     let labelled = net.add("labelled", 7001, &config("prod", false, &[]));
@@ -81,7 +81,7 @@ fn nodes_that_accept_each_other_join_whatever_they_send() {
 }
 
 #[test]
-fn a_check_tells_who_accepts_a_label_although_packets_are_lost() {
+fn label_check_lists_accepting_members_despite_packet_loss() {
     let mut net = Net::new(6);
     net.add("asks", 7000, &config("", false, &[]));
     for i in 1..6 {
@@ -127,7 +127,7 @@ fn packet_under(net: &mut Net, node: usize, from: SocketAddr, text: &str) {
 }
 
 #[test]
-fn labels_that_strangers_make_up_leave_room_for_those_of_members() {
+fn labels_from_unknown_peers_do_not_crowd_out_member_labels() {
     let mut net = Net::cluster(9, 3, &config("", false, &[]));
     let (member, other) = (net.nodes[1].addr, net.nodes[2].addr);
     net.until(secs(60), "it hears from both", |net| {
@@ -138,11 +138,11 @@ fn labels_that_strangers_make_up_leave_room_for_those_of_members() {
     }
     packet_under(&mut net, 0, member, "next");
     assert_eq!(net.nodes[0].swim.heard_labels().of(member), Some(&label("next")));
-    assert!(net.nodes[0].swim.heard_labels().of(other).is_some(), "what members sent is still known");
+    assert!(net.nodes[0].swim.heard_labels().of(other).is_some(), "member labels are retained");
 }
 
 #[test]
-fn foreign_labels_are_counted_and_a_flood_of_them_takes_no_room() {
+fn foreign_labels_are_counted_in_bounded_memory() {
     let mut net = Net::new(7);
     let node = net.add("n", 7000, &config("prod", true, &[]));
     for i in 0..10_000_u32 {
@@ -153,11 +153,11 @@ fn foreign_labels_are_counted_and_a_flood_of_them_takes_no_room() {
     assert_eq!(foreign.iter().count(), MAX_FOREIGN_LABELS);
     assert_eq!(foreign.iter().map(|(_, count)| count).sum::<u64>() + foreign.others(), 10_000);
     assert_eq!(net.nodes[node].swim.stats().packets_refused["label_mismatch"], 10_000);
-    assert!(net.nodes[node].swim.heard_labels().len() <= 300, "strangers are forgotten");
+    assert!(net.nodes[node].swim.heard_labels().len() <= 300, "unknown peers are evicted");
 }
 
 #[test]
-fn counts_of_two_places_are_added() {
+fn merging_foreign_labels_adds_their_counts() {
     let (mut a, mut b) = (ForeignLabels::default(), ForeignLabels::default());
     a.count(&label("x"));
     b.count(&label("x"));
@@ -168,7 +168,7 @@ fn counts_of_two_places_are_added() {
 }
 
 #[test]
-fn how_a_contact_ended_is_told_apart_and_who_is_refused_is_named() {
+fn contact_outcomes_are_classified_and_rejected_senders_are_recorded() {
     let mut net = Net::new(9);
     let strict = net.add("strict", 7000, &config("prod", true, &[]));
     let mistyped = net.add("mistyped", 7001, &config("prdo", true, &[]));
@@ -185,7 +185,11 @@ fn how_a_contact_ended_is_told_apart_and_who_is_refused_is_named() {
     net.nodes[strict].up = false;
     net.input(mistyped, Input::Join { id: 8, seeds: vec![net.nodes[strict].addr] });
     net.run(secs(30));
-    assert_eq!(kind(&net.nodes[mistyped].contacts.last().unwrap().1), Some(ContactErrorKind::Other), "no way there");
+    assert_eq!(
+        kind(&net.nodes[mistyped].contacts.last().unwrap().1),
+        Some(ContactErrorKind::Other),
+        "the peer is unreachable"
+    );
     // A packet under another label names its sender.
     let ping = Message::Ping(Ping { seq_no: 1, node: "friend".into(), source: None });
     let options = PacketOptions { label: label("prdo"), ..PacketOptions::default() };

@@ -80,7 +80,7 @@ fn an_announcement_of_an_address_that_nobody_can_dial_is_refused_and_counted_by_
     }
     assert_eq!(told.len(), 8, "{told:?}");
     let again = one.packet(Message::Alive(at("unspecified", "0.0.0.0", 2)));
-    assert!(again.is_empty(), "told once a minute: {again:?}");
+    assert!(again.is_empty(), "reported once a minute: {again:?}");
     // The other members in the same push/pull are still merged.
     let nowhere = PushNode { addr: WireIp::from(std::net::IpAddr::from([0, 0, 0, 0])), ..numbered(1) };
     one.push_pull(vec![nowhere, numbered(2)]);
@@ -88,7 +88,7 @@ fn an_announcement_of_an_address_that_nobody_can_dial_is_refused_and_counted_by_
 }
 
 #[test]
-fn a_packet_from_outside_the_allowed_networks_announces_nobody_but_may_accuse() {
+fn packet_from_a_disallowed_network_cannot_announce_members_but_can_suspect_them() {
     let mut one = restricted(&["10.0.0.0/24"]);
     one.packet(Message::Alive(alive("n", 2, 1)));
     let outside: SocketAddr = "192.0.2.1:7946".parse().unwrap();
@@ -119,7 +119,7 @@ fn a_push_pull_brings_only_those_of_its_members_that_the_allowed_networks_contai
 }
 
 #[test]
-fn new_names_from_strangers_are_taken_at_a_bounded_rate_and_known_members_are_not_held_up() {
+fn new_member_names_are_rate_limited_without_delaying_known_members() {
     let mut one = One::new();
     one.packet(Message::Alive(alive("known", 2, 1)));
     one.push_pull((1..NEW_NAMES_BURST + 50).map(numbered).collect());
@@ -147,12 +147,12 @@ fn a_node_that_joins_learns_a_cluster_of_any_size_at_once() {
 }
 
 #[test]
-fn a_full_table_forgets_those_that_are_dead_for_longest_and_never_a_living_member() {
+fn full_table_evicts_the_longest_dead_and_never_a_live_member() {
     let mut one = One::with(SwimConfig { max_members: 6, ..quiet() });
     for name in ["a", "b", "c", "d", "e"] {
         one.packet(Message::Alive(alive(name, 2, 1)));
     }
-    assert!(events(&one.packet(Message::Alive(alive("late", 3, 1)))).is_empty(), "full of living members");
+    assert!(events(&one.packet(Message::Alive(alive("late", 3, 1)))).is_empty(), "the table is full of live members");
     assert_eq!(refused(&one, "too_many_members"), 1);
     for name in ["c", "a", "e"] {
         one.now = one.now + Duration::from_secs(2);
@@ -166,10 +166,10 @@ fn a_full_table_forgets_those_that_are_dead_for_longest_and_never_a_living_membe
 }
 
 #[test]
-fn an_incarnation_that_jumps_is_counted_however_it_comes() {
+fn incarnation_jumps_are_counted_for_alive_suspect_and_dead_messages() {
     let mut one = One::new();
     one.packet(Message::Alive(alive("n", 2, 70_000)));
-    assert_eq!(one.swim.stats().incarnation_jumps, 0, "the first that is heard of a member may be anything");
+    assert_eq!(one.swim.stats().incarnation_jumps, 0, "a member's first incarnation may be any value");
     one.packet(Message::Alive(alive("n", 2, 70_000 + 65_536)));
     assert_eq!(one.swim.stats().incarnation_jumps, 0);
     one.packet(Message::Alive(alive("n", 2, 300_000)));
@@ -179,7 +179,7 @@ fn an_incarnation_that_jumps_is_counted_however_it_comes() {
 }
 
 #[test]
-fn a_conflict_about_a_name_is_told_once_a_minute_and_always_counted() {
+fn name_conflict_is_reported_once_a_minute_and_always_counted() {
     let mut one = One::new();
     for i in 0..100 {
         one.packet(Message::Alive(alive(&format!("n{i}"), 2, 1)));
@@ -208,7 +208,7 @@ fn goodbyes(outputs: &[Output], to: SocketAddr) -> usize {
 }
 
 #[test]
-fn a_node_that_leaves_while_it_joins_says_goodbye_to_the_seed_whether_that_answers_or_not() {
+fn leave_during_a_join_notifies_the_seed_whether_or_not_it_responds() {
     let answer = StreamMessage::PushPull(PushPull {
         label: None,
         join: true,
@@ -219,7 +219,7 @@ fn a_node_that_leaves_while_it_joins_says_goodbye_to_the_seed_whether_that_answe
         let (mut one, exchange) = joining();
         one.swim.handle(one.now, Input::Leave);
         let outputs = one.outputs();
-        assert!(!outputs.contains(&Output::LeaveDone), "the seed may have taken us in: {outputs:?}");
+        assert!(!outputs.contains(&Output::LeaveDone), "the seed may have added this node: {outputs:?}");
         one.swim.handle(one.now, Input::StreamReply { exchange, result });
         let outputs = one.outputs();
         assert_eq!(goodbyes(&outputs, addr(2)), 1, "{outputs:?}");
@@ -310,13 +310,13 @@ fn a_cluster_learns_at_once_that_a_node_left_in_the_middle_of_its_join() {
         });
         for node in &net.nodes[..4] {
             let failed = node.events.iter().any(|(_, event)| matches!(event, MemberEvent::Suspected(_)));
-            assert!(!failed, "seed {seed}: nobody had to find out");
+            assert!(!failed, "seed {seed}: no node suspected the joiner");
         }
     }
 }
 
 #[test]
-fn a_state_that_no_peer_would_take_is_left_out_and_counted_and_the_members_are_sent() {
+fn oversized_user_state_is_omitted_and_counted_but_members_are_sent() {
     let key = Key::new(&[7; 16]).unwrap();
     let encrypted = PacketOptions { keyring: Keyring::new([key]).unwrap(), ..PacketOptions::default() };
     // With encryption, the member list counts towards the limit, so a state that would just fit alone is too large.

@@ -78,7 +78,7 @@ fn a_ping_for_somebody_else_is_not_answered() {
     assert_eq!(
         sent(&answered).into_iter().map(|(to, messages)| (to, messages[0].clone())).collect::<Vec<_>>(),
         [(addr(7), ack(1))],
-        "an empty name is anybody, and the source is where to answer"
+        "an empty name matches any node; the ack goes to the source"
     );
 }
 
@@ -90,11 +90,11 @@ fn a_ping_cannot_make_us_send_to_a_third_party() {
         let ping = Message::Ping(Ping { seq_no: 1, node: "me".into(), source: Some(source) });
         sent(&one.packet(ping))[0].0
     };
-    assert_eq!(answered("n8", addr(8)), addr(9), "a stranger names a victim: the answer goes to the sender");
+    assert_eq!(answered("n8", addr(8)), addr(9), "an unknown peer names a victim: the ack goes to the sender");
     assert_eq!(answered("n2", addr(8)), addr(9), "a member's name with a victim's address");
-    assert_eq!(answered("n2", addr(2)), addr(2), "a member, whatever its packet's source address was");
+    assert_eq!(answered("n2", addr(2)), addr(2), "a member's address is trusted from any packet source");
     let other_port = std::net::SocketAddr::new(addr(9).ip(), 1234);
-    assert_eq!(answered("new", other_port), other_port, "the sender's own address, with the port at which it listens");
+    assert_eq!(answered("new", other_port), other_port, "the sender's IP with its listening port");
 }
 
 #[test]
@@ -112,15 +112,15 @@ fn a_ping_is_relayed_to_members_only_and_refused_with_a_nack() {
         })
     };
     let nack = vec![(addr(2), vec![Message::Nack(Nack { seq_no: 7 })])];
-    assert_eq!(sent(&one.packet(request("n6", 6, true))), nack, "nobody we know");
+    assert_eq!(sent(&one.packet(request("n6", 6, true))), nack, "unknown target");
     assert_eq!(sent(&one.packet(request("n2", 6, true))), nack, "a member's name, another's address");
-    assert!(sent(&one.packet(request("n6", 6, false))).is_empty(), "old peers know no nack");
+    assert!(sent(&one.packet(request("n6", 6, false))).is_empty(), "old peers do not support nacks");
     assert_eq!(one.swim.stats().messages_refused["indirect_ping_to_stranger"], 3);
     assert_eq!(sent(&one.packet(request("n2", 2, true)))[0].0, addr(2), "a member");
 }
 
 #[test]
-fn an_ack_to_a_member_carries_news_and_one_to_a_stranger_does_not() {
+fn ack_piggybacks_broadcasts_only_for_known_members() {
     let mut one = One::new();
     one.packet(Message::Alive(alive("n2", 2, 1)));
     let queued = one.swim.queued_broadcasts();
@@ -166,7 +166,7 @@ fn a_relayed_ping_is_forgotten_after_the_probe_timeout() {
     let outputs = one.packet(Message::IndirectPing(request));
     let Message::Ping(ping) = sent(&outputs)[0].1[0].clone() else { panic!() };
     assert_eq!(sent(&outputs)[0].0, addr(3), "port 0 is our own port");
-    assert!(one.tick(Duration::from_millis(500)).is_empty(), "no nack was asked for");
+    assert!(one.tick(Duration::from_millis(500)).is_empty(), "no nack was requested");
     assert!(one.packet(ack(ping.seq_no)).is_empty());
 }
 
@@ -182,7 +182,7 @@ fn an_ack_ends_a_probe_and_improves_local_health() {
 }
 
 #[test]
-fn a_silent_member_is_asked_for_by_others_and_by_stream_and_then_suspected() {
+fn silent_member_is_probed_indirectly_and_by_stream_and_then_suspected() {
     let mut one = prober(2..8);
     let (seq_no, target) = next_ping(&mut one);
     let outputs = one.tick(Duration::from_millis(500));
@@ -237,7 +237,7 @@ fn without_helpers_a_failed_probe_costs_one_point() {
 }
 
 #[test]
-fn only_the_right_answer_by_stream_saves_a_member() {
+fn only_a_stream_ack_with_the_right_sequence_number_prevents_suspicion() {
     for (answer, saved) in [(0, true), (1, false)] {
         let mut one = prober(2..3);
         let (seq_no, _) = next_ping(&mut one);
@@ -258,7 +258,7 @@ fn only_the_right_answer_by_stream_saves_a_member() {
 }
 
 #[test]
-fn a_suspect_is_told_when_it_is_probed() {
+fn probe_of_a_suspect_includes_the_suspect_message() {
     let mut one = prober(2..3);
     let suspicion = crate::wire::message::Suspect { incarnation: 1, node: "n2".into(), from: "x".into() };
     one.packet(Message::Suspect(suspicion));
@@ -273,7 +273,7 @@ fn a_suspect_is_told_when_it_is_probed() {
 }
 
 #[test]
-fn every_member_is_probed_before_any_is_probed_twice_in_a_row_of_rounds() {
+fn every_member_is_probed_at_least_once_in_two_rounds() {
     let mut one = prober(2..12);
     let mut last = std::collections::BTreeMap::new();
     for round in 0..200_usize {
@@ -293,7 +293,7 @@ fn detour(one: &One, host: u8) -> Option<(ProbeWay, u32)> {
 }
 
 #[test]
-fn a_member_that_answers_through_others_or_by_stream_only_is_told_from_one_that_answers_itself() {
+fn probe_fallback_records_indirect_and_stream_acks_and_clears_on_a_direct_ack() {
     let mut one = prober(2..4);
     let helped = |one: &mut One| {
         let (seq_no, target) = next_ping(one);
@@ -334,7 +334,7 @@ fn a_member_that_answers_through_others_or_by_stream_only_is_told_from_one_that_
         one.tick(Duration::from_millis(500));
         break;
     }
-    assert_eq!(detour(&one, first), Some((ProbeWay::Stream, 1)), "another way begins anew");
+    assert_eq!(detour(&one, first), Some((ProbeWay::Stream, 1)), "a different path resets the count");
 
     // A packet from the target itself ends the fallback, however late it arrives.
     while detour(&one, first).is_some() {
@@ -347,7 +347,7 @@ fn a_member_that_answers_through_others_or_by_stream_only_is_told_from_one_that_
 }
 
 #[test]
-fn who_is_dead_is_reached_by_no_way() {
+fn probe_fallback_is_cleared_when_the_member_leaves() {
     let mut one = prober(2..3);
     let (seq_no, _) = next_ping(&mut one);
     let outputs = one.tick(Duration::from_millis(500));

@@ -136,7 +136,7 @@ fn a_new_member_joins_once() {
 }
 
 #[test]
-fn announcements_that_cannot_be_true_never_enter_the_table() {
+fn invalid_alive_messages_never_enter_the_table() {
     let mut one = One::new();
     let base = alive("n", 2, 1);
     let bad = [
@@ -215,7 +215,7 @@ fn an_accusation_with_a_higher_incarnation_confirms_a_suspicion_and_does_not_res
         // The same accuser raises the incarnation every second, which adds no information.
         one.suspect("n2", "n3", incarnation);
     }
-    assert_eq!(one.state("n2"), Some((S, 1)), "what it announces next clears it, however high that was raised");
+    assert_eq!(one.state("n2"), Some((S, 1)), "the incarnation is not raised, so the next alive clears it");
     assert_eq!(dies_after(&mut one, "n2").as_secs(), 6, "24 s after the first");
 
     one.suspect("n4", "n3", 1);
@@ -224,7 +224,7 @@ fn an_accusation_with_a_higher_incarnation_confirms_a_suspicion_and_does_not_res
 }
 
 #[test]
-fn however_many_suspects_come_they_leave_one_timer_a_member() {
+fn repeated_suspect_messages_keep_one_timer_per_member() {
     let mut one = One::new();
     one.alive(2, 1);
     // One push/pull lists the same member the maximum number of times, with rising incarnations.
@@ -248,7 +248,7 @@ fn however_many_suspects_come_they_leave_one_timer_a_member() {
 }
 
 #[test]
-fn old_and_repeated_deaths_change_nothing_and_higher_evidence_is_kept() {
+fn stale_or_repeated_dead_messages_emit_no_event_but_a_higher_incarnation_is_kept() {
     let mut one = One::new();
     one.alive(2, 5);
     assert!(events(&one.dead("n", "x", 4)).is_empty());
@@ -261,7 +261,7 @@ fn old_and_repeated_deaths_change_nothing_and_higher_evidence_is_kept() {
 }
 
 #[test]
-fn a_death_said_by_its_subject_is_a_leave_and_frees_the_address_at_once() {
+fn self_reported_death_is_a_leave_and_frees_the_name_immediately() {
     let mut one = One::new();
     one.alive(2, 5);
     assert_eq!(events(&one.alive(3, 6)), ["conflict"]);
@@ -298,15 +298,15 @@ fn accusations_against_this_node_are_refuted() {
     one.dead("me", "x", 9);
     assert_eq!(one.state("me"), Some((A, 10)));
     one.dead("me", "x", 3);
-    assert_eq!(one.state("me"), Some((A, 10)), "an old accusation raises nothing");
+    assert_eq!(one.state("me"), Some((A, 10)), "a stale accusation does not raise the incarnation");
     one.packet(Message::Alive(Alive { meta: Bytes::from_static(b"forged"), ..alive("me", 1, 10) }));
-    assert_eq!(one.state("me"), Some((A, 11)), "somebody else spoke in our name");
+    assert_eq!(one.state("me"), Some((A, 11)), "a forged alive message is refuted");
     assert_eq!(one.swim.health_score(), 3);
     assert_eq!(one.swim.stats().refutations, 3);
 }
 
 #[test]
-fn an_old_accusation_shows_that_the_refutation_was_not_heard_so_it_is_repeated() {
+fn stale_accusation_triggers_a_repeated_refutation() {
     let gossip_interval = Duration::from_millis(200);
     let mut one = One::with(SwimConfig { gossip_interval, push_pull_interval: Duration::ZERO, ..SwimConfig::lan() });
     one.alive(2, 1);
@@ -337,7 +337,7 @@ fn an_incarnation_never_wraps() {
 }
 
 #[test]
-fn a_member_that_announces_itself_too_low_is_told_why_it_is_not_believed() {
+fn alive_with_a_stale_incarnation_is_answered_with_the_dead_message() {
     let mut one = One::with(SwimConfig {
         gossip_interval: Duration::ZERO,
         push_pull_interval: Duration::ZERO,
@@ -350,7 +350,7 @@ fn a_member_that_announces_itself_too_low_is_told_why_it_is_not_believed() {
     assert_eq!(*to, addr(2));
     let told = decode_packet(bytes, &PacketOptions::default()).unwrap();
     assert_eq!(told.messages, [Message::Dead(Dead { incarnation: 100, node: "n".into(), from: "me".into() })]);
-    assert!(one.alive(2, 1).is_empty(), "but not for every packet");
+    assert!(one.alive(2, 1).is_empty(), "the reply is rate-limited");
 }
 
 #[test]
@@ -420,7 +420,7 @@ fn a_meta_of_more_than_512_bytes_is_refused() {
 }
 
 #[test]
-fn a_core_that_takes_over_says_about_itself_what_was_said_last() {
+fn resumed_core_keeps_its_latest_metadata() {
     let mut one = One::new();
     one.swim.handle(one.now, Input::UpdateMeta(Bytes::from_static(b"second")));
     let durable = ResumeState { members: one.swim.members(), left: false, seeds: Vec::new() };
@@ -430,7 +430,7 @@ fn a_core_that_takes_over_says_about_itself_what_was_said_last() {
     one.outputs();
     assert_eq!(one.member("me").unwrap().meta, "second");
     one.swim.handle(one.now, Input::UpdateMeta(Bytes::from_static(b"second")));
-    assert!(events(&one.outputs()).is_empty() && one.state("me") == Some((A, 2)), "no news");
+    assert!(events(&one.outputs()).is_empty() && one.state("me") == Some((A, 2)), "unchanged metadata is no update");
     one.swim.handle(one.now, Input::UpdateMeta(Bytes::from_static(b"first")));
     assert_eq!(events(&one.outputs()), ["updated"]);
 }

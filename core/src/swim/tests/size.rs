@@ -16,7 +16,7 @@ fn about(names: impl Iterator<Item = usize>, version: u64) -> UserBroadcast {
 }
 
 #[test]
-fn a_broadcast_about_many_entries_costs_what_they_are_and_not_their_square() {
+fn large_broadcast_queueing_is_near_linear() {
     assert_near_linear("a large broadcast replaced by the next", [2_000, 4_000, 8_000], |size| {
         let (mut queue, [first, second]) = (Broadcasts::new(), [1, 2].map(|version| about(0..size, version)));
         Box::new(move || {
@@ -37,7 +37,7 @@ fn a_broadcast_about_many_entries_costs_what_they_are_and_not_their_square() {
 }
 
 #[test]
-fn many_broadcasts_about_one_key_are_queued_sent_and_replaced_in_time_that_grows_with_their_number() {
+fn queueing_many_broadcasts_for_one_key_is_near_linear() {
     assert_near_linear("small broadcasts about one key", [1_000, 2_000, 4_000], |size| {
         let mut queue = Broadcasts::new();
         let small: Vec<_> = (0..size).map(|name| about(std::iter::once(name), name as u64)).collect();
@@ -48,27 +48,27 @@ fn many_broadcasts_about_one_key_are_queued_sent_and_replaced_in_time_that_grows
                 assert!(!queue.fetch(1400, [u32::MAX; 2], false).is_empty());
             }
             queue.push_user_of_others(last);
-            assert_eq!(queue.len(), 1, "it makes all of them superfluous");
+            assert_eq!(queue.len(), 1, "the last broadcast supersedes all others");
         })
     });
 }
 
 #[test]
-fn a_broadcast_goes_when_others_have_all_of_its_parts_between_them() {
+fn broadcast_is_dropped_once_newer_ones_cover_all_its_entries() {
     let mut queue = Broadcasts::new();
     queue.push_user_of_others(about([1, 2].into_iter(), 1));
     queue.push_user_of_others(about([1].into_iter(), 2));
-    assert_eq!(queue.len(), 2, "nobody else tells of the second entry");
+    assert_eq!(queue.len(), 2, "no other broadcast covers the second entry");
     queue.push_user_of_others(about([2].into_iter(), 3));
-    assert_eq!(queue.len(), 2, "now somebody does");
+    assert_eq!(queue.len(), 2, "both entries are now covered");
     queue.push_user_of_others(about([2].into_iter(), 1));
-    assert_eq!(queue.len(), 3, "what is older replaces nothing");
+    assert_eq!(queue.len(), 3, "an older broadcast replaces nothing");
     queue.push_user_of_others(about([1, 2].into_iter(), 4));
-    assert_eq!(queue.len(), 2, "all but the one whose part was a newer one's already");
+    assert_eq!(queue.len(), 2, "replaces all but the one that was already superseded");
 }
 
 #[test]
-fn what_a_queue_takes_in_memory_is_bounded_and_the_largest_goes_first() {
+fn queue_memory_is_bounded_and_the_largest_broadcast_is_dropped_first() {
     let mut queue = Broadcasts::new();
     let large = Bytes::from(vec![b'x'; MAX_USER_QUEUE_BYTES / 4 + 1]);
     let mut dropped = 0;

@@ -57,7 +57,7 @@ fn spread(net: &mut Net, from: usize, limit: Duration) -> Duration {
 }
 
 #[test]
-fn between_zones_a_sixth_is_sent_and_everybody_hears_everything_all_the_same() {
+fn zone_routing_cuts_cross_zone_traffic_to_a_sixth_without_losing_updates() {
     // Full ring heartbeats make up most of the traffic between non-Annulus members.
     let run = |metas: Vec<Bytes>| {
         let mut net = net(1, &SwimConfig::lan(), &metas);
@@ -89,7 +89,7 @@ fn between_zones_a_sixth_is_sent_and_everybody_hears_everything_all_the_same() {
 }
 
 #[test]
-fn news_are_in_all_zones_within_a_second() {
+fn updates_reach_all_zones_within_two_seconds() {
     for bridges in [1, 2] {
         for seed in 0..4 {
             let mut net = net(seed, &SwimConfig::lan(), &three_zones(10, bridges));
@@ -103,7 +103,7 @@ fn news_are_in_all_zones_within_a_second() {
 }
 
 #[test]
-fn the_only_bridge_of_a_zone_is_killed_and_news_get_through_within_seconds() {
+fn updates_cross_zones_within_seconds_after_the_only_bridge_dies() {
     for (profile, config, limit) in [("lan", SwimConfig::lan(), 10), ("grafana", SwimConfig::grafana(), 40)] {
         let mut slowest = Duration::ZERO;
         for seed in 0..20 {
@@ -131,7 +131,7 @@ fn the_only_bridge_of_a_zone_is_killed_and_news_get_through_within_seconds() {
 }
 
 #[test]
-fn a_zone_without_any_bridge_is_told_everything_and_its_members_speak_for_it() {
+fn zone_without_a_bridge_sends_and_receives_updates_through_its_members() {
     let mut metas = three_zones(5, 1);
     metas[5] = at("zone-b", Plain);
     let mut net = net(2, &SwimConfig::lan(), &metas);
@@ -144,7 +144,7 @@ fn a_zone_without_any_bridge_is_told_everything_and_its_members_speak_for_it() {
 }
 
 #[test]
-fn a_zone_that_was_cut_off_is_part_of_the_whole_soon_after_it_is_back() {
+fn partitioned_zone_catches_up_soon_after_healing() {
     for (seed, cut) in [(0, 3), (1, 20), (2, 45), (3, 180)] {
         let mut net = net(seed, &SwimConfig::lan(), &three_zones(4, 1));
         net.run(secs(10));
@@ -168,7 +168,7 @@ fn a_zone_that_was_cut_off_is_part_of_the_whole_soon_after_it_is_back() {
 }
 
 #[test]
-fn a_bridge_that_reaches_only_its_own_zone_says_that_it_is_none_and_others_speak_for_the_zone() {
+fn bridge_cut_off_from_other_zones_demotes_itself_and_members_take_over() {
     let mut net = net(3, &SwimConfig::lan(), &three_zones(4, 1));
     net.run(secs(10));
     let role = |net: &Net| net.member(7, "n04").unwrap().place().unwrap().role;
@@ -177,7 +177,7 @@ fn a_bridge_that_reaches_only_its_own_zone_says_that_it_is_none_and_others_speak
         net.cuts.insert((other.min(4), other.max(4)));
     }
     net.until(secs(40), "it says so", |net| role(net) == Plain);
-    assert!(net.all_alive(12), "everybody still takes it for alive, and it everybody");
+    assert!(net.all_alive(12), "all members still see each other as alive");
     for from in [4, 6, 0, 11] {
         assert!(spread(&mut net, from, secs(10)) < secs(3));
     }
@@ -186,7 +186,7 @@ fn a_bridge_that_reaches_only_its_own_zone_says_that_it_is_none_and_others_speak
 }
 
 #[test]
-fn members_that_do_not_say_where_they_are_are_told_by_everybody() {
+fn members_without_zone_metadata_send_and_receive_all_updates() {
     for seed in 0..4 {
         let mut metas = three_zones(5, 1);
         // An Annulus node and a dskit node without the setting, a dskit bridge, and application metadata.
@@ -213,7 +213,7 @@ fn a_hundred_nodes_in_three_zones_that_join_one_seed_at_once_know_each_other_wit
 }
 
 #[test]
-fn what_a_bridge_learns_when_it_joins_it_tells_its_zone() {
+fn bridge_forwards_members_learned_on_join_to_its_zone() {
     let config = SwimConfig { push_pull_interval: Duration::ZERO, ..SwimConfig::lan() };
     for seed in 0..20 {
         // The second node has stopped contacting peers by the time the others join, all at once.
@@ -254,7 +254,7 @@ fn choices(shared: &mut crate::swim::shared::Shared, errand: Errand, count: usiz
 }
 
 #[test]
-fn a_member_chooses_its_own_zone_and_a_bridge_one_live_bridge_besides() {
+fn member_gossips_in_its_zone_and_a_bridge_adds_one_live_remote_bridge() {
     use MemberState::{Alive, Dead, Suspect};
     let others = [
         (at("a", Bridge), Alive),
@@ -269,7 +269,7 @@ fn a_member_chooses_its_own_zone_and_a_bridge_one_live_bridge_besides() {
     let mut member = among("a", Plain, &others);
     assert_eq!(choices(&mut member, Errand::Gossip, 3), set(&[&[2, 3]]));
     let states = choices(&mut member, Errand::State, 1);
-    assert!(states.is_superset(&set(&[&[2], &[3], &[5], &[8]])), "now and then anybody: {states:?}");
+    assert!(states.is_superset(&set(&[&[2], &[3], &[5], &[8]])), "occasionally any member: {states:?}");
     // "n7" is suspect, so "n8" represents its zone.
     let mut bridge = among("a", Bridge, &others);
     assert_eq!(choices(&mut bridge, Errand::Gossip, 3), set(&[&[2, 3, 5], &[2, 3, 8]]));
@@ -280,7 +280,7 @@ fn a_member_chooses_its_own_zone_and_a_bridge_one_live_bridge_besides() {
 }
 
 #[test]
-fn what_only_ours_understand_crosses_by_members_of_ours_where_the_bridges_are_dskits() {
+fn annulus_only_messages_cross_zones_via_annulus_members_when_bridges_run_dskit() {
     use MemberState::Alive;
     let others = [
         (at("a", Bridge), Alive),
@@ -297,7 +297,7 @@ fn what_only_ours_understand_crosses_by_members_of_ours_where_the_bridges_are_ds
 }
 
 #[test]
-fn more_zones_than_there_can_be_are_told_by_everybody() {
+fn members_in_zones_beyond_the_zone_limit_are_gossiped_to_directly() {
     let others: Vec<_> = (0..40).map(|i| (at(&format!("zone-{i}"), Bridge), MemberState::Alive)).collect();
     let mut member = among("a", Plain, &[&others[..], &[(at("a", Bridge), MemberState::Alive)]].concat());
     let chosen: BTreeSet<u16> = choices(&mut member, Errand::Gossip, 3).into_iter().flatten().collect();
@@ -305,7 +305,7 @@ fn more_zones_than_there_can_be_are_told_by_everybody() {
 }
 
 #[test]
-fn helpers_stand_between_the_two_but_for_one() {
+fn only_one_indirect_probe_helper_comes_from_a_third_zone() {
     let others = [
         (at("a", Plain), MemberState::Alive),
         (at("b", Plain), MemberState::Alive),
@@ -344,7 +344,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whoever_is_where_and_whatever_goes_news_reach_all_who_are_left(
+    fn updates_reach_all_surviving_nodes_for_any_zone_layout_and_faults(
         seed in any::<u64>(),
         places in proptest::collection::vec((0..4_usize, 0..4_usize), 12),
         faults in proptest::collection::vec(fault(), 0..5),

@@ -145,7 +145,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_sent_in_packets_is_what_is_heard(messages in vec(message(), 1..300), options in options(), crc: bool) {
+    fn packet_messages_round_trip(messages in vec(message(), 1..300), options in options(), crc: bool) {
         let parts: Vec<Bytes> = messages.iter().map(encode_message).collect();
         let mut heard = Vec::new();
         for packet in encode_packets(&parts, &options, crc) {
@@ -157,7 +157,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_sent_on_a_stream_is_what_is_heard(message in stream_message(), options in options(), piece in 1..500usize) {
+    fn stream_messages_round_trip(message in stream_message(), options in options(), piece in 1..500usize) {
         let dialed = encode_request(&message, &options, &mut StdRng::seed_from_u64(1));
         let heard = decode_stream(&dialed, piece, &options, StreamSide::Accepted);
         prop_assert_eq!(heard.as_ref(), Ok(&message));
@@ -166,7 +166,7 @@ proptest! {
     }
 
     #[test]
-    fn no_prefix_of_a_packet_passes_for_the_whole(messages in vec(protocol_message(), 1..5), options in options(), crc: bool) {
+    fn truncated_packet_never_decodes_cleanly(messages in vec(protocol_message(), 1..5), options in options(), crc: bool) {
         let parts: Vec<Bytes> = messages.iter().map(encode_message).collect();
         let packet = encode_packets(&parts, &options, crc).remove(0);
         for len in 0..packet.len() {
@@ -176,7 +176,7 @@ proptest! {
     }
 
     #[test]
-    fn no_prefix_of_a_stream_passes_for_the_whole(message in stream_message()) {
+    fn truncated_stream_never_decodes(message in stream_message()) {
         let stream = encode_reply(&message, &plain());
         for len in 1..stream.len() {
             let decoded = decode_stream(&stream[..len], usize::MAX, &plain(), StreamSide::Dialed);
@@ -189,12 +189,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 768, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_bytes_are_survived(kind in prop_oneof![0..=13u8, Just(244), any::<u8>()], rest in vec(any::<u8>(), 0..200)) {
+    fn random_bytes_never_panic(kind in prop_oneof![0..=13u8, Just(244), any::<u8>()], rest in vec(any::<u8>(), 0..200)) {
         survives(&[&[kind], &rest[..]].concat().into());
     }
 
     #[test]
-    fn random_msgpack_is_survived(
+    fn random_msgpack_never_panics(
         kind in 0..=13u8,
         rest in vec(prop_oneof![0x80..=0x9fu8, 0xa0..=0xa8u8, 0xc0..=0xdfu8, 0x00..=0x05u8, any::<u8>()], 0..100),
     ) {
@@ -202,7 +202,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_packets_are_survived(
+    fn corrupted_packets_never_panic(
         at in 0..GOLDEN.len() + 1,
         damage in vec((any::<proptest::sample::Index>(), any::<u8>()), 1..4),
         cut in any::<proptest::sample::Index>(),
@@ -219,7 +219,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_streams_are_survived(
+    fn corrupted_streams_never_panic(
         message in stream_message(),
         damage in vec((any::<proptest::sample::Index>(), any::<u8>()), 1..4),
     ) {

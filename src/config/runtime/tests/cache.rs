@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 use super::*;
 
 #[test]
-fn the_cache_gives_back_what_was_saved_and_is_replaced_as_a_whole() {
+fn cache_round_trips_and_is_replaced_atomically() {
     let dir = TempDir::new().unwrap();
     assert!(load_last_good(dir.path()).unwrap().is_none());
     for config in [config(Some(true), Some("memberlist")), config(None, None), config(Some(false), None)] {
@@ -31,10 +31,10 @@ fn the_cache_remembers_which_primary_was_named_last() {
         let config = config(None, primary);
         save_last_good(dir.path(), &config).unwrap();
         assert_eq!(last_named_primary(dir.path()).unwrap().map(StoreKind::as_str), last);
-        assert_eq!(load_last_good(dir.path()).unwrap(), Some(config), "what is remembered is no part of it");
+        assert_eq!(load_last_good(dir.path()).unwrap(), Some(config), "the last primary is not part of the config");
     }
     fs::write(dir.path().join(CACHE_FILE), "# last primary: etcd\n").unwrap();
-    assert!(last_named_primary(dir.path()).is_err(), "no checksum, no belief");
+    assert!(last_named_primary(dir.path()).is_err(), "a file without a checksum is rejected");
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn a_mistake_in_the_section_is_an_error_that_names_the_key() {
 }
 
 #[test]
-fn a_file_cut_anywhere_is_an_error_or_says_less_but_never_something_else() {
+fn truncated_file_fails_or_yields_a_subset_but_never_a_different_value() {
     let whole = "multi_kv_config:\n  mirror_enabled: true\n  primary: memberlist\n";
     for cut in 0..whole.len() {
         if let Ok(config) = parse(whole.get(..cut).unwrap()) {
@@ -90,7 +90,7 @@ fn a_bomb_of_aliases_in_another_section_does_no_harm() {
 }
 
 #[test]
-fn what_other_programs_have_in_the_file_is_passed_over_whatever_it_is() {
+fn unrelated_sections_are_ignored_whatever_they_contain() {
     let ours = "multi_kv_config: {mirror_enabled: true, primary: memberlist}\n";
     let deep_block: String = (0..2000).map(|depth| format!("{}a:\n", " ".repeat(depth))).collect();
     for other in [
@@ -166,7 +166,7 @@ fn our_section_may_refer_to_anchors_and_is_strict_about_the_rest() {
 }
 
 #[test]
-fn what_is_no_file_of_sections_is_refused() {
+fn file_that_is_not_a_valid_mapping_is_rejected() {
     for text in [
         "just text",
         "- a\n- b\n",

@@ -14,7 +14,7 @@ fn a_deleted_key_is_gone_and_stays_gone_when_old_messages_arrive() {
     assert!(here.list("").is_empty());
     let (delete, changed) = outputs(&mut here);
     assert_eq!(changed, [(KEY.to_owned(), None)]);
-    assert!(delete[0].local, "a leaving node must wait until a delete is out");
+    assert!(delete[0].local, "a leaving node must wait until the delete is sent");
     assert!(pair_of(&delete[0]).deleted);
     assert_eq!(names(&delete[0]), ["a"], "dskit expects the whole value with a delete");
 
@@ -29,13 +29,13 @@ fn a_deleted_key_is_gone_and_stays_gone_when_old_messages_arrive() {
 }
 
 #[test]
-fn a_delete_where_the_key_was_not_heard_of_still_deletes_it() {
+fn delete_on_a_node_that_never_saw_the_key_still_applies() {
     let (mut here, mut there, now) = (store(), store(), start());
     insert(&mut here, now, KEY, "a", 1);
     let created = broadcasts(&mut here);
     there.delete(now, KEY).unwrap();
     let (deleted, changed) = outputs(&mut there);
-    assert!(changed.is_empty(), "nobody was shown the key");
+    assert!(changed.is_empty(), "watchers never saw the key");
     deliver(&mut there, now, &created);
     assert!(there.get(KEY).is_none(), "the value comes after the delete");
     deliver(&mut here, now, &deleted);
@@ -47,7 +47,7 @@ fn a_delete_where_the_key_was_not_heard_of_still_deletes_it() {
 }
 
 #[test]
-fn a_key_created_again_within_the_tombstone_window_lives_everywhere_without_its_old_content() {
+fn key_recreated_within_the_tombstone_window_converges_without_its_old_content() {
     let (mut here, mut there, now) = (store(), store(), start());
     insert(&mut here, now, KEY, "old", 1);
     let written = broadcasts(&mut here);
@@ -80,9 +80,9 @@ fn a_pair_without_a_time_does_not_revive_a_deleted_key_and_a_later_one_does() {
     let millis = later.unix_millis();
     let value = map(later, &["b"]);
     store.handle(later, Input::UserMessage(remote_pair(&value, false, 0)));
-    assert!(store.get(KEY).is_none(), "the heartbeat of a node that has not heard of the delete");
+    assert!(store.get(KEY).is_none(), "heartbeat from a node that missed the delete");
     let (forwarded, changed) = outputs(&mut store);
-    assert!(pair_of(&forwarded[0]).deleted, "whoever hears it from us hears of the delete");
+    assert!(pair_of(&forwarded[0]).deleted, "the forwarded pair carries the delete");
     assert!(changed.is_empty());
     store.handle(later, Input::UserMessage(remote_pair(&value, false, millis)));
     assert!(store.get(KEY).is_none(), "a delete wins a tie");
@@ -91,7 +91,7 @@ fn a_pair_without_a_time_does_not_revive_a_deleted_key_and_a_later_one_does() {
 }
 
 #[test]
-fn a_key_created_where_its_delete_was_not_heard_of_survives_that_delete() {
+fn key_recreated_by_a_node_that_missed_the_delete_survives_it() {
     let (mut here, mut there, now) = (store(), store(), start());
     insert(&mut here, now, KEY, "old", 1);
     here.delete(now, KEY).unwrap();
@@ -106,13 +106,13 @@ fn a_key_created_where_its_delete_was_not_heard_of_survives_that_delete() {
 }
 
 #[test]
-fn deleted_keys_are_purged_after_their_time_and_versions_go_on() {
+fn deleted_keys_are_purged_after_the_timeout_and_versions_keep_increasing() {
     let (mut store, now) = (store(), start());
     insert(&mut store, now, KEY, "a", 1);
     store.delete(now, KEY).unwrap();
     let mut tick = now;
     while store.stats().keys_purged == 0 {
-        let at = store.next_deadline().expect("something to purge");
+        let at = store.next_deadline().expect("a purge is scheduled");
         tick = tick + at.saturating_duration_since(tick.mono);
         store.handle(tick, Input::Tick);
         assert!(tick.mono < now.mono + 7 * MINUTE, "purged too late");
@@ -125,7 +125,7 @@ fn deleted_keys_are_purged_after_their_time_and_versions_go_on() {
 }
 
 #[test]
-fn deletes_that_are_older_than_the_key_or_without_a_possible_date_are_not_taken() {
+fn stale_deletes_and_deletes_with_invalid_timestamps_are_rejected() {
     let (mut store, now) = (store(), start() + 60 * MINUTE);
     insert(&mut store, now, KEY, "a", 1);
     outputs(&mut store);
@@ -135,7 +135,7 @@ fn deletes_that_are_older_than_the_key_or_without_a_possible_date_are_not_taken(
         store.handle(now, Input::UserMessage(remote_pair(&value, true, millis)));
         assert_eq!(entries(&store, KEY), Some(vec![("a".into(), 1)]), "{millis}");
     }
-    assert_eq!(store.stats().invalid_time, 3, "one from the end of time, two undated");
+    assert_eq!(store.stats().invalid_time, 3, "one far-future and two missing timestamps");
 }
 
 /// A node whose clock is off by this many minutes.
@@ -154,7 +154,7 @@ impl Off {
 }
 
 #[test]
-fn keys_created_while_all_clocks_were_ahead_are_taken_written_and_deleted_after_the_clocks_are_right() {
+fn keys_with_future_timestamps_stay_writable_and_deletable_after_clock_correction() {
     let now = start();
     let (mut here, mut there) = (Off(store(), 60), Off(store(), 60));
     let hour_ahead = here.at(now);
@@ -183,7 +183,7 @@ fn keys_created_while_all_clocks_were_ahead_are_taken_written_and_deleted_after_
         tick = tick + MINUTE / 4;
         new.0.handle(tick, Input::Tick);
     }
-    assert!(new.0.local_state().is_empty(), "remembered for its time, not for the hour that the clocks were wrong");
+    assert!(new.0.local_state().is_empty(), "the tombstone expires on time despite the earlier clock skew");
     new.take(later, &here);
     assert!(new.0.local_state().is_empty());
     insert(&mut new.0, later, KEY, "c", 3);
@@ -195,7 +195,7 @@ fn keys_created_while_all_clocks_were_ahead_are_taken_written_and_deleted_after_
 }
 
 #[test]
-fn the_delete_of_a_node_whose_clock_is_off_holds_and_so_does_what_others_delete_there() {
+fn deletes_hold_in_both_directions_despite_clock_skew() {
     for minutes in [-120, 120, 400 * 24 * 60] {
         let mut now = start() + 60 * 24 * MINUTE;
         let (mut right, mut other, mut off) = (Off(store(), 0), Off(store(), 0), Off(store(), minutes));
@@ -227,8 +227,8 @@ fn the_delete_of_a_node_whose_clock_is_off_holds_and_so_does_what_others_delete_
             other.take(late, &right);
             [&right, &off, &other].map(|node| entries(&node.0, KEY))
         };
-        assert_eq!(keys(true, now), [None, None, None], "deleted there, {minutes}");
+        assert_eq!(keys(true, now), [None, None, None], "deleted on the skewed node, {minutes}");
         now = now + 10 * MINUTE;
-        assert_eq!(keys(false, now), [None, None, None], "deleted elsewhere, {minutes}");
+        assert_eq!(keys(false, now), [None, None, None], "deleted on a correct node, {minutes}");
     }
 }

@@ -7,7 +7,7 @@ use crate::kv::pair::{MAX_VALUE_LEN, append_state};
 use crate::kv::{CborCodec, CodecError};
 
 #[test]
-fn what_is_wrong_with_messages_is_counted_by_reason() {
+fn invalid_messages_are_counted_by_reason() {
     let (mut store, now) = (store(), start());
     let good = KeyValuePair::from_bytes(remote_pair(&map(now, &["a"]), false, 0)).unwrap();
     let mut message = |pair: &KeyValuePair| store.handle(now, Input::UserMessage(pair.to_bytes()));
@@ -74,7 +74,7 @@ impl Codec for Snappy {
 }
 
 #[test]
-fn an_empty_value_is_taken_for_an_empty_snappy_block() {
+fn empty_value_is_treated_as_an_empty_snappy_block() {
     let codecs = Arc::new(Codecs::default());
     codecs.register("ring", Arc::new(Snappy(Map::codec())));
     let (mut store, now) = (GossipStore::new(GossipConfig::default(), codecs), start());
@@ -118,7 +118,7 @@ fn a_value_that_would_not_fit_a_message_is_refused() {
 }
 
 #[test]
-fn what_has_no_room_is_refused_by_name_and_what_is_there_goes_on() {
+fn byte_limit_rejects_new_keys_while_existing_keys_stay_writable() {
     let now = start();
     let config = GossipConfig { max_bytes: 1000, ..GossipConfig::default() };
     let (mut full, mut other) = (GossipStore::new(config, codecs()), store());

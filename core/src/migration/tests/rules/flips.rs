@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_flip_carries_over_first_and_swaps_then() {
+fn flip_carries_over_known_values_before_swapping_the_primary() {
     let mut bench = Bench::new();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreKind::Memberlist));
@@ -11,7 +11,7 @@ fn a_flip_carries_over_first_and_swaps_then() {
     assert_eq!((side, sent, bench.view().primary), (Side::B, map("a"), Side::A));
     assert_eq!(bench.view().phase, Phase::Flipping);
     bench.op(OpKind::Get);
-    assert_eq!(bench.runs_on(), Some(Side::A), "nobody waits");
+    assert_eq!(bench.runs_on(), Some(Side::A), "operations are not blocked");
     bench.task_done(id, Ok(TaskResult::Done));
     let view = bench.view();
     assert_eq!((view.primary, view.generation, view.phase), (Side::B, 1, Phase::Flipped));
@@ -19,7 +19,7 @@ fn a_flip_carries_over_first_and_swaps_then() {
 }
 
 #[test]
-fn what_is_written_during_the_carry_over_is_carried_over_too() {
+fn writes_during_the_carry_over_are_carried_over_too() {
     let mut bench = Bench::new();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreKind::Memberlist));
@@ -36,18 +36,18 @@ fn what_is_written_during_the_carry_over_is_carried_over_too() {
 }
 
 #[test]
-fn who_read_a_new_key_in_the_moment_of_the_flip_goes_on_seeing_it() {
+fn key_first_read_during_the_flip_stays_visible() {
     let mut bench = Bench::new();
     bench.runtime(to(StoreKind::Memberlist));
-    assert_eq!(bench.view().primary, Side::B, "nothing was known that had to go first");
+    assert_eq!(bench.view().primary, Side::B, "there was nothing to carry over");
     let late = bench.core.read(bench.now, &key(), Side::A, Some(delta("a"))).unwrap();
     assert_eq!(Map::of(&late), &map("a"));
-    assert_eq!(Map::of(&bench.read(None).unwrap()), &map("a"), "it follows");
+    assert_eq!(Map::of(&bench.read(None).unwrap()), &map("a"), "the carry-over is still pending");
     bench.out.clear();
     bench.collect();
     let id = bench.join().0;
     bench.task_done(id, Ok(TaskResult::Done));
-    assert!(bench.read(None).is_none(), "now it would be there");
+    assert!(bench.read(None).is_none(), "absence counts after the carry-over");
 }
 
 /// Returns a mirroring core that knows the key and has started a flip, and its pending request to the old primary.
@@ -61,7 +61,7 @@ fn surveying() -> (Bench, TaskId) {
 }
 
 #[test]
-fn what_others_deleted_meanwhile_is_not_carried_over() {
+fn keys_deleted_by_other_nodes_are_not_carried_over() {
     let (mut bench, id) = surveying();
     bench.task_done(id, Ok(TaskResult::Keys(vec!["other".to_owned()])));
     assert_eq!(bench.view().primary, Side::B);
@@ -70,7 +70,7 @@ fn what_others_deleted_meanwhile_is_not_carried_over() {
 }
 
 #[test]
-fn what_the_old_primary_still_has_is_carried_over() {
+fn keys_still_in_the_old_primary_are_carried_over() {
     let (mut bench, id) = surveying();
     bench.task_done(id, Ok(TaskResult::Keys(vec![key().to_string()])));
     assert_eq!((bench.join().2, bench.view().primary), (map("a"), Side::A));
@@ -84,7 +84,7 @@ fn an_old_primary_that_does_not_answer_does_not_hold_up_the_flip() {
 }
 
 #[test]
-fn what_is_heard_of_while_the_old_primary_is_asked_is_carried_over() {
+fn keys_delivered_during_the_old_primary_listing_are_carried_over() {
     let (mut bench, id) = surveying();
     bench.deliver(Side::A, delta("b"));
     bench.task_done(id, Ok(TaskResult::Keys(vec![])));
@@ -92,7 +92,7 @@ fn what_is_heard_of_while_the_old_primary_is_asked_is_carried_over() {
 }
 
 #[test]
-fn a_survey_goes_on_when_the_mirror_is_turned_off_over_it() {
+fn key_listing_continues_when_mirroring_is_disabled_midway() {
     let (mut bench, id) = surveying();
     bench.runtime(RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(false) });
     bench.task_done(id, Ok(TaskResult::Keys(vec![key().to_string()])));
@@ -102,7 +102,7 @@ fn a_survey_goes_on_when_the_mirror_is_turned_off_over_it() {
 }
 
 #[test]
-fn a_busy_node_flips_although_something_new_always_comes_in() {
+fn busy_node_flips_despite_continuous_updates() {
     let mut bench = Bench::new();
     bench.deliver(Side::A, delta("0"));
     bench.runtime(to(StoreKind::Memberlist));
@@ -111,7 +111,7 @@ fn a_busy_node_flips_although_something_new_always_comes_in() {
         bench.deliver(Side::A, delta(&round.to_string()));
         bench.task_done(id, Ok(TaskResult::Done));
         if bench.view().primary == Side::B {
-            assert_eq!(bench.join().1, Side::B, "the rest follows");
+            assert_eq!(bench.join().1, Side::B, "the rest is sent after the flip");
             return;
         }
     }
@@ -139,7 +139,7 @@ fn a_write_that_finishes_on_the_old_primary_is_in_the_new_one_before_it_is_ackno
 }
 
 #[test]
-fn a_write_that_the_new_primary_cannot_take_fails_and_is_kept() {
+fn write_rejected_by_the_new_primary_fails_and_stays_in_the_outbox() {
     let mut bench = flipped_in_flight();
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     let id = bench.join().0;
@@ -173,7 +173,7 @@ fn an_operation_that_fails_on_the_old_primary_after_the_flip_runs_on_the_new_one
     }
     let mut bench = flipped_in_flight();
     bench.done(Side::A, Ok(OpEffect::Unchanged));
-    assert_eq!(bench.runs_on(), Some(Side::B), "only the new primary can say that nothing had to change");
+    assert_eq!(bench.runs_on(), Some(Side::B), "only the new primary can confirm a no-op");
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn an_operation_that_hangs_on_the_old_primary_runs_on_the_new_one_after_a_while(
 }
 
 #[test]
-fn a_flip_back_while_the_flip_is_pending_ends_where_it_began() {
+fn reverting_a_pending_flip_cancels_it() {
     let mut bench = Bench::new();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreKind::Memberlist));
@@ -200,12 +200,12 @@ fn a_flip_back_while_the_flip_is_pending_ends_where_it_began() {
     assert!(bench.said(|event| *event == MigrationEvent::FlipCancelled { stays: StoreKind::Consul }));
     let view = bench.view();
     assert_eq!((view.primary, view.generation, view.phase), (Side::A, 0, Phase::Wired));
-    assert_eq!(bench.core.outbox_len(), 0, "a carry-over that nobody needs is not sent");
+    assert_eq!(bench.core.outbox_len(), 0, "a cancelled carry-over is not sent");
     assert_eq!(bench.core.next_deadline(), None);
 }
 
 #[test]
-fn a_write_that_waits_for_the_new_primary_is_answered_when_the_flip_is_taken_back() {
+fn write_waiting_for_the_new_primary_completes_when_the_flip_is_reverted() {
     let mut bench = flipped_in_flight();
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     assert_eq!(bench.join().1, Side::B);
@@ -216,7 +216,7 @@ fn a_write_that_waits_for_the_new_primary_is_answered_when_the_flip_is_taken_bac
 }
 
 #[test]
-fn a_value_from_the_old_primary_that_a_reader_sees_after_the_flip_goes_to_the_new_one() {
+fn late_value_from_the_old_primary_is_joined_into_the_new_one() {
     let mut bench = Bench::new();
     bench.runtime(to(StoreKind::Memberlist));
     bench.deliver(Side::A, delta("late"));
@@ -233,7 +233,7 @@ fn flipped_with_intent() -> Bench {
 }
 
 #[test]
-fn what_may_be_on_the_old_primary_is_joined_into_the_new_one_when_the_caller_is_gone_before_the_second_run() {
+fn intent_is_joined_into_the_new_primary_when_the_caller_cancels_before_the_retry() {
     let mut hangs = flipped_with_intent();
     hangs.wait(secs(2));
     let mut fails = flipped_with_intent();
@@ -247,7 +247,7 @@ fn what_may_be_on_the_old_primary_is_joined_into_the_new_one_when_the_caller_is_
 }
 
 #[test]
-fn what_the_first_run_was_about_to_change_is_not_taken_for_what_the_second_one_was() {
+fn retry_on_the_new_primary_does_not_reuse_the_first_attempts_intent() {
     let mut bench = flipped_with_intent();
     bench.runtime(mirror(true));
     bench.wait(secs(2));

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn nothing_in_a_runtime_configuration_changes_nothing() {
+fn empty_runtime_config_changes_nothing() {
     let mut bench = Bench::dual();
     let before = bench.view();
     bench.runtime(RuntimeMulti::default());
@@ -12,7 +12,7 @@ fn nothing_in_a_runtime_configuration_changes_nothing() {
 }
 
 #[test]
-fn a_store_that_is_none_of_the_two_is_refused_loudly_as_a_whole() {
+fn runtime_config_with_an_unknown_store_or_invalid_content_is_rejected_with_an_event() {
     let mut bench = Bench::new();
     bench.runtime(RuntimeMulti { primary: Some(StoreKind::Etcd), mirror_enabled: Some(true) });
     assert!(bench.said(|event| matches!(event, MigrationEvent::RuntimeRefused { .. })));
@@ -29,18 +29,18 @@ fn a_node_that_waits_for_its_runtime_configuration_holds_operations_and_starts_o
     bench.op(OpKind::Cas);
     assert!(bench.out.is_empty() && bench.view().waiting_for_runtime);
     bench.input(Input::RuntimeInvalid("half a file".into()));
-    assert_eq!(bench.runs_on(), None, "an invalid file does not say where the primary is");
+    assert_eq!(bench.runs_on(), None, "an invalid file does not select a primary");
     bench.runtime(to(StoreKind::Memberlist));
     assert_eq!(bench.runs_on(), Some(Side::B));
 
     let mut bench = Bench::with(config);
     bench.op(OpKind::Cas);
     bench.runtime(RuntimeMulti::default());
-    assert_eq!(bench.runs_on(), Some(Side::A), "an empty one counts");
+    assert_eq!(bench.runs_on(), Some(Side::A), "an empty config ends the wait");
 }
 
 #[test]
-fn a_shutdown_drains_the_outbox_or_says_how_much_is_left() {
+fn shutdown_drains_the_outbox_or_reports_the_remainder() {
     for answers in [true, false] {
         let mut bench = Bench::dual();
         bench.op(OpKind::Cas);
@@ -58,12 +58,12 @@ fn a_shutdown_drains_the_outbox_or_says_how_much_is_left() {
         assert!(bench.said(|event| *event == MigrationEvent::ShutdownDrained { left }));
         assert!(matches!(bench.out.last(), Some(Output::Drained)));
         bench.op(OpKind::Get);
-        assert_eq!(bench.reply(), Some(false), "after that everything is refused");
+        assert_eq!(bench.reply(), Some(false), "operations fail after shutdown");
     }
 }
 
 #[test]
-fn an_intent_of_unknown_outcome_is_in_the_outbox_of_the_next_life() {
+fn intent_of_unknown_outcome_is_in_the_outbox_after_an_actor_restart() {
     let mut bench = Bench::dual();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
@@ -73,7 +73,7 @@ fn an_intent_of_unknown_outcome_is_in_the_outbox_of_the_next_life() {
     bench.collect();
     let tasks = bench.tasks();
     assert!(tasks.iter().any(|(_, side, task)| *side == Side::B && matches!(task, Task::Join { .. })), "{tasks:?}");
-    assert!(tasks.iter().any(|(_, _, task)| matches!(task, Task::List { .. })), "the backfill begins again");
+    assert!(tasks.iter().any(|(_, _, task)| matches!(task, Task::List { .. })), "the backfill restarts");
     assert!(bench.view().mirror_enabled);
 }
 
@@ -112,7 +112,7 @@ fn the_status_is_plain_json() {
 }
 
 #[test]
-fn what_is_known_of_a_key_does_not_keep_tombstones_for_ever() {
+fn cached_value_drops_expired_tombstones() {
     let mut bench = Bench::new();
     let at = u64::try_from(bench.now.unix.as_micros()).unwrap();
     bench.deliver(Side::A, Map::one("gone", at, None).value());

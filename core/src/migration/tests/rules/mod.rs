@@ -117,7 +117,7 @@ impl Bench {
     fn join(&self) -> (TaskId, Side, Map) {
         match &self.tasks()[..] {
             [(id, side, Task::Join { delta, .. })] => (*id, *side, Map::of(delta).clone()),
-            other => panic!("not one join: {other:?}"),
+            other => panic!("expected exactly one join: {other:?}"),
         }
     }
 

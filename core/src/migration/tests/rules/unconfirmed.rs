@@ -12,7 +12,7 @@ fn unconfirmed() -> (Bench, TaskId) {
     bench.deliver(Side::A, delta("a"));
     bench.op(OpKind::Delete);
     bench.done(Side::A, Err(unanswered()));
-    assert_eq!((bench.reply(), bench.tasks().len()), (Some(false), 0), "it may still be under way");
+    assert_eq!((bench.reply(), bench.tasks().len()), (Some(false), 0), "the delete may still be in flight");
     bench.wait(secs(1));
     let id = asked(&bench).unwrap();
     (bench, id)
@@ -34,20 +34,20 @@ fn deletes_in_b(bench: &Bench) -> bool {
 }
 
 #[test]
-fn a_deletion_that_happened_although_it_was_not_answered_goes_to_the_other_store() {
+fn unconfirmed_delete_that_took_effect_is_mirrored() {
     let (mut bench, id) = unconfirmed();
     bench.task_done(id, Ok(TaskResult::Exists(false)));
     assert!(deletes_in_b(&bench), "{:?}", bench.tasks());
     let read = bench.read(Some(delta("b"))).unwrap();
-    assert_eq!(Map::of(&read), &map("b"), "and it is not known any more");
+    assert_eq!(Map::of(&read), &map("b"), "the cached value is dropped");
 }
 
 #[test]
-fn a_store_that_does_not_answer_is_asked_until_it_does() {
+fn existence_check_is_retried_until_the_store_responds() {
     let (mut bench, mut id) = unconfirmed();
     for _ in 0..50 {
         bench.task_done(id, Err(down(StoreKind::Consul)));
-        assert_eq!(asked(&bench), None, "not at once");
+        assert_eq!(asked(&bench), None, "the retry is delayed");
         bench.wait(secs(30));
         id = asked(&bench).unwrap();
     }
@@ -56,7 +56,7 @@ fn a_store_that_does_not_answer_is_asked_until_it_does() {
 }
 
 #[test]
-fn a_key_that_is_there_is_asked_for_again_for_a_while_and_then_left_alone() {
+fn existence_check_of_a_surviving_key_stops_after_a_while() {
     let (mut bench, id) = unconfirmed();
     bench.task_done(id, Ok(TaskResult::Exists(true)));
     let mut times = 0;
@@ -74,13 +74,13 @@ fn a_key_that_is_there_is_asked_for_again_for_a_while_and_then_left_alone() {
 }
 
 #[test]
-fn a_key_that_was_written_since_is_not_asked_for_any_more() {
+fn later_write_cancels_the_existence_check() {
     let (mut bench, id) = unconfirmed();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("again"))));
     assert_eq!(bench.join().2, map("again"));
     bench.task_done(id, Ok(TaskResult::Exists(false)));
-    assert!(bench.out.is_empty(), "the answer is older than the write: {:?}", bench.out);
+    assert!(bench.out.is_empty(), "the response predates the write: {:?}", bench.out);
     bench.wait(secs(60));
     assert_eq!(asked(&bench), None);
 
@@ -95,7 +95,7 @@ fn a_key_that_was_written_since_is_not_asked_for_any_more() {
 }
 
 #[test]
-fn an_unconfirmed_delete_outlives_the_actor_and_its_question() {
+fn unconfirmed_delete_is_rechecked_after_an_actor_restart() {
     let (mut bench, before) = unconfirmed();
     let config = bench.core.shared.config.clone();
     bench.core = MultiCore::resume(config, bench.core.durable(), bench.now);
@@ -103,13 +103,13 @@ fn an_unconfirmed_delete_outlives_the_actor_and_its_question() {
     bench.collect();
     let id = asked(&bench).unwrap();
     bench.task_done(before, Ok(TaskResult::Exists(false)));
-    assert!(!deletes_in_b(&bench), "that was asked in another life");
+    assert!(!deletes_in_b(&bench), "responses from before the restart are ignored");
     bench.task_done(id, Ok(TaskResult::Exists(false)));
     assert!(deletes_in_b(&bench));
 }
 
 #[test]
-fn a_flip_does_not_wait_for_an_unconfirmed_delete_which_is_given_up_soon_after_it() {
+fn unconfirmed_delete_does_not_block_a_flip_and_is_abandoned_soon_after() {
     for answers in [true, false] {
         let (mut bench, mut id) = unconfirmed();
         bench.runtime(to(StoreKind::Memberlist));
@@ -130,12 +130,12 @@ fn a_flip_does_not_wait_for_an_unconfirmed_delete_which_is_given_up_soon_after_i
             }
         }
         bench.wait(secs(3600));
-        assert_eq!(asked(&bench), None, "meanwhile somebody may have written the key to the new primary");
+        assert_eq!(asked(&bench), None, "the key may since have been written to the new primary");
     }
 }
 
 #[test]
-fn a_deletion_that_hangs_on_the_old_primary_is_asked_for_there_when_nobody_waits_for_it() {
+fn cancelled_delete_hanging_on_the_old_primary_is_checked_there() {
     let mut bench = Bench::dual();
     bench.op(OpKind::Delete);
     bench.runtime(to(StoreKind::Memberlist));

@@ -23,7 +23,7 @@ fn a_write_is_acknowledged_with_the_primary_and_mirrored_at_the_same_time() {
 }
 
 #[test]
-fn the_outbox_has_one_entry_a_key_and_joins_what_comes_later() {
+fn outbox_keeps_one_entry_per_key_and_merges_later_writes() {
     let mut bench = Bench::dual();
     for name in ["a", "b", "c"] {
         bench.op(OpKind::Cas);
@@ -62,7 +62,7 @@ fn a_failed_mirror_write_is_retried_for_ever_with_growing_delays() {
 }
 
 #[test]
-fn a_key_that_the_store_does_not_answer_for_does_not_keep_the_others_waiting() {
+fn outbox_retries_rotate_between_failing_keys() {
     let mut bench = Bench::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
@@ -75,7 +75,7 @@ fn a_key_that_the_store_does_not_answer_for_does_not_keep_the_others_waiting() {
     for probed in [&busy, &other, &busy, &other] {
         bench.wait(secs(30));
         let (id, _, sent) = bench.join();
-        assert_eq!(sent, *probed, "one after the other");
+        assert_eq!(sent, *probed, "keys are retried in turn");
         bench.task_done(id, Err(down(StoreKind::Memberlist)));
     }
 }
@@ -93,7 +93,7 @@ fn an_undecodable_key_of_the_secondary_does_not_hold_back_the_others() {
 }
 
 #[test]
-fn a_mirrored_deletion_goes_before_what_is_written_after_it_and_supersedes_what_was_before() {
+fn mirrored_delete_supersedes_earlier_writes_and_precedes_later_ones() {
     let mut bench = Bench::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("before"))));
@@ -102,7 +102,7 @@ fn a_mirrored_deletion_goes_before_what_is_written_after_it_and_supersedes_what_
     bench.done(Side::A, Ok(OpEffect::Deleted));
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("after"))));
-    assert!(bench.tasks().is_empty(), "one task a key at a time");
+    assert!(bench.tasks().is_empty(), "one task per key at a time");
     bench.task_done(id, Err(down(StoreKind::Memberlist)));
     bench.wait(secs(1));
     let delete = match &bench.tasks()[..] {
@@ -124,7 +124,7 @@ fn a_failed_write_with_a_known_delta_still_goes_to_the_secondary() {
 }
 
 #[test]
-fn a_write_that_others_won_is_not_mirrored_but_the_key_is_compared() {
+fn conflicting_write_is_not_mirrored_but_the_key_is_rechecked() {
     let mut bench = Bench::dual();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
@@ -143,7 +143,7 @@ fn a_primary_that_leaves_a_write_unanswered_does_not_starve_the_secondary() {
 }
 
 #[test]
-fn a_heartbeat_goes_on_into_the_secondary_when_the_primary_cannot_even_be_read() {
+fn heartbeat_still_reaches_the_secondary_when_the_primary_is_unreadable() {
     let mut bench = Bench::dual();
     bench.deliver(Side::A, delta("seen"));
     bench.op(OpKind::Cas);
@@ -167,7 +167,7 @@ fn a_dead_primary_without_mirroring_only_fails_the_write() {
 }
 
 #[test]
-fn a_backfill_sends_what_is_missing_and_reads_it_back() {
+fn backfill_copies_missing_entries_and_verifies_them_by_reading_back() {
     let mut bench = Bench::new();
     bench.runtime(mirror(true));
     let list = bench.tasks()[0].0;
@@ -181,7 +181,7 @@ fn a_backfill_sends_what_is_missing_and_reads_it_back() {
     let (id, side, sent) = bench.join();
     assert_eq!((side, sent), (Side::B, map("a")));
     bench.task_done(id, Ok(TaskResult::Done));
-    assert!(!bench.core.status(bench.now).backfill.verified, "not before it was read back");
+    assert!(!bench.core.status(bench.now).backfill.verified, "not verified until read back");
     let check = bench.tasks()[0].0;
     let mut both = map("a");
     both.merge(&map("own"));
@@ -191,7 +191,7 @@ fn a_backfill_sends_what_is_missing_and_reads_it_back() {
 }
 
 #[test]
-fn a_backfill_goes_on_when_the_primary_comes_back() {
+fn backfill_keeps_retrying_while_the_primary_is_down() {
     let mut bench = Bench::new();
     bench.runtime(mirror(true));
     for _ in 0..20 {
@@ -204,7 +204,7 @@ fn a_backfill_goes_on_when_the_primary_comes_back() {
 }
 
 #[test]
-fn turning_the_mirror_off_still_sends_what_was_promised() {
+fn disabling_the_mirror_still_sends_queued_writes() {
     let mut bench = Bench::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));

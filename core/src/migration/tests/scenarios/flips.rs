@@ -76,7 +76,7 @@ pub(super) fn a_rollback_at_half_way() {
 }
 
 #[test]
-pub(super) fn two_coordinators_that_nodes_hear_in_different_orders() {
+pub(super) fn fleet_converges_despite_conflicting_settings_from_two_coordinators() {
     let all = seeds("two coordinators", |seed| {
         let mut world = fleet(seed, 3, FAULT.get());
         for n in 0..3 {

@@ -21,7 +21,7 @@ fn nothing_ages_in_consul(world: &mut World, from: u64, until: u64) {
 }
 
 #[test]
-pub(super) fn a_node_is_cut_off_from_gossip_and_nothing_ages_in_consul() {
+pub(super) fn heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossip() {
     let all = seeds("node cut off from gossip", |seed| {
         let mut world = moving(seed, 4, 3000);
         let n = any(&mut world);

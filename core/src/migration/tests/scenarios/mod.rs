@@ -8,19 +8,19 @@
 //! - Nodes flip 0, 10, 100, 600 s apart: `flips::nodes_flip_together`, `…_within_10_seconds`, `…_100_seconds`,
 //!   `…_600_seconds`
 //! - Rollback at half way: `flips::a_rollback_at_half_way`
-//! - Two coordinators: `flips::two_coordinators_that_nodes_hear_in_different_orders`
+//! - Two coordinators: `flips::fleet_converges_despite_conflicting_settings_from_two_coordinators`
 //! - Join, leave and forget in the second of the flip: `flips::a_join_a_leave_and_a_forget_in_the_second_of_the_flip`
 //! - Clock wrong by two hours on one node: `flips::a_clock_that_is_two_hours_off_on_one_node`
 //! - 2 % of Consul's answers 1 to 30 s late:
-//!   `one_copy::two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_left`
+//!   `one_copy::late_consul_responses_never_mark_an_instance_as_left`
 //! - Primary, secondary, both down, at each phase boundary: `one_copy::the_primary_is_down_at_each_phase_boundary`,
 //!   `…_secondary_…`, `both_…`
-//! - Consul index reset, snapshot restored: `one_copy::consul_is_set_back_to_a_snapshot`,
-//!   `one_copy::consuls_index_begins_anew`
+//! - Consul index reset, snapshot restored: `one_copy::migration_survives_a_consul_snapshot_restore`,
+//!   `one_copy::migration_survives_a_consul_index_reset`
 //! - etcd compacts while it is watched: `one_copy::etcd_compacts_while_it_is_watched`
-//! - A key that nobody writes: `one_copy::a_key_that_nobody_writes_or_watches_moves_too`
+//! - A key that nobody writes: `one_copy::idle_unwatched_keys_are_backfilled`
 //! - One node cut off from gossip, but not from Consul:
-//!   `gossip::a_node_is_cut_off_from_gossip_and_nothing_ages_in_consul`
+//!   `gossip::heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossip`
 //! - Gossip split in half during the flip: `gossip::gossip_is_split_in_half_during_the_flip`
 //! - Every node restarted once in every phase: `restarts::every_node_restarts_once_in_every_phase`
 //! - … with the stale static configuration: `restarts::every_node_restarts_with_the_stale_static_configuration`
@@ -170,8 +170,8 @@ const ALL: &[(&str, fn())] = &[
     ("nodes_flip_within_600_seconds", flips::nodes_flip_within_600_seconds),
     ("a_rollback_at_half_way", flips::a_rollback_at_half_way),
     (
-        "two_coordinators_that_nodes_hear_in_different_orders",
-        flips::two_coordinators_that_nodes_hear_in_different_orders,
+        "fleet_converges_despite_conflicting_settings_from_two_coordinators",
+        flips::fleet_converges_despite_conflicting_settings_from_two_coordinators,
     ),
     (
         "a_join_a_leave_and_a_forget_in_the_second_of_the_flip",
@@ -179,19 +179,19 @@ const ALL: &[(&str, fn())] = &[
     ),
     ("a_clock_that_is_two_hours_off_on_one_node", flips::a_clock_that_is_two_hours_off_on_one_node),
     (
-        "two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_left",
-        one_copy::two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_left,
+        "late_consul_responses_never_mark_an_instance_as_left",
+        one_copy::late_consul_responses_never_mark_an_instance_as_left,
     ),
     ("the_primary_is_down_at_each_phase_boundary", one_copy::the_primary_is_down_at_each_phase_boundary),
     ("the_secondary_is_down_at_each_phase_boundary", one_copy::the_secondary_is_down_at_each_phase_boundary),
     ("both_stores_are_down_at_each_phase_boundary", one_copy::both_stores_are_down_at_each_phase_boundary),
-    ("consul_is_set_back_to_a_snapshot", one_copy::consul_is_set_back_to_a_snapshot),
-    ("consuls_index_begins_anew", one_copy::consuls_index_begins_anew),
+    ("migration_survives_a_consul_snapshot_restore", one_copy::migration_survives_a_consul_snapshot_restore),
+    ("migration_survives_a_consul_index_reset", one_copy::migration_survives_a_consul_index_reset),
     ("etcd_compacts_while_it_is_watched", one_copy::etcd_compacts_while_it_is_watched),
-    ("a_key_that_nobody_writes_or_watches_moves_too", one_copy::a_key_that_nobody_writes_or_watches_moves_too),
+    ("idle_unwatched_keys_are_backfilled", one_copy::idle_unwatched_keys_are_backfilled),
     (
-        "a_node_is_cut_off_from_gossip_and_nothing_ages_in_consul",
-        gossip::a_node_is_cut_off_from_gossip_and_nothing_ages_in_consul,
+        "heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossip",
+        gossip::heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossip,
     ),
     ("gossip_is_split_in_half_during_the_flip", gossip::gossip_is_split_in_half_during_the_flip),
     ("every_node_restarts_once_in_every_phase", restarts::every_node_restarts_once_in_every_phase),
@@ -202,12 +202,12 @@ const ALL: &[(&str, fn())] = &[
     ("a_process_is_killed_at_every_step", restarts::a_process_is_killed_at_every_step),
     ("an_actor_dies_at_every_step", restarts::an_actor_dies_at_every_step),
     (
-        "the_whole_fleet_is_killed_at_once_and_gets_back_what_the_other_store_has",
-        restarts::the_whole_fleet_is_killed_at_once_and_gets_back_what_the_other_store_has,
+        "fleet_restores_from_the_secondary_after_all_nodes_crash",
+        restarts::fleet_restores_from_the_secondary_after_all_nodes_crash,
     ),
     (
-        "the_whole_fleet_is_killed_at_once_while_the_other_store_is_away",
-        restarts::the_whole_fleet_is_killed_at_once_while_the_other_store_is_away,
+        "fleet_recovers_after_all_nodes_crash_during_a_consul_outage",
+        restarts::fleet_recovers_after_all_nodes_crash_during_a_consul_outage,
     ),
     (
         "the_runtime_file_is_empty_half_written_missing_or_invalid",
@@ -226,7 +226,7 @@ fn totals() {
         scenario();
     }
     let figures = FIGURES.lock().unwrap_or_else(PoisonError::into_inner);
-    assert!(figures.len() >= ALL.len(), "each scenario has figures");
+    assert!(figures.len() >= ALL.len(), "every scenario records statistics");
     let mut total = Tally::default();
     figures.values().for_each(|tally| total.add(tally));
     let harm: u64 = total.faults.values().sum();

@@ -5,7 +5,7 @@ use crate::kv::StoreKind::Etcd;
 use crate::migration::MigrationEvent;
 
 #[test]
-pub(super) fn two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_left() {
+pub(super) fn late_consul_responses_never_mark_an_instance_as_left() {
     let all = seeds("late answers of Consul", |seed| {
         let mut world = moving(seed, 4, 20_000);
         // Every second run has many more late responses.
@@ -133,13 +133,13 @@ fn set_back(scenario: &'static str, reset: bool) -> Tally {
 }
 
 #[test]
-pub(super) fn consul_is_set_back_to_a_snapshot() {
+pub(super) fn migration_survives_a_consul_snapshot_restore() {
     let all = set_back("Consul set back to a snapshot", false);
     assert_eq!(all.count("snapshot restored"), SEEDS);
 }
 
 #[test]
-pub(super) fn consuls_index_begins_anew() {
+pub(super) fn migration_survives_a_consul_index_reset() {
     let all = set_back("Consul's index begins anew", true);
     assert_eq!(all.count("index reset"), SEEDS);
 }
@@ -172,7 +172,7 @@ pub(super) fn etcd_compacts_while_it_is_watched() {
 }
 
 #[test]
-pub(super) fn a_key_that_nobody_writes_or_watches_moves_too() {
+pub(super) fn idle_unwatched_keys_are_backfilled() {
     let copied = Cell::new(0);
     seeds("a key that nobody writes", |seed| {
         let mut world = moving(seed, 3, 3000);

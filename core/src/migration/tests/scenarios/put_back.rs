@@ -44,7 +44,7 @@ fn every_fault_is_noticed_by_some_scenario() {
 #[test]
 fn a_blind_overwrite_is_noticed() {
     assert!(noticed(Fault::BlindOverwrite, migration) >= 15);
-    let scenario = one_copy::two_percent_of_consuls_answers_are_late_and_nobody_is_marked_as_left;
+    let scenario = one_copy::late_consul_responses_never_mark_an_instance_as_left;
     assert_eq!(noticed_by(Fault::BlindOverwrite, &[("late answers", scenario)]).len(), 1);
 }
 
@@ -62,7 +62,7 @@ fn a_flip_without_carry_over_is_noticed() {
 }
 
 #[test]
-fn a_mirror_that_waits_for_the_primary_is_noticed() {
+fn mirror_only_after_success_fault_is_detected() {
     let (stale, fresh) = (starved(Fault::MirrorOnlyAfterSuccess), starved(Fault::None));
     assert!(stale > secs(100), "{stale:?}");
     assert!(fresh < secs(12), "{fresh:?}");

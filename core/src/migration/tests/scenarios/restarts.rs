@@ -123,7 +123,7 @@ fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Tal
 }
 
 #[test]
-pub(super) fn the_whole_fleet_is_killed_at_once_and_gets_back_what_the_other_store_has() {
+pub(super) fn fleet_restores_from_the_secondary_after_all_nodes_crash() {
     // While mirroring, in the middle of the flips, and after them.
     let all = crashed("the whole fleet is killed at once", [MIRROR + 5, FLIP + 3, FLIP + 12], &[0]);
     assert_eq!(all.count("process killed"), 3 * SEEDS);
@@ -131,7 +131,7 @@ pub(super) fn the_whole_fleet_is_killed_at_once_and_gets_back_what_the_other_sto
 }
 
 #[test]
-pub(super) fn the_whole_fleet_is_killed_at_once_while_the_other_store_is_away() {
+pub(super) fn fleet_recovers_after_all_nodes_crash_during_a_consul_outage() {
     let all = crashed("the whole fleet is killed at once, Consul away", [FLIP + 6, FLIP + 9, FLIP + 12], &[3, 8, 25]);
     assert_eq!((all.count("process killed"), all.count("Consul down")), (3 * SEEDS, SEEDS));
     assert!(all.count("key restored into gossip") > SEEDS / 2, "{all:?}");

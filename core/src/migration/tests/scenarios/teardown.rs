@@ -134,7 +134,7 @@ pub(super) fn nodes_die_at_every_point_of_the_teardown() {
 
 /// Shows why the section is removed last: without it, a crashed node restarts on the old store and stays there.
 #[test]
-fn a_section_that_goes_before_the_rollout_ends_is_noticed() {
+fn removing_the_runtime_section_before_the_rollout_ends_is_detected() {
     let noticed = |seed: &u64| !torn_down(*seed, TEARDOWN - 4).violations.is_empty();
     assert!((0..20).filter(noticed).count() >= 15);
 }

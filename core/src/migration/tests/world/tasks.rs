@@ -52,7 +52,7 @@ impl World {
                 TaskResult::Keys(keys.map(ToString::to_string).collect())
             }
             (Task::Restore { key, value }, side) => {
-                assert_eq!(side, Side::B, "nothing is restored into a store that keeps what it has");
+                assert_eq!(side, Side::B, "a durable store is never restored into");
                 self.tally.fault("key restored into gossip");
                 self.join_replica(node, &key, Map::of(&value));
                 TaskResult::Done

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_clock_that_goes_back_does_not_make_changes_lose() {
+fn state_changes_still_apply_after_the_clock_steps_back() {
     let mut world = World::running(config());
     world.pass(SECOND * 100);
     let before = world.own().timestamp;
@@ -42,22 +42,25 @@ fn oldest_after_a_jump(own_clock_was_right: bool) -> i64 {
             oldest = oldest.max(age);
         }
         if !own_clock_was_right && second >= 300 {
-            assert!(world.own().timestamp <= 1000 + 300 + JUMP as i64 + 2, "stays until the clock gets there");
+            assert!(
+                world.own().timestamp <= 1000 + 300 + JUMP as i64 + 2,
+                "the timestamp holds until the clock catches up"
+            );
         }
     }
     oldest
 }
 
 #[test]
-fn a_clock_that_goes_back_by_hours_does_not_make_heartbeats_lose() {
+fn heartbeats_stay_fresh_after_the_clock_steps_back_by_hours() {
     let oldest = oldest_after_a_jump(true);
-    assert!(oldest < 40, "others saw a heartbeat of {oldest} s ago, and 60 s is dead");
+    assert!(oldest < 40, "peers saw a heartbeat {oldest} s old; the timeout is 60 s");
     let oldest = oldest_after_a_jump(false);
-    assert!(oldest < 40, "a clock that was ahead and is set right: {oldest}");
+    assert!(oldest < 40, "after correcting a fast clock: {oldest}");
 }
 
 #[test]
-fn an_instance_dates_its_own_entry_back_when_its_clock_is_right_again() {
+fn instance_resets_its_future_timestamp_after_clock_correction() {
     // The clock was 400 days ahead before the restart. The other instances' clocks are correct.
     const AHEAD: i64 = 400 * 86_400;
     let others = |own: i64| {
@@ -92,7 +95,7 @@ fn an_instance_dates_its_own_entry_back_when_its_clock_is_right_again() {
 }
 
 #[test]
-fn who_is_dated_ahead_and_does_not_move_is_forgotten_like_the_dead() {
+fn instance_with_a_frozen_future_timestamp_is_auto_forgotten() {
     const AHEAD: i64 = 400 * 86_400;
     let config = LifecycleConfig { auto_forget_unhealthy_periods: 2, ..config() };
     let mut world = World::running(config);
@@ -111,6 +114,6 @@ fn who_is_dated_ahead_and_does_not_move_is_forgotten_like_the_dead() {
         }
         world.store.instances["ahead"].state
     };
-    assert_eq!(beat(&mut world, true), Active, "its clock is wrong, but it lives");
+    assert_eq!(beat(&mut world, true), Active, "skewed but still heartbeating");
     assert_eq!(beat(&mut world, false), Left);
 }

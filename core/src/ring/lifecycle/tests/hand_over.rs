@@ -13,11 +13,11 @@ fn with_hand_over() -> LifecycleConfig {
 }
 
 #[test]
-fn an_instance_serves_when_its_data_is_there_and_goes_when_it_is_given_away() {
+fn activation_and_removal_wait_for_the_hand_over() {
     let mut world = World::new(with_hand_over(), Desc::default());
     world.pass(SECOND * 50);
     assert_eq!((world.own().state, world.own().tokens.len()), (Joining, 4));
-    assert!(world.now.unix_secs() - world.own().timestamp <= 6, "heartbeats go on");
+    assert!(world.now.unix_secs() - world.own().timestamp <= 6, "heartbeats continue");
     let [(first, false)] = hand_overs(&world)[..] else { panic!("{:?}", hand_overs(&world)) };
     world.give(Input::HandedOver(first + 1000));
     assert_eq!(world.own().state, Joining);
@@ -27,7 +27,7 @@ fn an_instance_serves_when_its_data_is_there_and_goes_when_it_is_given_away() {
     world.give(Input::Shutdown);
     world.pass(SECOND * 50);
     assert_eq!(world.own().state, Leaving);
-    assert!(world.now.unix_secs() - world.own().timestamp <= 6, "heartbeats go on");
+    assert!(world.now.unix_secs() - world.own().timestamp <= 6, "heartbeats continue");
     let [_, (last, true)] = hand_overs(&world)[..] else { panic!("{:?}", hand_overs(&world)) };
     world.give(Input::HandedOver(last));
     assert_eq!(world.own().state, Left);
@@ -35,7 +35,7 @@ fn an_instance_serves_when_its_data_is_there_and_goes_when_it_is_given_away() {
 }
 
 #[test]
-fn a_hand_over_that_hangs_ends_nothing_and_is_told() {
+fn hung_hand_over_times_out_and_is_reported() {
     let mut world = World::new(with_hand_over(), Desc::default());
     world.pass(SECOND * 99);
     assert_eq!(world.own().state, Joining);
@@ -48,7 +48,7 @@ fn a_hand_over_that_hangs_ends_nothing_and_is_told() {
 }
 
 #[test]
-fn who_comes_back_with_its_tokens_fetches_its_data_unless_it_never_gave_it_away() {
+fn returning_instance_repeats_the_hand_over_unless_it_was_still_active() {
     let returning = |found: Desc| {
         let mut world = World::new(LifecycleConfig { tokens: vec![1, 2, 3, 4], ..with_hand_over() }, found);
         world.pass(SECOND);
@@ -61,7 +61,7 @@ fn who_comes_back_with_its_tokens_fetches_its_data_unless_it_never_gave_it_away(
 }
 
 #[test]
-fn a_hand_over_whose_actor_died_is_begun_again() {
+fn hand_over_restarts_after_an_actor_crash() {
     let mut world = World::new(with_hand_over(), Desc::default());
     world.pass(SECOND);
     let durable = world.core.durable();
@@ -74,7 +74,7 @@ fn a_hand_over_whose_actor_died_is_begun_again() {
 }
 
 #[test]
-fn tokens_that_change_while_joining_are_handed_over_anew() {
+fn token_change_while_joining_restarts_the_hand_over() {
     let mut world = World::new(with_hand_over(), Desc::default());
     world.pass(SECOND);
     let lost = world.own().tokens[0];
@@ -88,7 +88,7 @@ fn tokens_that_change_while_joining_are_handed_over_anew() {
 }
 
 #[test]
-fn an_instance_joins_behind_the_one_before_it_but_does_not_wait_for_ever() {
+fn instance_waits_for_its_predecessor_to_join_with_a_timeout() {
     let behind = || LifecycleConfig { join_behind: Some("a".into()), ..config() };
     let mut world = World::new(behind(), ring([("a", entry(Pending, 1000, &[]))]));
     world.pass(SECOND * 60);

@@ -33,7 +33,7 @@ impl World {
 }
 
 #[test]
-fn tokens_of_a_file_that_living_instances_have_are_drawn_anew_before_they_are_used() {
+fn saved_tokens_held_by_live_instances_are_regenerated_before_use() {
     let config = LifecycleConfig { tokens: tokens(1, 4), ..config() };
     // Also those of an instance with a larger id, which readers would not prefer.
     for other in ["a", "z"] {
@@ -54,7 +54,7 @@ fn tokens_of_a_file_that_living_instances_have_are_drawn_anew_before_they_are_us
 }
 
 #[test]
-fn of_two_that_serve_with_the_same_tokens_the_one_that_readers_pass_over_draws_others_and_no_other() {
+fn only_the_loser_of_a_token_conflict_regenerates_its_tokens() {
     for (other, redraws) in [("a", true), ("z", false)] {
         let mut world = World::new(LifecycleConfig { tokens: tokens(1, 4), ..config() }, Desc::default());
         world.pass(SECOND);
@@ -70,12 +70,12 @@ fn of_two_that_serve_with_the_same_tokens_the_one_that_readers_pass_over_draws_o
         assert_eq!(world.told.contains(&Output::SaveTokens(world.own().tokens.to_vec())), redraws);
         let (edits, tokens) = (world.edits.len(), world.own().tokens.clone());
         world.observe();
-        assert_eq!((world.edits.len(), &world.own().tokens), (edits, &tokens), "that is all");
+        assert_eq!((world.edits.len(), &world.own().tokens), (edits, &tokens), "no further edits");
     }
 }
 
 #[test]
-fn two_cores_that_start_with_one_file_end_with_tokens_of_their_own() {
+fn instances_sharing_a_tokens_file_end_up_with_distinct_tokens() {
     // Each instance has its own store until both are serving. The stores are then merged repeatedly.
     let start = |id: &str, seed| {
         let config = LifecycleConfig { id: id.into(), tokens: tokens(1, 4), ..config() };
@@ -95,13 +95,13 @@ fn two_cores_that_start_with_one_file_end_with_tokens_of_their_own() {
         }
     }
     let own = |index: usize, id: &str| worlds[index].store.instances[id].tokens.clone();
-    assert_eq!(*own(0, "a"), tokens(1, 4), "the smaller id keeps what it had");
+    assert_eq!(*own(0, "a"), tokens(1, 4), "the smaller id keeps its tokens");
     assert!(own(1, "b").len() == 4 && own(1, "b").iter().all(|token| *token > 4));
     assert_eq!((redrawn(&worlds[0]).len(), redrawn(&worlds[1]).len()), (0, 1));
 }
 
 #[test]
-fn a_redraw_that_fails_is_done_when_the_store_is_back_and_an_instance_that_goes_does_not_begin_one() {
+fn token_regeneration_is_retried_after_an_outage_and_skipped_while_leaving() {
     let mut world = World::new(LifecycleConfig { tokens: tokens(1, 4), ..config() }, Desc::default());
     world.pass(SECOND);
     world.beat("a", &tokens(1, 4));
@@ -123,7 +123,7 @@ fn a_redraw_that_fails_is_done_when_the_store_is_back_and_an_instance_that_goes_
 }
 
 #[test]
-fn an_instance_that_owns_nothing_is_not_ready_and_says_whose_tokens_it_has() {
+fn instance_owning_no_tokens_is_not_ready_and_names_the_conflicting_owner() {
     let mut world = World::new(LifecycleConfig { tokens: tokens(1, 4), ..config() }, Desc::default());
     // The other instance has the smaller id but is dead, so neither gives up its tokens.
     world.store.instances.insert("a".into(), entry(Active, 500, &tokens(1, 4)));
@@ -167,7 +167,7 @@ fn the_newer_of_the_saved_and_the_stored_read_only_flag_wins() {
 }
 
 #[test]
-fn somebody_who_writes_our_entry_again_and_again_is_told_of_and_who_came_later_knows_it() {
+fn repeated_overwrites_report_a_duplicate_id_and_identify_the_later_process() {
     let steal = |world: &mut World| {
         let timestamp = world.own().timestamp + 1;
         let stolen = Instance { timestamp, addr: "rival:1".into(), ..world.own().clone() };
@@ -176,7 +176,7 @@ fn somebody_who_writes_our_entry_again_and_again_is_told_of_and_who_came_later_k
     };
     let mut world = World::running(config());
     steal(&mut world);
-    assert_eq!(rivals(&world), [], "once is what a restart at another address looks like");
+    assert_eq!(rivals(&world), [], "one overwrite may be a restart at a new address");
     world.pass(SECOND * 2);
     assert_eq!(&*world.own().addr, "me:1");
     steal(&mut world);
@@ -207,7 +207,7 @@ fn somebody_who_writes_our_entry_again_and_again_is_told_of_and_who_came_later_k
 }
 
 #[test]
-fn a_rival_that_is_heard_of_by_push_pull_alone_is_one_however_short_the_heartbeat_timeout_is() {
+fn duplicate_id_seen_only_via_push_pull_is_detected_despite_a_short_heartbeat_timeout() {
     let there = Instance { addr: "rival:1".into(), registered_timestamp: 5, ..entry(Active, 999, &tokens(1, 4)) };
     for (news_delay, told) in [(SECOND * 90, true), (Duration::ZERO, false)] {
         let config =
@@ -226,7 +226,7 @@ fn a_rival_that_is_heard_of_by_push_pull_alone_is_one_however_short_the_heartbea
 }
 
 #[test]
-fn a_restart_at_another_address_and_old_copies_of_ours_are_no_rivals() {
+fn address_change_and_stale_copies_are_not_reported_as_duplicate_ids() {
     let before = Instance { addr: "old:1".into(), registered_timestamp: 5, ..entry(Active, 995, &tokens(1, 4)) };
     let mut world = World::new(config(), ring([("me", before.clone())]));
     world.pass(SECOND);
@@ -250,7 +250,7 @@ fn a_restart_at_another_address_and_old_copies_of_ours_are_no_rivals() {
 }
 
 #[test]
-fn somebody_who_writes_our_heartbeats_from_our_own_address_is_told_of() {
+fn duplicate_id_with_the_same_address_is_reported() {
     let mut world = World::running(config());
     for _ in 0..2 {
         let beaten = Instance { timestamp: world.own().timestamp + 1, ..world.own().clone() };
@@ -286,7 +286,7 @@ fn forgotten(world: &World, ids: &[&str]) -> usize {
 }
 
 #[test]
-fn a_node_that_was_frozen_for_minutes_forgets_nobody_whatever_it_sees_first() {
+fn node_suspended_for_minutes_does_not_auto_forget_live_instances() {
     let others = ["a", "b", "c", "d"];
     let mut world = forgetful(&others);
     // Gossip reported the member as gone earlier and has not yet been able to correct that.
@@ -294,29 +294,29 @@ fn a_node_that_was_frozen_for_minutes_forgets_nobody_whatever_it_sees_first() {
     world.freeze(SECOND * 600);
     world.pass(SECOND);
     world.observe();
-    assert_eq!(forgotten(&world, &others), 0, "nobody is fresh");
+    assert_eq!(forgotten(&world, &others), 0, "no heartbeat is fresh");
     // The delayed heartbeats then arrive one by one.
     live(&mut world, &others[..3], 10);
-    assert_eq!(forgotten(&world, &others), 0, "most are fresh, and the rest had no time");
+    assert_eq!(forgotten(&world, &others), 0, "most are fresh; the rest are in the grace period");
     live(&mut world, &others, 300);
     assert_eq!(forgotten(&world, &others), 0);
 }
 
 #[test]
-fn after_an_outage_of_the_store_everybody_has_time_to_write_again() {
+fn auto_forget_grants_a_grace_period_after_a_store_outage() {
     let others = ["a", "b"];
     let mut world = forgetful(&others);
     world.down = true;
     world.pass(SECOND * 300);
     world.down = false;
     live(&mut world, &others[..1], 20);
-    assert_eq!(forgotten(&world, &others), 0, "a majority is fresh again, and b had no time");
+    assert_eq!(forgotten(&world, &others), 0, "a majority is fresh, but b is in the grace period");
     live(&mut world, &others[..1], 60);
     assert_eq!(forgotten(&world, &others), 1);
 }
 
 #[test]
-fn the_dead_are_forgotten_without_a_majority_when_gossip_says_so_or_when_nothing_came_while_we_watched() {
+fn auto_forget_without_a_majority_needs_gossip_confirmation_or_observed_silence() {
     let (old, new) = (["a", "b", "c"], ["x", "y"]);
     // Half of the ring is dead: three of six.
     let mut world = forgetful(&[&old[..], &new[..]].concat());
@@ -342,7 +342,7 @@ fn the_dead_are_forgotten_without_a_majority_when_gossip_says_so_or_when_nothing
 }
 
 #[test]
-fn who_is_held_back_and_why_is_found_in_the_value() {
+fn heartbeat_edit_reports_instances_withheld_from_auto_forget() {
     let mut world = World::new(LifecycleConfig { auto_forget_unhealthy_periods: 2, ..config() }, Desc::default());
     world.pass(SECOND);
     world.store.instances.insert("a".into(), entry(Active, 500, &[]));

@@ -20,7 +20,7 @@ fn a_shutdown_leaves_sleeps_with_heartbeats_and_unregisters() {
 }
 
 #[test]
-fn an_instance_that_stays_in_the_ring_keeps_its_tokens_for_the_next_life() {
+fn instance_that_does_not_unregister_keeps_its_tokens_across_a_restart() {
     let config = LifecycleConfig { unregister_on_shutdown: false, ..config() };
     let mut world = World::running(config.clone());
     let tokens = world.own().tokens.clone();
@@ -42,7 +42,7 @@ fn a_shutdown_ends_in_bounded_time_without_the_store() {
         world.give(Input::Shutdown);
         world.pass(SECOND * 41);
         assert!(world.core.is_finished());
-        assert!(world.core.unwritten().unwrap().contains("removed"), "giving up is no success");
+        assert!(world.core.unwritten().unwrap().contains("removed"), "the failed removal is reported");
         assert_eq!(world.told.iter().filter(|told| **told == Output::Finished).count(), 1);
     }
     // Before the first store request, there is nothing to undo.
@@ -53,7 +53,7 @@ fn a_shutdown_ends_in_bounded_time_without_the_store() {
 }
 
 #[test]
-fn what_a_goodbye_could_not_write_is_told_unless_it_was_written_later() {
+fn failed_shutdown_write_is_reported_unless_a_later_write_succeeds() {
     let goodbye = |unregister_on_shutdown: bool, back_after: Duration| {
         let stays = LifecycleConfig { final_sleep: SECOND * 30, unregister_on_shutdown, ..config() };
         let mut world = World::running(stays);
@@ -92,7 +92,7 @@ fn a_shutdown_does_not_wait_for_an_answer_that_never_comes() {
     let mut core = Lifecycle::new(config(), SmallRng::seed_from_u64(1), now);
     core.handle(now, Input::Tick);
     assert!(matches!(core.poll_output(), Some(Output::Cas { id: 1, .. })));
-    assert_eq!(core.next_deadline(), None, "there is one write at a time");
+    assert_eq!(core.next_deadline(), None, "only one write is in flight at a time");
     core.handle(now + SECOND, Input::Shutdown);
     assert_eq!(core.poll_output(), None);
     let end = core.next_deadline().unwrap();

@@ -43,7 +43,7 @@ fn reference(desc: &Desc, options: &RingOptions, key: u32, op: Operation) -> Vec
 }
 
 #[test]
-fn every_look_up_selects_what_the_rules_select_in_random_rings() {
+fn lookups_match_the_reference_implementation_on_random_rings() {
     let mut rng = SmallRng::seed_from_u64(7);
     let states = [
         InstanceState::Active,
@@ -79,13 +79,13 @@ fn every_look_up_selects_what_the_rules_select_in_random_rings() {
             }
         }
     }
-    assert!(longest > 6, "no ring extended much: {longest}");
+    assert!(longest > 6, "no replica set was extended far: {longest}");
 }
 
 /// Covers more replicas than fit in an index line, more instances than a line can address, and dense regions of the
 /// token space.
 #[test]
-fn a_large_ring_answers_what_the_rules_select() {
+fn large_ring_lookups_match_a_token_walk() {
     let mut rng = SmallRng::seed_from_u64(5);
     for (count, tokens, factor, within) in [
         (300, 8, 3, u32::MAX),
@@ -122,7 +122,7 @@ fn a_large_ring_answers_what_the_rules_select() {
 }
 
 #[test]
-fn many_keys_at_once_have_the_answers_of_each_by_itself() {
+fn batch_lookup_matches_single_lookups() {
     let mut rng = SmallRng::seed_from_u64(2);
     for (count, factor) in [(0, 3), (2, 1), (40, 3), (40, 5), (40, 20)] {
         let mut desc = Desc::default();
@@ -172,7 +172,7 @@ fn a_zone_of_many_leaving_instances_is_walked_with_the_same_result() {
 /// After heartbeats, joins, leaves, clock changes and elapsed time, an incrementally updated snapshot equals one built
 /// from scratch.
 #[test]
-fn a_snapshot_that_follows_another_is_the_one_that_is_built_from_scratch() {
+fn incremental_snapshot_matches_a_full_rebuild() {
     for seed in 0..300 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let options = RingOptions { excluded_zones: vec!["out".into()], ..options(2, false) };
@@ -222,7 +222,7 @@ fn a_snapshot_that_follows_another_is_the_one_that_is_built_from_scratch() {
 
 /// The ring is large enough for its index to have many chunks, which are rebuilt individually.
 #[test]
-fn what_changes_in_a_large_ring_is_found_as_if_it_were_built_from_scratch() {
+fn incremental_update_of_a_large_ring_matches_a_full_rebuild() {
     for (seed, factor, aware) in [(1, 3, false), (2, 3, true), (3, 3, true), (4, 5, false)] {
         let mut rng = SmallRng::seed_from_u64(seed);
         let random = |rng: &mut SmallRng, zone: usize| {
@@ -276,7 +276,7 @@ fn what_changes_in_a_large_ring_is_found_as_if_it_were_built_from_scratch() {
 }
 
 #[test]
-fn owners_changed_agrees_with_asking_for_every_key() {
+fn owners_changed_matches_a_brute_force_count() {
     let mut rng = SmallRng::seed_from_u64(3);
     let mut random = || {
         let mut desc = Desc::default();

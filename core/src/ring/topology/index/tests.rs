@@ -65,7 +65,7 @@ fn known(ring: &Topology, keys: &[u32]) -> usize {
 }
 
 #[test]
-fn the_index_says_what_a_walk_finds_and_knows_nearly_all_keys() {
+fn index_matches_a_token_walk_and_resolves_nearly_all_keys() {
     let mut rng = SmallRng::seed_from_u64(3);
     for (instances, each) in [(1, 1), (2, 3), (5, 40), (100, 32)] {
         for (factor, aware) in [(1, false), (2, true), (3, false), (3, true), (4, false), (5, true), (16, false)] {
@@ -89,7 +89,7 @@ fn the_first_and_the_last_key_may_be_tokens() {
 }
 
 #[test]
-fn the_keys_of_a_line_with_too_many_tokens_are_known_unless_it_has_no_room_for_their_replicas() {
+fn overfull_index_line_resolves_keys_only_if_replicas_fit_inline() {
     let token = |number: u32| (number + 1) << 20;
     let tokens: Vec<Vec<u32>> = (0..20).map(|number| vec![token(number)]).collect();
     for factor in [1, 3, 5] {
@@ -106,7 +106,7 @@ fn the_keys_of_a_line_with_too_many_tokens_are_known_unless_it_has_no_room_for_t
 }
 
 #[test]
-fn more_instances_than_sixteen_bits_can_number_are_told_apart() {
+fn index_widens_beyond_65536_instances() {
     for (count, is_wide) in [(1 << 16, false), ((1 << 16) + 1, true)] {
         let tokens: Vec<Vec<u32>> = (0..count).map(|number| vec![number * 65_521]).collect();
         let ring = ring_of(&tokens, &options(3, false));
@@ -121,7 +121,7 @@ fn more_instances_than_sixteen_bits_can_number_are_told_apart() {
 
 /// The tokens cover only half of the token space, so many lines overflow.
 #[test]
-fn an_index_that_follows_another_says_what_a_walk_finds() {
+fn incrementally_built_index_matches_a_token_walk() {
     let mut rng = SmallRng::seed_from_u64(9);
     for (factor, aware) in [(2, false), (3, true), (5, false)] {
         let options = options(factor, aware);
