@@ -5,6 +5,8 @@
 //! member list of a push/pull at most [`MEMBERS`]. Valid input allocates only the decoded message: see the last test
 //! and `benches/decode.rs`.
 
+#![allow(clippy::unwrap_used)]
+
 use annulus_core::wire::message::{Alive, Message, Nack, NodeName, Suspect, WireIp};
 use annulus_core::wire::{
     Compression, Key, Keyring, PacketOptions, StreamDecoder, StreamSide, VSN, decode_packet, encode_message,

@@ -149,7 +149,12 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
     } else {
         Ok(format!("{} keys are being sent to {store}", outbox.len()))
     };
-    Gate::new("outbox", state)
+    let mut gate = Gate::new("outbox", state);
+    // The store's error names a key that it keeps rejecting.
+    if let Some(error) = outbox.error().filter(|_| !gate.open) {
+        gate.reason = format!("{}: {error}", gate.reason);
+    }
+    gate
 }
 
 fn lag_gate(shared: &Shared, now: Now) -> Gate {

@@ -18,6 +18,9 @@ use crate::clock::Now;
 use crate::kv::{StoreError, Value};
 use crate::ring::{Desc, Instance};
 
+/// A ring's key, and the id and address of each of its live instances.
+type LiveInstances<'a> = (&'a Arc<str>, Vec<(&'a str, &'a str)>);
+
 /// The number of samples per heartbeat timeout.
 const SAMPLES: u32 = 12;
 
@@ -158,7 +161,7 @@ impl Heartbeats {
     ///
     /// An instance is live if either store has a recent heartbeat from it. After a flip, an instance behind a gossip
     /// partition is recent only in the old store.
-    pub(super) fn live<'a>(&self, shared: &'a Shared, now: Now) -> Vec<(&'a Arc<str>, Vec<(&'a str, &'a str)>)> {
+    pub(super) fn live<'a>(&self, shared: &'a Shared, now: Now) -> Vec<LiveInstances<'a>> {
         let of_ring = |(key, value): (&'a Arc<str>, &'a Value)| {
             let (desc, oldest) = (value.downcast_ref::<Desc>()?, oldest_live(shared, key, now));
             let live = desc.live().filter(|(id, instance)| {

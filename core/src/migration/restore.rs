@@ -290,7 +290,7 @@ impl Restore {
                 }
             }
             (RestoreJob::OwnRing(key), Ok(TaskResult::Value(value))) => {
-                run.check_ring(shared, key, value.as_ref(), now)
+                run.check_ring(shared, key, value.as_ref(), now);
             }
             (RestoreJob::Keys(_), Ok(TaskResult::Keys(keys))) => {
                 for key in keys {

@@ -20,7 +20,7 @@
 //!   (`compress_tests`)
 //! - snappy that copies from offset 0 or from before its beginning, literals past the end: refused (here)
 //! - a compound that has 0 or 255 parts or empty parts, or is truncated or nested: only leaf messages are returned; a
-//!   bad part does not affect the others (`tests`: parts_of_a_compound_…, a_compound_that_is_cut_…)
+//!   bad part does not affect the others (`tests`: parts_of_a_compound_…, truncated_compound_…)
 //! - a packet whose layers or parts together cost too much: one budget for all of them (here)
 //! - msgpack nested deep, with lengths of 2³²−1, wrong types, keys twice or missing or unknown, negative, ext, floats,
 //!   old and new forms: depth 8, 16 keys, fixed structs (`msgpack_tests`)
@@ -34,7 +34,7 @@
 //!   most 65,536 members, allocated as they arrive (`stream_tests`: a_header_that_claims_too_much_…,
 //!   declared_sizes_do_not_cause_allocation)
 //! - a member in state 4 or −1, or twice: read, and ignored by the merge (`stream_tests`:
-//!   a_member_that_we_do_not_accept_…; here)
+//!   invalid_member_is_skipped_…; here)
 //! - dskit's framing: an unknown type, cut, a wrong digest, without end: refused; a wrong digest too, which dskit lets
 //!   pass (`grafana`)
 //!

@@ -81,7 +81,7 @@ impl Converter {
             Some(in_file) => arguments.splice(..0, in_file).for_each(drop),
             None => {
                 table =
-                    parse_text(text.as_bytes(), FileFormat::Yaml, &self.file, self.expand.as_ref(), &mut Vec::new())?
+                    parse_text(text.as_bytes(), FileFormat::Yaml, &self.file, self.expand.as_ref(), &mut Vec::new())?;
             }
         }
         let mut work = Work::new(self.program);

@@ -139,11 +139,11 @@ impl Ring {
     pub(super) fn set(&mut self, id: &Id, entry: Option<Entry>) {
         match (self, id, entry) {
             (Self::Instances(ring), Id::Instance(id), Some(Entry::Instance(new))) => {
-                _ = ring.instances.insert(id.clone(), new)
+                ring.instances.insert(id.clone(), new);
             }
             (Self::Instances(ring), Id::Instance(id), None) => _ = ring.instances.remove(id),
             (Self::Partitions(ring), Id::Partition(id), Some(Entry::Partition(new))) => {
-                _ = ring.partitions.insert(*id, new)
+                ring.partitions.insert(*id, new);
             }
             (Self::Partitions(ring), Id::Partition(id), None) => _ = ring.partitions.remove(id),
             (Self::Partitions(ring), Id::Owner(id), Some(Entry::Owner(new))) => _ = ring.owners.insert(id.clone(), new),

@@ -25,7 +25,7 @@
 //! - Every node restarted once in every phase: `restarts::every_node_restarts_once_in_every_phase`
 //! - … with the stale static configuration: `restarts::every_node_restarts_with_the_stale_static_configuration`
 //! - `kill -9` at every step: `restarts::a_process_is_killed_at_every_step`, `restarts::an_actor_dies_at_every_step`
-//! - All nodes killed at once, in each phase: `restarts::the_whole_fleet_is_killed_at_once_…`, also while Consul is
+//! - All nodes killed at once, in each phase: `restarts::fleet_restores_from_the_secondary_…`, also while Consul is
 //!   away
 //! - Runtime file empty, half-written, missing, invalid:
 //!   `runtime_file::the_runtime_file_is_empty_half_written_missing_or_invalid`
