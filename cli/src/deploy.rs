@@ -142,7 +142,7 @@ impl Dashboard {
 impl Rules {
     /// Returns the alerts and recording rules as one file, with the options applied.
     fn text(&self) -> anyhow::Result<String> {
-        ensure!(self.time_scale > 0.0 && self.time_scale <= 1000.0, "--time-scale must be above 0 and at most 1000");
+        ensure!(self.time_scale > 0.0 && self.time_scale <= 1e9, "--time-scale must be above 0 and at most 1e9");
         let mut recorded = self.by.clone();
         if !recorded.iter().any(|label| label == "job") {
             // The dashboards filter by `job`.

@@ -3,13 +3,16 @@
 use annulus::http::MAX_BODY;
 use annulus::http::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written};
 use annulus_core::kv::json;
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use hyper::Method;
 
 use crate::client::{Answer, NodeArgs, encode, segment};
 use crate::input;
 use crate::output::{Format, cell, escape, optional, pretty, shown};
+
+/// Maximum size of a value on standard input, including its indentation.
+const MAX_INPUT: u64 = 64 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
@@ -107,7 +110,29 @@ fn path(key: &str) -> anyhow::Result<String> {
 }
 
 fn json_argument(value: String) -> anyhow::Result<String> {
-    let text = if value == "-" { input::text(None, MAX_BODY as u64)? } else { value };
+    let mut text = if value == "-" { input::text(None, MAX_INPUT)? } else { value };
     json::check(&text).map_err(|error| anyhow!("VALUE {error}"))?;
+    remove_whitespace(&mut text);
+    ensure!(text.len() <= MAX_BODY, "VALUE exceeds the limit of {} MiB, even without whitespace", MAX_BODY >> 20);
     Ok(text)
+}
+
+/// Removes the whitespace between the tokens of valid JSON.
+fn remove_whitespace(json: &mut String) {
+    let (mut in_string, mut escaped) = (false, false);
+    json.retain(|character| {
+        in_string ^= character == '"' && !escaped;
+        escaped = character == '\\' && !escaped;
+        in_string || !character.is_ascii_whitespace()
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_whitespace_outside_strings_is_removed() {
+        let mut json = "{\n  \"a b\": [1, \"\\\" \\\\\", \" \"]\r\n}".to_owned();
+        super::remove_whitespace(&mut json);
+        assert_eq!(json, r#"{"a b":[1,"\" \\"," "]}"#);
+    }
 }

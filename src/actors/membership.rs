@@ -196,7 +196,12 @@ impl Membership {
             }
             Output::Twin { addr, running } => {
                 self.has_twin = running;
-                self.raise_name_taken(&addr.to_string());
+                if running {
+                    self.raise_name_taken(&addr.to_string());
+                } else {
+                    // Usually the address was this node's own before a crash. A later conflict raises the problem again.
+                    self.shared.events.clear("name_taken", "");
+                }
             }
             Output::JoinDone { id, joined, errors } => self.joins.answer(id, JoinOutcome { joined, errors }),
             Output::LabelChecked { id, accept, silent } => {

@@ -59,9 +59,9 @@ fn input_beyond_a_limit_is_refused_with_the_limit() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let node = listener.local_addr().unwrap();
     assert_refused(&run(&format!("members --node {node} --token-file FILE"), &file), "limit of 64 KiB");
-    assert_refused(&run(&format!("kv put --node {node} annulus/kv/a -"), &file), "limit of 16 MiB");
+    assert_refused(&run(&format!("kv put --node {node} annulus/kv/a -"), &file), "limit of 64 MiB");
     assert_refused(&run("ring plan --file FILE --factor 2", &file), "limit of 128 MiB");
-    assert_refused(&run("deploy rules --time-scale 1e30", &file), "at most 1000");
+    assert_refused(&run("deploy rules --time-scale 1e30", &file), "at most 1e9");
     fs::write(&file, ring(100)).unwrap();
     assert_refused(&run("ring plan --file FILE --tokens 65536", &file), "limit of 4194304 new tokens");
 }

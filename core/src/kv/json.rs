@@ -1,6 +1,6 @@
 //! JSON values that stay encoded in memory.
 //!
-//! A tree of [`serde_json::Value`] takes up to 100 times the size of its encoding. [`EncodedJson`] holds the CBOR that
+//! A tree of [`serde_json::Value`] takes up to 100 times the size of its encoding. `EncodedJson` holds the CBOR that
 //! such a tree would encode to, and is read and written without building the tree.
 
 mod canonical;

@@ -53,6 +53,8 @@ fn etcd(mut config: Config, report: &mut ConfigReport) {
     }
     if report.can_read(&[("kv.etcd.tls_ca_path", &etcd.tls_ca_path)]) {
         open_store(StoreKind::Etcd, "kv.etcd", &config, report);
+    } else {
+        report.skip("kv.etcd", "its other files can only be checked together with kv.etcd.tls_ca_path".to_owned());
     }
 }
 
