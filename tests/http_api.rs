@@ -395,7 +395,10 @@ async fn read_only_mode_can_be_set_and_cleared() {
         answer(served.client.request(method, served.url(&format!("/api/v1/rings/{ring}/read-only")))).await
     };
     for (method, read_only) in [(Method::PUT, true), (Method::PUT, true), (Method::DELETE, false)] {
-        assert_eq!(ask(method, "ingester").await, (200, json!({ "read_only": read_only })));
+        let (status, body) = ask(method, "ingester").await;
+        assert_eq!((status, &body["read_only"]), (200, &json!(read_only)));
+        // This node has nowhere to save the flag.
+        assert_eq!(body["warning"].as_str().is_some_and(|warning| warning.contains("node.data_dir")), read_only);
         assert_eq!(served.ok("/api/v1/rings/ingester").await["instances"][0]["read_only"], read_only);
     }
     assert_eq!(ask(Method::PUT, "seen").await.0, 409);

@@ -71,7 +71,7 @@ async function main() {
   const migration = await open(context, `${first}/migration`);
   const step = (name) => migration.locator(".rail [aria-current]", { hasText: name }).waitFor({ timeout: 60_000 });
   await step("Writes go to both");
-  await shown(migration, "All reachable nodes are ready");
+  await shown(migration, "All nodes are ready");
   if (given.pictures) await migration.screenshot({ path: `${given.pictures}/migration.png`, fullPage: true });
   console.log("flip");
   await step("Reads use the new store");
