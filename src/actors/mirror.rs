@@ -158,6 +158,8 @@ impl Mirror {
     fn publish_status(&mut self) {
         let now = self.shared.env.now();
         self.status_at = Some(now.mono);
+        let primary = self.shared.side(self.core.view().primary);
+        self.core.set_retains_lost(self.shared.config.rings.keys().any(|key| primary.retains_lost_data(key)));
         let status = Arc::new(self.core.status(now));
         self.shared.history.saw(now, &status);
         self.shared.status.store(status);

@@ -133,6 +133,10 @@ impl Store for OnNode {
         self.inner.watch_age(now)
     }
 
+    fn retains_lost_data(&self, key: &str) -> bool {
+        self.inner.retains_lost_data(key)
+    }
+
     fn failed_servers(&self) -> Vec<FailedServer> {
         self.inner.failed_servers()
     }

@@ -354,4 +354,8 @@ impl Store for ConsulStore {
     fn watch_age(&self, now: Now) -> Option<Duration> {
         self.shared.watches.age(now)
     }
+
+    fn retains_lost_data(&self, key: &str) -> bool {
+        self.shared.watches.retain_lost(key)
+    }
 }

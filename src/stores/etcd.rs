@@ -284,6 +284,10 @@ impl Store for EtcdStore {
         self.shared.watches.age(now)
     }
 
+    fn retains_lost_data(&self, key: &str) -> bool {
+        self.shared.watches.retain_lost(key)
+    }
+
     fn failed_servers(&self) -> Vec<FailedServer> {
         self.shared.client.calls().failed_servers()
     }

@@ -266,6 +266,10 @@ impl Store for TimedStore {
         self.store.watch_age(now)
     }
 
+    fn retains_lost_data(&self, key: &str) -> bool {
+        self.store.retains_lost_data(key)
+    }
+
     fn failed_servers(&self) -> Vec<FailedServer> {
         self.store.failed_servers()
     }

@@ -184,6 +184,13 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Returns `true` if a watch of this key still delivers entries that the store lost when it was wiped or restored.
+    /// The default is `false`.
+    fn retains_lost_data(&self, key: &str) -> bool {
+        let _ = key;
+        false
+    }
+
     /// Returns the servers that failed and are being bypassed in favour of another. The default is empty, for stores
     /// with at most one server.
     fn failed_servers(&self) -> Vec<FailedServer> {

@@ -11,6 +11,7 @@ use super::delivery::{Deliveries, Delivery, End};
 use super::durable::{Durable, RestoreStage};
 use super::elsewhere::Elsewhere;
 use super::event::MigrationEvent;
+use super::evidence::EvidenceCache;
 use super::flip::Flip;
 use super::heartbeats::Heartbeats;
 use super::job::{Asker, BackfillJob, Job};
@@ -53,6 +54,9 @@ pub struct MultiCore {
     pub(super) members: Option<Vec<Peer>>,
     /// The primary's keys that this node does not mirror, if they were listed.
     pub(super) unmirrored: Option<Result<Vec<String>, String>>,
+    /// Whether a ring's watch retains entries that the primary lost in a wipe or restore.
+    pub(super) retains_lost: bool,
+    pub(super) evidence: EvidenceCache,
     last_pump: Instant,
     /// The deadline for draining the outbox at shutdown.
     drain_until: Option<Instant>,
@@ -95,6 +99,8 @@ impl MultiCore {
             arrival: None,
             members: None,
             unmirrored: None,
+            retains_lost: false,
+            evidence: EvidenceCache::default(),
             last_pump: now.mono,
             drain_until: None,
             closed: false,
@@ -150,6 +156,14 @@ impl MultiCore {
         self.shared.given_up = given_up;
     }
 
+    /// Sets whether a ring's watch retains entries that the primary lost. See
+    /// [`Store::retains_lost_data`](crate::kv::Store::retains_lost_data).
+    pub fn set_retains_lost(&mut self, retains: bool) {
+        if std::mem::replace(&mut self.retains_lost, retains) != retains {
+            self.evidence.clear();
+        }
+    }
+
     /// Takes the result of a read from `side` and returns the value for the caller. That value is never older than one
     /// this node has already delivered or acknowledged.
     ///
@@ -162,10 +176,8 @@ impl MultiCore {
             None => found,
         });
         let value = value.map(|value| self.shared.durable.corrections.applied(key, &value).unwrap_or(value));
-        if value.is_none() {
-            self.handle(now, Input::Delivered { key: key.clone(), side, value: None });
-        } else if !self.closed {
-            // Only a watch shows removals: unlike a read, it knows when the store's version has gone back.
+        // Only a ring's watch shows its removals and its deletion: unlike a read, it can tell them from a wiped store.
+        if !self.closed && (value.is_some() || !self.shared.config.rings.contains_key(&**key)) {
             self.shared.delivered(key, side, value.clone(), now);
             self.handle(now, Input::Tick);
         }
@@ -198,7 +210,10 @@ impl MultiCore {
             Input::ParityAsked { id } => self.parity.ask(id),
             Input::Prefixes(prefixes) => self.prefixes(now, prefixes),
             Input::RestoreAsked => self.restore.ask(shared, now),
-            Input::Members(alive) => self.members = Some(alive),
+            Input::Members(alive) => {
+                self.members = Some(alive);
+                self.evidence.clear();
+            }
             Input::Unmirrored { store, keys } => self.note_unmirrored(store, keys),
             Input::Arrival(arrival) => self.arrival = arrival,
             Input::Shutdown { drain } => self.shutdown(now, drain),
@@ -335,6 +350,7 @@ impl MultiCore {
             }
             Some(Job::Heartbeats(key)) => {
                 self.heartbeats.answered(shared, now, &key, result);
+                self.evidence.clear();
                 self.parity.set_foreign(self.heartbeats.foreign(shared, shared.grace(), now), now);
             }
             Some(Job::Parity(ask)) => self.parity.answered(shared, now, ask, result),

@@ -54,6 +54,7 @@ impl MultiCore {
         self.heartbeats.restart(shared);
         self.parity.set_foreign(IdsByRing::new(), now);
         self.unmirrored = None;
+        self.evidence.clear();
         if on {
             self.after_crash.cancel(shared);
             shared.event(MigrationEvent::MirrorEnabled);
@@ -125,6 +126,7 @@ impl MultiCore {
         self.elsewhere.restart(shared);
         self.heartbeats.restart(shared);
         self.unmirrored = None;
+        self.evidence.clear();
         if shared.durable.mirror {
             self.backfill.start_after_flip(shared, now);
         } else {

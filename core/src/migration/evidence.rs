@@ -1,6 +1,7 @@
 //! The gates that need evidence about the rest of the fleet: `members`, `versions`, `heartbeats`, `mirroring` and
 //! `prefix`.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -12,10 +13,23 @@ use super::peers::{Match, PeerKind, match_instances};
 use super::status::Gate;
 use crate::clock::Now;
 use crate::kv::StoreKind;
+use crate::ring::Desc;
 use crate::swim::Mirroring;
 
 /// Maximum number of names listed in a blocker.
 const LISTED: usize = 10;
+
+/// The last result of `evidence_gates`, with the second and the rings' digest for which it holds. An evaluation visits
+/// every instance, which is too slow to repeat for each heartbeat.
+#[derive(Debug, Default)]
+pub(super) struct EvidenceCache(RefCell<Option<(i64, u128, Vec<Gate>)>>);
+
+impl EvidenceCache {
+    /// Discards the result, because an input other than the rings and the time has changed.
+    pub(super) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
 
 /// A live instance and the member that runs it.
 struct Live<'a> {
@@ -37,6 +51,14 @@ impl MultiCore {
     /// Evaluates the gates of this module. Those about mirroring exist only while this node mirrors, and those about
     /// members only if one store is gossip.
     pub(super) fn evidence_gates(&self, now: Now) -> Vec<Gate> {
+        let rings = self.shared.durable.known.values().filter_map(|value| value.downcast_ref::<Desc>());
+        let (second, digest) = (now.unix_secs(), rings.map(Desc::digest).fold(0, u128::wrapping_add));
+        let mut cached = self.evidence.0.borrow_mut();
+        cached.take_if(|(at, of, _)| (*at, *of) != (second, digest));
+        cached.get_or_insert_with(|| (second, digest, self.evaluate_evidence(now))).2.clone()
+    }
+
+    fn evaluate_evidence(&self, now: Now) -> Vec<Gate> {
         let peers = self.members.as_deref().unwrap_or_default();
         let mut live = Vec::new();
         for (key, instances) in self.heartbeats.live(&self.shared, now) {
@@ -81,6 +103,9 @@ impl MultiCore {
         if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
             return Err(Objection::HeartbeatsStalled { store, instances, such_as });
         }
+        if let Some((instances, such_as)) = listed(self.heartbeats.removed_in_secondary()) {
+            return Err(Objection::RemovedInSecondary { store, instances, such_as });
+        }
         let awaited = live.iter().filter(|one| {
             let needed = if one.kind() == Some(PeerKind::Reports(Mirroring::On)) { 1 } else { 2 };
             matches!(evidence(one), Evidence::Advances(advances) if advances < needed)
@@ -91,6 +116,7 @@ impl MultiCore {
         let extras = self.heartbeats.foreign(shared, Duration::ZERO, now);
         match listed(extras.values().flatten().map(|id| &**id)) {
             Some((instances, such_as)) => Err(Objection::ForeignHeartbeats { store, instances, such_as }),
+            None if self.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_kind() }),
             None => Ok(format!("every live instance writes heartbeats to {store}")),
         }
     }
@@ -130,6 +156,7 @@ impl MultiCore {
     pub(super) fn note_unmirrored(&mut self, store: StoreKind, keys: Result<Vec<String>, String>) {
         if store == self.shared.primary_kind() && (keys.is_ok() || !matches!(self.unmirrored, Some(Ok(_)))) {
             self.unmirrored = Some(keys);
+            self.evidence.clear();
         }
     }
 }

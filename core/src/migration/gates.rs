@@ -84,7 +84,7 @@ impl MultiCore {
     pub(super) fn closed_gates(&self, now: Now) -> Vec<Gate> {
         let waits_for = |gate: &Gate| match (&*gate.name, &gate.objection) {
             // A failing primary is a reason to flip. Outdated members flip regardless, so waiting would split the fleet.
-            (PRIMARY | VERSIONS | PREFIX, _) => false,
+            (PRIMARY | VERSIONS | PREFIX, _) | (_, Some(Objection::PrimaryLostEntries { .. })) => false,
             (_, Some(Objection::MirroringUnknown { .. } | Objection::MembersAmbiguous { .. })) => false,
             _ => !gate.open,
         };

@@ -15,7 +15,7 @@ use super::job::{Asker, Job};
 use super::message::{Task, TaskResult};
 use super::shared::Shared;
 use crate::clock::Now;
-use crate::kv::{StoreError, Value};
+use crate::kv::{StoreError, StoreKind, Value};
 use crate::ring::{Desc, Instance};
 
 /// A ring's key, and the id and address of each of its live instances.
@@ -30,7 +30,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum interval between samples of gossip, where a read is local.
 const MAX_GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum interval between samples of a server.
+/// Maximum interval between samples of any other store, where a read decodes the whole ring.
 const MAX_REMOTE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Instance IDs by ring key.
@@ -49,6 +49,8 @@ struct Ring {
     tracks: BTreeMap<Arc<str>, Track>,
     /// The entries, including tombstones, that only the secondary has.
     extras: BTreeMap<Arc<str>, Extra>,
+    /// The primary's instances that had a newer tombstone in the secondary at the last sample.
+    removed: Vec<Arc<str>>,
     /// Whether any live instance was stalled at the last sample.
     stalled: bool,
 }
@@ -101,7 +103,8 @@ impl Heartbeats {
         if !shared.durable.mirror || self.due.is_some_and(|due| due > now.mono) {
             return;
         }
-        let longest = if shared.other_kind().is_remote() { MAX_REMOTE_INTERVAL } else { MAX_GOSSIP_INTERVAL };
+        let longest =
+            if shared.other_kind() == StoreKind::Memberlist { MAX_GOSSIP_INTERVAL } else { MAX_REMOTE_INTERVAL };
         self.due = Some(now.mono + (shared.config.heartbeat_timeout / SAMPLES).clamp(MIN_INTERVAL, longest));
         let keys: Vec<_> = self.live(shared, now).into_iter().map(|(key, _)| key.clone()).collect();
         self.rings.retain(|key, _| keys.contains(key));
@@ -142,7 +145,12 @@ impl Heartbeats {
         let secondary = found.as_ref().and_then(|value| value.downcast_ref::<Desc>()).unwrap_or(&empty);
         let (limit, oldest) = (timeout(shared, key) / 2, oldest_live(shared, key, now));
         ring.stalled = false;
+        ring.removed.clear();
         for (id, instance) in primary.live() {
+            if secondary.instances.get(id).is_some_and(|one| one.state.is_left() && one.timestamp >= instance.timestamp)
+            {
+                ring.removed.push(id.clone());
+            }
             let track = ring.tracks.entry(id.clone()).or_default();
             track.sample(instance.timestamp, live_entry(secondary, id).map(|one| one.timestamp), limit, now.mono);
             ring.stalled |= track.stalled && instance.timestamp >= oldest;
@@ -178,6 +186,11 @@ impl Heartbeats {
         let Some(track) = self.track(key, id) else { return Evidence::Advances(0) };
         let expired = track.confirmed.is_some_and(|at| at < expiry(timeout(shared, key), now));
         if track.stalled || expired { Evidence::Stalled } else { Evidence::Advances(track.advances) }
+    }
+
+    /// Returns the instances that a flip would remove, according to the last samples.
+    pub(super) fn removed_in_secondary(&self) -> impl Iterator<Item = &str> {
+        self.rings.values().flat_map(|ring| &ring.removed).map(|id| &**id)
     }
 
     /// Returns whether the last samples found a live instance that does not write to the secondary.

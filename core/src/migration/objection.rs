@@ -114,9 +114,18 @@ pub enum Objection {
     /// Gate `versions`: some members run a version whose flip can restore departed instances.
     #[error(
         "{members} members run an earlier version of Annulus, whose flip can restore departed instances: {such_as}. \
-         Upgrade them first"
+         Upgrade them first. A current member is listed too if its metadata is within 3 bytes of the limit"
     )]
     OutdatedMembers { members: usize, such_as: String },
+    /// Gate `heartbeats`: the secondary store has tombstones for instances that the primary store still has.
+    #[error("{instances} instances are marked as LEFT in {store}, so a flip would remove them: {such_as}")]
+    RemovedInSecondary { store: StoreKind, instances: usize, such_as: String },
+    /// Gate `heartbeats`, unknown: the primary store was wiped or restored, and has not regained all its ring entries.
+    #[error(
+        "{store} was wiped or restored, and this node still shows ring entries that it lost. They return with their \
+         next heartbeat, or expire after left_ingesters_timeout"
+    )]
+    PrimaryLostEntries { store: StoreKind },
     /// Gate `heartbeats`: the heartbeats of some live instances do not reach the secondary store.
     #[error("the heartbeats of {instances} live instances do not reach {store}: {such_as}")]
     HeartbeatsStalled { store: StoreKind, instances: usize, such_as: String },
@@ -215,6 +224,7 @@ impl Objection {
                 | Self::MembersUnknown
                 | Self::MembersAmbiguous { .. }
                 | Self::HeartbeatsAwaited { .. }
+                | Self::PrimaryLostEntries { .. }
                 | Self::MirroringUnknown { .. }
                 | Self::UnmirroredKeys { .. }
                 | Self::PrefixNotListed { .. }

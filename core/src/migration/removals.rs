@@ -162,7 +162,7 @@ impl Removals {
             if due(absence.shown_until) {
                 let mut hidden = absence.clone();
                 hidden.shown_until = None;
-                update(shared, key, id, hidden);
+                update(shared, key, id, hidden, now);
             } else if absence.is_settled(timing(&shared.config, key), now) {
                 shared.durable.absences.0.remove(&(key.clone(), id.clone()));
                 if absence.side != shared.durable.primary {
@@ -260,7 +260,7 @@ impl Check {
                         correction.entry.is_none() && correction.up_to >= tombstone.timestamp()
                     });
                     if !hides {
-                        correct(shared, key, &id, tombstone.timestamp(), None);
+                        correct(shared, key, &id, tombstone.timestamp(), None, now);
                     }
                 }
                 (Some(ours), Some(theirs)) => {
@@ -294,7 +294,7 @@ impl Check {
         for (id, absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side == reading.side) {
             if let Some(entry) = found.get(&id).filter(Entry::is_live) {
                 shared.durable.absences.0.remove(&(key.clone(), id.clone()));
-                correct(shared, key, &id, absence.last.timestamp().max(entry.timestamp()), Some(entry));
+                correct(shared, key, &id, absence.last.timestamp().max(entry.timestamp()), Some(entry), now);
             }
         }
         self.reverted.clear();
@@ -306,7 +306,7 @@ impl Check {
                 (Some(ours), None) if ours.is_live() && reading.delivered.get(&id).is_none() => {
                     let cause = if went_back && !ours.is_leaving() { Cause::Lost } else { Cause::Removed };
                     let absence = Absence::new(reading.side, ours, cause, shared.durable.mirror, timing, now);
-                    update(shared, key, &id, absence);
+                    update(shared, key, &id, absence, now);
                 }
                 (Some(ours), Some(theirs)) if theirs.timestamp() <= ours.timestamp() => {
                     if ours.same_content(&theirs) {
@@ -315,14 +315,14 @@ impl Check {
                     // An older version wins once the newer one has had a heartbeat timeout to come back.
                     let lasts = !is_recent(&ours, timing, now) && reading.delivered.get(&id).as_ref() == Some(&theirs);
                     if lasts || theirs.timestamp() == ours.timestamp() || theirs.is_restart_of(&ours) {
-                        correct(shared, key, &id, ours.timestamp(), Some(theirs));
+                        correct(shared, key, &id, ours.timestamp(), Some(theirs), now);
                     } else {
                         self.reverted.insert(id, theirs);
                     }
                 }
                 (_, Some(theirs)) => {
                     if let Some(up_to) = corrected.filter(|up_to| theirs.timestamp() <= *up_to) {
-                        correct(shared, key, &id, up_to, Some(theirs));
+                        correct(shared, key, &id, up_to, Some(theirs), now);
                     }
                 }
                 (_, None) => {}
@@ -344,7 +344,7 @@ fn observe(shared: &mut Shared, key: &Arc<str>, side: Side, found: Option<&Ring>
             continue;
         }
         if advanced {
-            correct(shared, key, &id, absence.last.timestamp(), Some(absence.last.clone()));
+            correct(shared, key, &id, absence.last.timestamp(), Some(absence.last.clone()), now);
         }
         if (is_primary || shared.durable.mirror)
             && let Some(tombstone) = absence.take_tombstone(timing, now)
@@ -354,28 +354,32 @@ fn observe(shared: &mut Shared, key: &Arc<str>, side: Side, found: Option<&Ring>
         if blocked && !absence.blocks_flip() {
             shared.signal(Signal::CompareNow);
         }
-        update(shared, key, &id, absence);
+        update(shared, key, &id, absence, now);
     }
 }
 
 /// Stores the state of an absent entry, and hides the entry if that state says so.
-fn update(shared: &mut Shared, key: &Arc<str>, id: &Id, absence: Absence) {
+fn update(shared: &mut Shared, key: &Arc<str>, id: &Id, absence: Absence, now: Now) {
     let up_to = absence.last.timestamp();
     let hidden = shared.durable.corrections.get(key, id).is_some_and(|old| old.entry.is_none() && old.up_to >= up_to);
     if absence.shown_until.is_none() && !hidden {
-        correct(shared, key, id, up_to, None);
+        correct(shared, key, id, up_to, None, now);
     }
     shared.durable.absences.0.insert((key.clone(), id.clone()), absence);
 }
 
 /// Adds a correction, and applies it to the known ring and to the writes queued for the secondary.
-fn correct(shared: &mut Shared, key: &Arc<str>, id: &Id, up_to: i64, entry: Option<Entry>) {
+fn correct(shared: &mut Shared, key: &Arc<str>, id: &Id, up_to: i64, entry: Option<Entry>, now: Now) {
     let (other, durable) = (shared.other(), &mut shared.durable);
-    durable.corrections.set(key, id, up_to, entry);
+    durable.corrections.set(key, id, up_to, entry.clone());
     if let Some(corrected) = durable.known.get(key).and_then(|known| durable.corrections.applied(key, known)) {
         durable.known.insert(key.clone(), corrected);
     }
-    durable.outbox[other.index()].edit_delta(key, |delta| durable.corrections.without_hidden(key, delta));
+    durable.outbox[other.index()].edit_delta(key, |delta| durable.corrections.applied(key, delta));
+    // The carry-over skipped the entry if it was hidden when a watch delivered it.
+    if let Some((to, entry)) = shared.carrying.zip(entry) {
+        shared.enqueue(to, key, &Ring::with_only(id, entry).into_value(), Reason::CarryOver, now);
+    }
 }
 
 fn remove_correction(shared: &mut Shared, key: &str, id: &Id) {

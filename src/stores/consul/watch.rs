@@ -140,6 +140,7 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
         }
         .into_iter()
         .for_each(|change| reader.send(change));
+        reader.retains(view.retained());
         if progress == IndexChange::Forward {
             backoff.reset();
         } else if asked.elapsed() < wait / 2 {

@@ -194,6 +194,7 @@ impl Follower {
         }
         let news = self.view.found(reply.pairs, was_out_of_reach, now);
         news.into_iter().for_each(|change| self.reader.send(change));
+        self.reader.retains(self.view.retained());
         Ok(reply.position.revision)
     }
 
@@ -208,5 +209,6 @@ impl Follower {
             }
             self.backoff.reset();
         }
+        self.reader.retains(self.view.retained());
     }
 }

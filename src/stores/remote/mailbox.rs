@@ -32,6 +32,8 @@ struct Slots {
     /// Keys with an unread change, oldest first.
     order: VecDeque<Arc<str>>,
     latest: HashMap<Arc<str>, KeyChange>,
+    /// The watched key, while the watch retains entries that the store lost.
+    retained: Option<Arc<str>>,
     closed: bool,
 }
 
@@ -61,6 +63,11 @@ impl Watches {
         let open = self.0.lock();
         let heard = open.iter().filter_map(Weak::upgrade).map(|mailbox| mailbox.heard()).min()?;
         Some(now.mono.saturating_duration_since(heard))
+    }
+
+    /// Returns whether any watch of `key` retains entries that the store lost.
+    pub(in crate::stores) fn retain_lost(&self, key: &str) -> bool {
+        self.0.lock().iter().filter_map(Weak::upgrade).any(|mailbox| mailbox.slots().retained.as_deref() == Some(key))
     }
 }
 
@@ -104,6 +111,11 @@ impl Sender {
     /// Records a response from the store, whether or not it contained changes.
     pub(in crate::stores) fn heard(&self, now: Now) {
         *self.0.heard.lock() = now.mono;
+    }
+
+    /// Records the result of `WatchView::retained`.
+    pub(in crate::stores) fn retains(&self, key: Option<Arc<str>>) {
+        self.0.slots().retained = key;
     }
 
     pub(in crate::stores) fn send(&self, change: KeyChange) {

@@ -150,6 +150,9 @@ fn an_entry_that_the_store_has_caught_up_with_can_be_removed_while_others_are_re
     view.index_went_back(now);
     assert_eq!(shown(view.found(vec![pair("key", "a=6,b=6", 1)], false, now)), ["key a=6,b=6,c=5@101"]);
     assert_eq!(shown(view.found(vec![pair("key", "a=7", 2)], false, now)), ["key a=7,c=5@102"]);
+    assert_eq!(view.retained().as_deref(), Some("key"));
+    view.found(vec![pair("key", "a=7,c=6", 3)], false, now);
+    assert_eq!(view.retained(), None);
 }
 
 #[test]

@@ -63,6 +63,12 @@ impl WatchView {
             && pairs.iter().all(|pair| self.keys.get(pair.key.as_str()).is_some_and(|it| it.index == pair.version))
     }
 
+    /// Returns the key of a single-key watch while it retains entries that the store lost.
+    pub(in crate::stores) fn retained(&self) -> Option<Arc<str>> {
+        let Target::Key(key) = &self.target else { return None };
+        self.keys.get(key)?.floor.is_some().then(|| key.clone())
+    }
+
     /// Returns the last known value of every key, marked as not fresh.
     pub(in crate::stores) fn out_of_reach(&self) -> Vec<KeyChange> {
         self.all(false)

@@ -214,6 +214,7 @@ impl Fleet {
         }
         let floor = watch.floor.take().filter(|(_, until)| at < *until);
         watch.floor = floor.and_then(|(floor, until)| Some((found.get_or_insert_default().join(&floor, now)?, until)));
+        wired.core.set_retains_lost(watch.floor.is_some());
         if watch.last.replace(found.clone()).as_ref() == Some(&found) {
             return;
         }
