@@ -152,9 +152,10 @@ pub struct Gate {
     /// A human-readable description of the gate's state.
     pub reason: String,
     /// The machine-readable reason why the gate is not open.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub objection: Option<Objection>,
     /// A condition that needs attention or that will close the gate if it persists.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
@@ -181,6 +182,7 @@ impl std::fmt::Display for GateState {
     }
 }
 
+// Adds `state`. The other fields must follow their attributes on `Gate`, which record the released JSON.
 impl Serialize for Gate {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
