@@ -25,7 +25,7 @@ use tokio::time::Instant;
 const RING: &str = "ring";
 
 /// Polling interval, in virtual time, while waiting for all nodes to join.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Large clusters in virtual time.
 #[derive(Debug, Parser)]
@@ -88,7 +88,7 @@ async fn measure(count: u16, options: &Options) {
     let start = |host| start(&env, &network, host, options);
     let nodes: Vec<Node> = (1..=count).filter_map(start).collect();
     while nodes.iter().any(|node| node.members().list.len() < nodes.len()) {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let joined = begun.elapsed();
     for node in &nodes {

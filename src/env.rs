@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 
 use crate::task;
 
-pub(crate) use self::reread::Reread;
+pub(crate) use self::reread::BlockingReader;
 
 /// A node's source of time, randomness and threads. The default uses the operating system.
 ///
@@ -87,7 +87,7 @@ impl Env {
 impl Env {
     /// Runs an application future on the blocking thread pool, so that it cannot stall the node. In a simulation, the
     /// future runs on the current thread.
-    pub(crate) fn spawn_apart(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    pub(crate) fn spawn_off_thread(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         match &self.0 {
             None => {
                 let runtime = tokio::runtime::Handle::current();

@@ -21,7 +21,7 @@ pub(crate) struct Histogram {
 
 /// A snapshot of a [`Histogram`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Spread {
+pub(crate) struct HistogramSnapshot {
     /// Each bucket's upper bound in seconds and its non-cumulative count. The last bound is infinite.
     pub(crate) buckets: Vec<(f64, u64)>,
     /// The sum of all observations, in seconds.
@@ -44,13 +44,13 @@ impl Histogram {
         self.sum.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    pub(crate) fn spread(&self) -> Spread {
+    pub(crate) fn snapshot(&self) -> HistogramSnapshot {
         let ends = self.ends.iter().copied().chain([f64::INFINITY]);
         let buckets: Vec<_> =
             ends.zip(&self.buckets).map(|(end, count)| (end, count.load(Ordering::Relaxed))).collect();
         // Derived from the buckets, so that the count always matches them despite concurrent observations.
         let count = buckets.iter().map(|(_, count)| count).sum();
-        Spread { buckets, sum: Duration::from_nanos(self.sum.load(Ordering::Relaxed)).as_secs_f64(), count }
+        HistogramSnapshot { buckets, sum: Duration::from_nanos(self.sum.load(Ordering::Relaxed)).as_secs_f64(), count }
     }
 }
 
@@ -65,7 +65,7 @@ mod tests {
             histogram.observe(Duration::from_millis(millis));
         }
         let buckets = vec![(0.5, 2), (1.0, 2), (f64::INFINITY, 2)];
-        assert_eq!(histogram.spread(), Spread { buckets, sum: 12.002, count: 6 });
-        assert_eq!(Histogram::new(REQUESTS).spread().buckets.len(), REQUESTS.len() + 1);
+        assert_eq!(histogram.snapshot(), HistogramSnapshot { buckets, sum: 12.002, count: 6 });
+        assert_eq!(Histogram::new(REQUESTS).snapshot().buckets.len(), REQUESTS.len() + 1);
     }
 }

@@ -67,7 +67,7 @@ use crate::actors::ask::{ask, ask_once};
 #[cfg(feature = "http")]
 use crate::actors::events::EventHub;
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{JoinSeeds, ReadNow};
+use crate::actors::protocol::{JoinSeeds, ReloadConfig};
 use crate::actors::system::partition_rings::PartitionRingEntry;
 use crate::actors::system::rings::RingEntry;
 use crate::actors::system::{Command, System};
@@ -99,7 +99,7 @@ pub use crate::actors::system::LeaveReport;
 pub use crate::actors::system::error::StartError;
 
 /// Maximum attempts to reload the runtime config if the watcher restarts during the request.
-const ATTEMPTS_TO_READ: u32 = 3;
+const MAX_RELOAD_ATTEMPTS: u32 = 3;
 
 /// A handle to a running node. Clones are cheap and refer to the same node.
 ///
@@ -260,7 +260,7 @@ impl Node {
     /// These files are also reloaded periodically. `annulus agent` calls this on SIGHUP.
     pub fn reload(&self) {
         if let Some(watcher) = &self.system.read_runtime_config {
-            watcher.do_send(ReadNow);
+            watcher.do_send(ReloadConfig);
         }
         self.system.reloads.send_modify(|count| *count += 1);
     }
@@ -273,7 +273,7 @@ impl Node {
     pub async fn reload_runtime_config(&self) -> Option<Arc<RuntimeView>> {
         let watcher = self.system.read_runtime_config.clone()?;
         // The error can be ignored: a restarted watcher reloads the files, and a stopped node no longer changes.
-        let _ = ask(watcher, ATTEMPTS_TO_READ, || ReadNow).await;
+        let _ = ask(watcher, MAX_RELOAD_ATTEMPTS, || ReloadConfig).await;
         self.runtime_config()
     }
 

@@ -52,15 +52,15 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 pub use self::forward::ForwardedBody;
-use self::forward::{BoxError, Forwarder, refusal};
-use crate::actors::ring_watcher::routed::RoutedTo;
+use self::forward::{BoxError, Forwarder, error_response};
+use crate::actors::ring_watcher::routed::RouteOutcome;
 use crate::node::RingHandle;
 
 /// The header that counts how often a request has been forwarded.
-const HOPS: HeaderName = HeaderName::from_static("x-annulus-hops");
+const HOPS_HEADER: HeaderName = HeaderName::from_static("x-annulus-hops");
 
 /// A request that has been forwarded this often is not forwarded again.
-const MOST_HOPS: u32 = 2;
+const MAX_HOPS: u32 = 2;
 
 /// A layer that forwards each request to an owner of its key.
 ///
@@ -79,10 +79,10 @@ struct Router {
 }
 
 /// The destination of a request that is not served locally.
-enum Away {
+enum Destination {
     /// The owners' addresses, in the order in which to try them.
-    To(Vec<Arc<str>>),
-    Nowhere(String),
+    Owners(Vec<Arc<str>>),
+    Unavailable(String),
 }
 
 impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
@@ -106,7 +106,7 @@ impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
     /// Sets the maximum number of forwarded requests in flight. Further requests get status 503. Default: 1024.
     #[must_use]
     pub fn most_forwarded(self, most: usize) -> Self {
-        self.with(|router| router.forwarder.allow(most))
+        self.with(|router| router.forwarder.set_max_in_flight(most))
     }
 
     /// Sets the size of the largest request body that is buffered for retries. Default: 64 KiB.
@@ -123,15 +123,15 @@ impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
 
 impl Router {
     /// Returns the destination of a request, or `None` to serve it locally.
-    fn away(&self, key: Option<u32>, head: &Parts) -> Option<Away> {
-        let away = key.and_then(|key| self.owners(key, head));
-        if away.is_none() {
-            self.ring.routed(RoutedTo::Here);
+    fn destination(&self, key: Option<u32>, head: &Parts) -> Option<Destination> {
+        let destination = key.and_then(|key| self.owners(key, head));
+        if destination.is_none() {
+            self.ring.routed(RouteOutcome::Here);
         }
-        away
+        destination
     }
 
-    fn owners(&self, key: u32, head: &Parts) -> Option<Away> {
+    fn owners(&self, key: u32, head: &Parts) -> Option<Destination> {
         let (ring, own) = (self.ring.snapshot(), self.ring.own_id());
         let owners = ring.replicas_with(key, self.operation, Strategy::IgnoreUnhealthy);
         let mut owners: Vec<_> =
@@ -141,33 +141,36 @@ impl Router {
         if own.is_some_and(|own| owners.iter().any(|(id, _)| *id == own)) {
             return None;
         }
-        if hops(head) >= MOST_HOPS {
-            self.ring.routed(RoutedTo::TooManyHops);
-            let disagree = || Away::Nowhere("request forwarded too often: nodes disagree about the ring".to_owned());
+        if hops(head) >= MAX_HOPS {
+            self.ring.routed(RouteOutcome::TooManyHops);
+            let disagree =
+                || Destination::Unavailable("request forwarded too often: nodes disagree about the ring".to_owned());
             return own.is_none().then(disagree);
         }
         if owners.is_empty() {
-            return Some(Away::Nowhere(format!(
+            return Some(Destination::Unavailable(format!(
                 "no instance in ring {} can serve the request's key",
                 self.ring.name()
             )));
         }
-        Some(Away::To(owners.into_iter().map(|(_, addr)| addr.clone()).collect()))
+        Some(Destination::Owners(owners.into_iter().map(|(_, addr)| addr.clone()).collect()))
     }
 
     /// Forwards the request, or rejects it if it has no destination.
-    async fn answer<B>(&self, away: Away, mut head: Parts, body: B) -> Response<ForwardedBody>
+    async fn answer<B>(&self, destination: Destination, mut head: Parts, body: B) -> Response<ForwardedBody>
     where
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        let (answer, outcome) = match away {
-            Away::To(owners) => {
+        let (answer, outcome) = match destination {
+            Destination::Owners(owners) => {
                 let hops = hops(&head) + 1;
-                head.headers.insert(HOPS, hops.into());
+                head.headers.insert(HOPS_HEADER, hops.into());
                 self.forwarder.forward(&owners, head, body).await
             }
-            Away::Nowhere(reason) => (refusal(StatusCode::SERVICE_UNAVAILABLE, reason), RoutedTo::Unanswered),
+            Destination::Unavailable(reason) => {
+                (error_response(StatusCode::SERVICE_UNAVAILABLE, reason), RouteOutcome::Unanswered)
+            }
         };
         self.ring.routed(outcome);
         answer
@@ -175,7 +178,7 @@ impl Router {
 }
 
 fn hops(head: &Parts) -> u32 {
-    head.headers.get(HOPS).and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or(0)
+    head.headers.get(HOPS_HEADER).and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
 
 impl<S, K: Clone> Layer<S> for RouteLayer<K> {
@@ -224,14 +227,14 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let (head, body) = request.into_parts();
-        match self.router.away((self.key)(&head), &head) {
+        match self.router.destination((self.key)(&head), &head) {
             None => {
                 let answer = self.inner.call(Request::from_parts(head, body));
                 Box::pin(async move { Ok(answer.await?.map(Either::Left)) })
             }
-            Some(away) => {
+            Some(destination) => {
                 let router = self.router.clone();
-                Box::pin(async move { Ok(router.answer(away, head, body).await.map(Either::Right)) })
+                Box::pin(async move { Ok(router.answer(destination, head, body).await.map(Either::Right)) })
             }
         }
     }

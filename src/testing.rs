@@ -52,16 +52,16 @@ pub const RING: &str = "ring";
 pub const BEGIN: u64 = 1_800_000_000;
 
 /// The timeout of [`Cluster::until`], in virtual time.
-const PATIENCE: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The polling interval of [`Cluster::until`].
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A cluster of nodes that run on one thread in virtual time. Nodes are numbered from 0.
 ///
 /// Call its methods from a plain `#[test]` function. Asynchronous code goes into [`Cluster::run`].
 pub struct Cluster {
-    seats: Vec<Seat>,
+    slots: Vec<Slot>,
     setup: ClusterBuilder,
     network: MemoryNetwork,
     begun: Instant,
@@ -72,7 +72,7 @@ pub struct Cluster {
 }
 
 /// A slot for a node. It is empty while the node is stopped.
-struct Seat {
+struct Slot {
     node: Option<Node>,
     /// How far the node's clock is ahead, in milliseconds.
     skew: Arc<AtomicI64>,
@@ -116,10 +116,10 @@ impl ClusterBuilder {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
         let runtime = runtime.expect("a runtime for this thread");
         let begun = runtime.block_on(async { Instant::now() });
-        let seats = (0..self.nodes).map(|_| Seat { node: None, skew: Arc::default() }).collect();
+        let slots = (0..self.nodes).map(|_| Slot { node: None, skew: Arc::default() }).collect();
         let (network, local) = (MemoryNetwork::new(), Some(LocalSet::new()));
-        let mut cluster = Cluster { seats, setup: self, network, begun, starts: 0, local, runtime };
-        for number in 0..cluster.seats.len() {
+        let mut cluster = Cluster { slots, setup: self, network, begun, starts: 0, local, runtime };
+        for number in 0..cluster.slots.len() {
             cluster.restart(number);
         }
         cluster.complete();
@@ -150,12 +150,12 @@ impl Cluster {
     /// Panics if the node is not running.
     #[must_use]
     pub fn node(&self, number: usize) -> &Node {
-        self.seats[number].node.as_ref().expect("the node should be running")
+        self.slots[number].node.as_ref().expect("the node should be running")
     }
 
     /// Returns all running nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.seats.iter().filter_map(|seat| seat.node.as_ref())
+        self.slots.iter().filter_map(|slot| slot.node.as_ref())
     }
 
     /// Runs a future to completion on the nodes' thread. Virtual time advances whenever all tasks are idle, so sleeping
@@ -183,10 +183,10 @@ impl Cluster {
     /// # Panics
     /// Panics after ten virtual minutes. The message includes `what`.
     pub fn until(&self, what: &str, condition: impl Fn() -> bool) {
-        let end = self.elapsed() + PATIENCE;
+        let end = self.elapsed() + WAIT_TIMEOUT;
         while !condition() {
-            assert!(self.elapsed() < end, "timed out after {PATIENCE:?} of virtual time waiting until {what}");
-            self.advance(LOOK);
+            assert!(self.elapsed() < end, "timed out after {WAIT_TIMEOUT:?} of virtual time waiting until {what}");
+            self.advance(POLL_INTERVAL);
         }
     }
 
@@ -218,7 +218,7 @@ impl Cluster {
     /// # Panics
     /// Panics if the node is not running.
     pub fn kill(&mut self, number: usize) {
-        let node = self.seats[number].node.take().expect("the node should be running");
+        let node = self.slots[number].node.take().expect("the node should be running");
         self.run(node.stop());
     }
 
@@ -227,7 +227,7 @@ impl Cluster {
     /// # Panics
     /// Panics if the node is not running.
     pub fn leave(&mut self, number: usize) -> Vec<String> {
-        let node = self.seats[number].node.take().expect("the node should be running");
+        let node = self.slots[number].node.take().expect("the node should be running");
         self.run(node.leave()).unfinished
     }
 
@@ -236,15 +236,15 @@ impl Cluster {
     /// # Panics
     /// Panics if the node is already running or fails to start.
     pub fn restart(&mut self, number: usize) {
-        assert!(self.seats[number].node.is_none(), "node {number} is already running");
+        assert!(self.slots[number].node.is_none(), "node {number} is already running");
         let mut config = Config::default();
         config.node.id = format!("node-{number}");
         config.node.address = address(number, 80).to_string();
-        config.memberlist.join_members = (0..3.min(self.seats.len())).map(|seed| gossip(seed).to_string()).collect();
+        config.memberlist.join_members = (0..3.min(self.slots.len())).map(|seed| gossip(seed).to_string()).collect();
         config.rings = vec![RingConfig::named(RING)];
         (self.setup.configure)(number, &mut config);
         self.starts += 1;
-        let (begun, skew) = (self.begun.into_std(), self.seats[number].skew.clone());
+        let (begun, skew) = (self.begun.into_std(), self.slots[number].skew.clone());
         let env = Env::simulated(self.setup.seed.wrapping_mul(1_000_003).wrapping_add(self.starts), move |now| {
             let right = Duration::from_secs(BEGIN) + now.saturating_duration_since(begun);
             let ahead = skew.load(Ordering::Relaxed);
@@ -254,7 +254,7 @@ impl Cluster {
         let transport = Arc::new(self.network.endpoint(gossip(number)));
         let builder = (self.setup.build)(number, Node::builder(config).env(env).transport(transport));
         let node = self.run(async { builder.start_local() });
-        self.seats[number].node = Some(node.unwrap_or_else(|error| panic!("node {number} failed to start: {error}")));
+        self.slots[number].node = Some(node.unwrap_or_else(|error| panic!("node {number} failed to start: {error}")));
     }
 
     /// Blocks traffic between two groups of nodes, in both directions. Existing network partitions stay in place.
@@ -275,14 +275,14 @@ impl Cluster {
 
     /// Sets a node's wall-clock offset in milliseconds. A positive offset puts the clock ahead.
     pub fn skew(&self, number: usize, milliseconds: i64) {
-        self.seats[number].skew.store(milliseconds, Ordering::Relaxed);
+        self.slots[number].skew.store(milliseconds, Ordering::Relaxed);
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         // Skip the orderly stop if the test is already panicking.
-        let nodes: Vec<Node> = self.seats.iter_mut().filter_map(|seat| seat.node.take()).collect();
+        let nodes: Vec<Node> = self.slots.iter_mut().filter_map(|slot| slot.node.take()).collect();
         if !std::thread::panicking() {
             for node in &nodes {
                 self.run(node.stop());

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use annulus::ring::{Desc, Instance, Plan, RingOptions, Snapshot};
-use annulus_core::ring::tokens::{balanced_tokens, random_tokens, spread_circle};
+use annulus_core::ring::tokens::{balanced_tokens, random_tokens, spread_token_sets};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -52,7 +52,7 @@ const STRATEGIES: [(&str, &str); 5] = [
 fn joined(strategy: usize, instances: usize) -> Vec<Vec<u32>> {
     let (mut rng, mut taken) = (SmallRng::seed_from_u64(strategy as u64), BTreeSet::new());
     let mut rings: Vec<Vec<u32>> = Vec::new();
-    let mut spread = spread_circle();
+    let mut spread = spread_token_sets();
     for _ in 0..instances {
         let balanced = |count, rings: &[Vec<u32>], taken: &_, rng: &mut _| {
             balanced_tokens(count, &[], rings.iter().map(Vec::as_slice), taken, rng)

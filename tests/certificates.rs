@@ -11,8 +11,8 @@ use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
 use annulus_testkit::etcd::Etcd;
 use annulus_testkit::fleet::{self, until};
 use annulus_testkit::keeping_notes::codecs;
-use annulus_testkit::problems::{over, told};
-use annulus_testkit::{figure, root};
+use annulus_testkit::problems::{wait_for_problem, wait_until_cleared};
+use annulus_testkit::{metric_value, root};
 
 fn path(files: &MemberFiles, file: &str) -> String {
     files.path(file).display().to_string()
@@ -22,26 +22,29 @@ fn path(files: &MemberFiles, file: &str) -> String {
 async fn is_monitored(label: &str, configure: impl FnOnce(&mut Config, [String; 3])) {
     let authority = Authority::new("ca");
     let files = MemberFiles::of(&authority);
-    files.show(authority.certificate(&["127.0.0.1"], days_ago(1)));
+    files.set_certificate(authority.certificate(&["127.0.0.1"], days_ago(1)));
     let mut config = fleet::config(1);
     configure(&mut config, ["cert", "key", "ca"].map(|file| path(&files, file)));
     let node = Node::builder(config).serve().await.unwrap();
     let expiry = |label: &str| {
-        figure(&node.metrics(), &format!("annulus_tls_certificate_expiry_timestamp_seconds{{certificate=\"{label}\"}}"))
+        metric_value(
+            &node.metrics(),
+            &format!("annulus_tls_certificate_expiry_timestamp_seconds{{certificate=\"{label}\"}}"),
+        )
     };
 
-    let expired = told(&node, "certificate_expires").await;
+    let expired = wait_for_problem(&node, "certificate_expires").await;
     assert!(expired.subject == label && expired.text.contains("expired at"), "{expired}");
     let before = expiry(label);
     assert!(before > 0.0);
 
     fs::write(files.path("cert"), "").unwrap();
-    let broken = told(&node, "certificate_not_used").await;
+    let broken = wait_for_problem(&node, "certificate_not_used").await;
     assert!(broken.subject == label && broken.text.contains("no PEM certificate"), "{broken}");
 
-    files.show(authority.certificate(&["127.0.0.1"], in_days(300)));
-    over(&node, "certificate_not_used").await;
-    over(&node, "certificate_expires").await;
+    files.set_certificate(authority.certificate(&["127.0.0.1"], in_days(300)));
+    wait_until_cleared(&node, "certificate_not_used").await;
+    wait_until_cleared(&node, "certificate_expires").await;
     assert!(expiry(label) > before);
     assert_eq!(expiry(&format!("{label}_authority")) > 0.0, label != "http");
     node.stop().await;
@@ -99,7 +102,7 @@ async fn etcd_connections_use_renewed_files() {
     ];
     let Some(etcd) = Etcd::start_with("etcd-3.5", &arguments) else { return };
     client.trust(&[&Authority::new("other")]);
-    client.show(authority.certificate(&["client"], days_ago(1)));
+    client.set_certificate(authority.certificate(&["client"], days_ago(1)));
     let [cert_path, key_path, ca_path] = ["cert", "key", "ca"].map(|file| Some(client.path(file)));
     let tls = Some(EtcdTls { ca_path, cert_path, key_path, server_name: None });
     let store = EtcdStore::new(EtcdOptions { endpoints: vec![etcd.host()], tls, ..EtcdOptions::default() }, codecs());
@@ -109,7 +112,7 @@ async fn etcd_connections_use_renewed_files() {
     assert!(error.contains("etcd's certificate is not signed by the authorities in"), "{error}");
     client.trust(&[&authority]);
     assert!(store.get("key").await.is_err(), "the client certificate has expired");
-    client.show(authority.certificate(&["client"], in_days(1)));
+    client.set_certificate(authority.certificate(&["client"], in_days(1)));
     until("etcd accepts the renewed certificate", async || store.get("key").await.is_ok()).await;
 }
 
@@ -131,7 +134,7 @@ async fn unsupported_certificates_are_rejected_with_a_remedy() {
         (good().0, good().1, authority.pem(), "does not belong to"),
     ] {
         let files = MemberFiles::of(&authority);
-        files.show((cert, key));
+        files.set_certificate((cert, key));
         fs::write(files.path("ca"), ca).unwrap();
         let mut config = fleet::config(1);
         files.apply(&mut config);

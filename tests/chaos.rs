@@ -61,7 +61,7 @@ async fn kill_everything(fleet: &Fleet, workload: &Workload) {
                     kill(node, &actor, fault).await;
                 }
             }
-            workload.goes_on().await;
+            workload.wait_for_progress().await;
         }
     }
     for node in &fleet.nodes {
@@ -73,7 +73,7 @@ async fn kill_everything(fleet: &Fleet, workload: &Workload) {
             before.iter().all(|(count, actor)| restarts(node, actor) > *count && is_running(node, actor))
         })
         .await;
-        workload.goes_on().await;
+        workload.wait_for_progress().await;
     }
 }
 
@@ -81,10 +81,10 @@ async fn kill_everything(fleet: &Fleet, workload: &Workload) {
 async fn chaos(fleet: &Fleet) -> checker::Report {
     let before = all_identities(fleet);
     let workload = Workload::start(&fleet.nodes);
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     kill_everything(fleet, &workload).await;
     let report = workload.stop().await;
-    report.assert_flawless();
+    report.assert_no_failures();
     report.assert_nothing_lost(&fleet.nodes).await;
     fleet.complete().await;
     assert_same_identities(fleet, &before);
@@ -143,9 +143,9 @@ async fn actor_crashes_during_primary_flips_lose_no_writes() {
             node.drill(actor, fault).unwrap();
         }
         fleet.primary(primary).await;
-        workload.goes_on().await;
+        workload.wait_for_progress().await;
     }
-    workload.ends_well(&fleet).await;
+    workload.stop_and_verify(&fleet).await;
     assert_same_identities(&fleet, &before);
     fleet.stop().await;
 }
@@ -177,9 +177,9 @@ async fn actor_crash_loop_fails_only_its_own_node_and_reports_the_cause() {
         .await;
         assert!(node.actors().iter().all(|actor| actor.total_restarts() == 0), "{:?}", node.actors());
     }
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     let report = workload.stop().await;
-    report.assert_flawless();
+    report.assert_no_failures();
     report.assert_nothing_lost(&neighbours.nodes).await;
     for node in &neighbours.nodes {
         assert!(is_complete(node, 2));
@@ -195,7 +195,7 @@ async fn actor_restart_is_reported_as_an_event_and_a_metric() {
     let node = &fleet.nodes[0];
     let mut events = node.events();
     kill(node, "ring-watcher/ingester", Fault::Panic).await;
-    let told = tokio::time::timeout(fleet::PATIENCE, async {
+    let told = tokio::time::timeout(fleet::WAIT_TIMEOUT, async {
         loop {
             if let Some(NodeEvent::ActorRestarted { actor, death }) = events.next().await {
                 return (actor, death.reason());
@@ -236,5 +236,5 @@ async fn drilled_to_death(doomed: &annulus::Node, actor: &str) -> Exit {
             () = dying => unreachable!(),
         }
     };
-    tokio::time::timeout(fleet::PATIENCE, ended).await.expect("a node with a crash-looping actor should fail")
+    tokio::time::timeout(fleet::WAIT_TIMEOUT, ended).await.expect("a node with a crash-looping actor should fail")
 }

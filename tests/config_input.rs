@@ -287,12 +287,12 @@ fn the_check_does_not_assume_that_the_node_has_this_machines_address() {
     let (files, mut config) = (MemberFiles::of(&authority), with(&[]));
     files.apply(&mut config);
     config.memberlist.tls_server_name.clear();
-    files.show(authority.certificate(&["10.0.0.5"], in_days(365)));
+    files.set_certificate(authority.certificate(&["10.0.0.5"], in_days(365)));
     let report = Node::check(&config);
     assert_eq!((keys(&report.problems), keys(&report.unchecked)), (vec![], vec!["memberlist.tls_cert_path"]));
     config.memberlist.advertise_addr = "10.0.0.6".to_owned();
     assert_problem(&Node::check(&config), "memberlist", "10.0.0.6");
     config.memberlist.advertise_addr.clear();
-    files.show(Authority::new("theirs").certificate(&["10.0.0.5"], in_days(365)));
+    files.set_certificate(Authority::new("theirs").certificate(&["10.0.0.5"], in_days(365)));
     assert_problem(&Node::check(&config), "memberlist", "");
 }

@@ -7,7 +7,7 @@ use annulus::kv::{CasOutcome, LwwMap};
 use annulus::node::Concern;
 use annulus::testing::Cluster;
 use annulus::{JSON_PREFIX, Node};
-use annulus_testkit::fleet::{Fleet, PATIENCE, live_members};
+use annulus_testkit::fleet::{Fleet, WAIT_TIMEOUT, live_members};
 use annulus_testkit::page;
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ async fn confirm_returns_the_peers_that_have_the_write() {
     {
         let entry = format!("entry {number}");
         let written = write(&writer, &entry).await;
-        let by = writer.confirm(&key, &written, concern, PATIENCE).await.unwrap();
+        let by = writer.confirm(&key, &written, concern, WAIT_TIMEOUT).await.unwrap();
         assert!(by.len() >= at_least, "{concern:?}: {by:?}");
         for witness in by {
             let node = fleet.nodes.iter().find(|node| node.id() == witness.node).unwrap();

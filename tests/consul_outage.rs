@@ -32,7 +32,7 @@ fn last_error(node: &Node) -> Option<String> {
 
 /// Waits until every node has written heartbeats again and sees the whole ring.
 async fn recovered(fleet: &Fleet) {
-    fleet.heartbeats_go_on().await;
+    fleet.wait_for_heartbeats().await;
     fleet.complete().await;
 }
 
@@ -54,7 +54,7 @@ impl Patient {
         let fleet = Fleet::start(3, customise(host)).await;
         let before = all_identities(&fleet);
         let workload = Workload::lookups(&fleet.nodes);
-        workload.goes_on().await;
+        workload.wait_for_progress().await;
         Self { fleet, workload, before }
     }
 
@@ -81,12 +81,12 @@ async fn lookups_succeed_and_no_instance_is_removed_while_consul_refuses_connect
         })
         .await;
     }
-    fleet.endure(OUTAGE).await;
-    workload.goes_on().await;
+    fleet.assert_stable_for(OUTAGE).await;
+    workload.wait_for_progress().await;
     proxy.set(Fault::None);
 
     recovered(fleet).await;
-    fleet.endure(HEARTBEAT_TIMEOUT * 2).await;
+    fleet.assert_stable_for(HEARTBEAT_TIMEOUT * 2).await;
     patient.assert_as_before().await;
 }
 
@@ -102,8 +102,8 @@ async fn lookups_succeed_and_no_instance_is_removed_while_consul_hangs() {
         assert!(node.ring(RING).unwrap().get(key_hash("any"), Operation::Write).is_ok());
         assert_eq!(node.ring(RING).unwrap().snapshot().instances().len(), 3);
     };
-    fleet.look_for(OUTAGE, look).await;
-    workload.goes_on().await;
+    fleet.poll_for(OUTAGE, look).await;
+    workload.wait_for_progress().await;
     consul.resume();
 
     recovered(fleet).await;
@@ -139,7 +139,7 @@ async fn consul_error_responses_are_reported_and_lose_no_data() {
             let has_reason = async || method != "GET" || node.problems().iter().any(lost);
             until(&format!("{} says why the store is lost: {body}", node.id()), has_reason).await;
         }
-        workload.goes_on().await;
+        workload.wait_for_progress().await;
         proxy.set(Fault::None);
         recovered(fleet).await;
     }
@@ -160,8 +160,8 @@ async fn undecodable_ring_is_not_overwritten_and_lookups_use_the_last_good_ring(
         })
         .await;
     }
-    fleet.endure(HEARTBEAT_TIMEOUT * 2).await;
-    workload.goes_on().await;
+    fleet.assert_stable_for(HEARTBEAT_TIMEOUT * 2).await;
+    workload.wait_for_progress().await;
     assert_eq!(raw(&consul), b"this is not a ring", "an undecodable value must not be overwritten");
 
     // An operator restores the value.
@@ -203,7 +203,7 @@ async fn nodes_that_start_without_consul_register_when_it_appears() {
         until("it is ready", async || node.ready().is_ok()).await;
     }
     let workload = Workload::with_pause(&fleet.nodes, Some(Duration::from_millis(100)));
-    workload.goes_on().await;
-    workload.ends_well(&fleet).await;
+    workload.wait_for_progress().await;
+    workload.stop_and_verify(&fleet).await;
     fleet.stop().await;
 }

@@ -9,12 +9,12 @@ use annulus::kv::{CasAction, CasOutcome, SharedStore, Store, StoreError, Value};
 use annulus::stores::consul::{ConsulOptions, ConsulStore, VALUE_LIMIT};
 use annulus_testkit::consul::Consul;
 use annulus_testkit::keeping_notes::{
-    self, PATIENCE, a_watch_begins_when_the_server_appears, a_watch_never_shows_less, codecs, forget, next, next_where,
-    notes, read, set, three_writers_lose_no_increment, with_note,
+    self, WAIT_TIMEOUT, a_watch_begins_when_the_server_appears, a_watch_never_shows_less, codecs, forget, next,
+    next_where, notes, read, set, three_writers_lose_no_increment, with_note,
 };
 use annulus_testkit::notes::Notes;
 use annulus_testkit::proxy::{Fault, FaultProxy};
-use annulus_testkit::trouble::Way;
+use annulus_testkit::trouble::StoreLink;
 use annulus_testkit::{store_suite, wait_until};
 use base64::Engine as _;
 
@@ -96,7 +96,7 @@ async fn cas_returns_conflict_after_max_retries() {
     let interfered = move |current: Option<&Value>| {
         // Consul ignores a write that changes nothing, so each value must differ.
         calls += 1;
-        let other = serde_json::to_vec(&Notes::dated("other", "y", calls)).unwrap();
+        let other = serde_json::to_vec(&Notes::with_timestamp("other", "y", calls)).unwrap();
         assert!(server.request("PUT", "/v1/kv/key", &other).trim_end().ends_with("true"));
         with_note(current, "mine", "x")
     };
@@ -110,9 +110,9 @@ async fn join_adds_entries_and_never_removes_or_reverts_them() {
     let Some(consul) = Consul::start() else { return };
     let store = open(config(consul.host()));
     let join = async |notes: Notes| store.join("key", Value::new(notes)).await.unwrap();
-    assert!(matches!(join(Notes::dated("a", "first", 100)).await, CasOutcome::Written { .. }));
-    assert!(matches!(join(Notes::dated("b", "other", 100)).await, CasOutcome::Written { .. }));
-    assert!(matches!(join(Notes::dated("a", "older", 50)).await, CasOutcome::Unchanged));
+    assert!(matches!(join(Notes::with_timestamp("a", "first", 100)).await, CasOutcome::Written { .. }));
+    assert!(matches!(join(Notes::with_timestamp("b", "other", 100)).await, CasOutcome::Written { .. }));
+    assert!(matches!(join(Notes::with_timestamp("a", "older", 50)).await, CasOutcome::Unchanged));
     assert!(matches!(join(Notes::default()).await, CasOutcome::Unchanged));
     assert!(matches!(store.join("absent", Value::new(Notes::default())).await, Ok(CasOutcome::Unchanged)));
     let notes = read(&store, "key").await;
@@ -133,16 +133,16 @@ async fn join_and_cas_join_each_cost_one_get_and_one_put() {
     assert_eq!(asked(), ["GET", "PUT", "GET"], "Consul's PUT response has no version, so a GET follows");
 
     let before = asked().len();
-    store.join("key", Value::new(Notes::dated("b", "y", 100))).await.unwrap();
+    store.join("key", Value::new(Notes::with_timestamp("b", "y", 100))).await.unwrap();
     let join = |stamp: i64| {
         Box::new(move |found: Option<&Value>| {
-            let delta = Value::new(Notes::dated("c", "z", stamp));
+            let delta = Value::new(Notes::with_timestamp("c", "z", stamp));
             found.map_or(CasAction::Keep, |_| CasAction::Join(delta))
         })
     };
     let outcome = store.cas("key", join(100)).await.unwrap();
     let CasOutcome::Written { delta, .. } = &outcome else { panic!("{outcome:?}") };
-    assert_eq!(Notes::of(Some(delta)), Notes::dated("c", "z", 100));
+    assert_eq!(Notes::of(Some(delta)), Notes::with_timestamp("c", "z", 100));
     assert_eq!(asked()[before..], ["GET", "PUT", "GET", "PUT"]);
 
     assert!(matches!(store.cas("key", join(50)).await, Ok(CasOutcome::Unchanged)), "an older entry must not win");
@@ -242,7 +242,7 @@ async fn http_failures_map_to_distinct_store_errors() {
     proxy.set(Fault::Refuse);
     assert!(matches!(store.list("").await, Err(StoreError::Unavailable { .. })));
     proxy.set(Fault::None);
-    assert!(wait_until(PATIENCE, async || store.get("key").await.is_ok()).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || store.get("key").await.is_ok()).await);
     assert!(store.get("key").await.unwrap().is_none(), "none of the failed writes happened");
 }
 
@@ -251,7 +251,7 @@ async fn oversized_value_is_rejected_before_sending() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
-    let overhead = serde_json::to_vec(&Notes::dated("a", "", 1_000_000_000_000)).unwrap().len();
+    let overhead = serde_json::to_vec(&Notes::with_timestamp("a", "", 1_000_000_000_000)).unwrap().len();
     set(&store, "largest", "a", &"x".repeat(VALUE_LIMIT - overhead)).await.unwrap();
     let refused = set(&store, "larger", "a", &"x".repeat(VALUE_LIMIT - overhead + 1)).await;
     assert!(matches!(refused, Err(StoreError::TooLarge { limit: VALUE_LIMIT, size, .. }) if size == VALUE_LIMIT + 1));
@@ -265,7 +265,7 @@ async fn connection_reset_on_a_large_write_is_unavailable_not_too_large() {
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
     let large = "x".repeat(VALUE_LIMIT / 5 * 4);
-    proxy.set(Fault::Torn { method: "PUT" });
+    proxy.set(Fault::ResetMidResponse { method: "PUT" });
     let torn = set(&store, "key", "a", &large).await;
     assert!(matches!(torn, Err(StoreError::Unavailable { .. })), "{torn:?}");
     assert_eq!(read(&store, "key").await.get("a"), Some(&*large), "the write should have been applied");
@@ -276,7 +276,7 @@ async fn connection_reset_on_a_large_write_is_unavailable_not_too_large() {
 #[tokio::test]
 async fn lowered_server_size_limit_is_reported_for_any_oversized_value() {
     const LIMIT: usize = 1000;
-    let Some(consul) = Consul::start_taking(LIMIT) else { return };
+    let Some(consul) = Consul::start_with_value_limit(LIMIT) else { return };
     let store = open(config(consul.host()));
     for size in [LIMIT, 100_000, 300_000, 500_000] {
         for _ in 0..5 {
@@ -293,15 +293,16 @@ async fn late_response_times_out_although_the_write_was_applied() {
     let proxy = FaultProxy::start(consul.addr()).await;
     let short = Duration::from_millis(300);
     let store = open(ConsulOptions { http_client_timeout: short, ..config(proxy.host()) });
-    proxy.set(Fault::Late { method: "PUT", by: PATIENCE });
+    proxy.set(Fault::Late { method: "PUT", by: WAIT_TIMEOUT });
     let late = set(&store, "key", "a", "x").await;
     assert!(matches!(late, Err(StoreError::Timeout { after, .. }) if after == short), "{late:?}");
     let direct = open(config(consul.host()));
-    assert!(wait_until(PATIENCE, async || read(&direct, "key").await.get("a") == Some("x")).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || read(&direct, "key").await.get("a") == Some("x")).await);
     // Retrying is safe because the value is already stored.
     proxy.set(Fault::None);
     assert!(
-        wait_until(PATIENCE, async || matches!(set(&store, "key", "a", "x").await, Ok(CasOutcome::Unchanged))).await
+        wait_until(WAIT_TIMEOUT, async || matches!(set(&store, "key", "a", "x").await, Ok(CasOutcome::Unchanged)))
+            .await
     );
 }
 
@@ -312,9 +313,9 @@ async fn reads_time_out_while_the_server_hangs_and_then_recover() {
     let store = open(ConsulOptions { http_client_timeout: Duration::from_millis(300), ..config(consul.host()) });
     consul.pause();
     let hangs = async || matches!(store.get("key").await, Err(StoreError::Timeout { .. }));
-    assert!(wait_until(PATIENCE, hangs).await);
+    assert!(wait_until(WAIT_TIMEOUT, hangs).await);
     consul.resume();
-    assert!(wait_until(PATIENCE, async || store.get("key").await.is_ok()).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || store.get("key").await.is_ok()).await);
 }
 
 #[tokio::test]
@@ -332,15 +333,15 @@ async fn watch_age_grows_when_the_server_hangs_but_not_when_the_key_is_idle() {
             let now = Now::read();
             store.watch_age(now).is_some_and(|age| age < now.mono - earlier.mono)
         };
-        assert!(wait_until(PATIENCE, answered).await);
+        assert!(wait_until(WAIT_TIMEOUT, answered).await);
     }
     consul.pause();
     let old = async || store.watch_age(Now::read()) > Some(Duration::from_secs(2));
-    assert!(wait_until(PATIENCE, old).await);
+    assert!(wait_until(WAIT_TIMEOUT, old).await);
     consul.resume();
-    assert!(wait_until(PATIENCE, async || store.watch_age(Now::read()) < Some(Duration::from_secs(2))).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || store.watch_age(Now::read()) < Some(Duration::from_secs(2))).await);
     drop(watch);
-    assert!(wait_until(PATIENCE, async || store.watch_age(Now::read()).is_none()).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || store.watch_age(Now::read()).is_none()).await);
 }
 
 #[tokio::test]
@@ -350,7 +351,10 @@ async fn undecodable_value_is_not_overwritten() {
     consul.request("PUT", "/v1/kv/key", b"not notes");
     assert!(matches!(store.get("key").await, Err(StoreError::Decode { .. })));
     assert!(matches!(set(&store, "key", "a", "x").await, Err(StoreError::Decode { .. })));
-    assert!(matches!(store.join("key", Value::new(Notes::dated("a", "x", 1))).await, Err(StoreError::Decode { .. })));
+    assert!(matches!(
+        store.join("key", Value::new(Notes::with_timestamp("a", "x", 1))).await,
+        Err(StoreError::Decode { .. })
+    ));
     assert!(consul.request("GET", "/v1/kv/key?raw", b"").ends_with("not notes"));
 
     // A watch skips the invalid value and yields the repaired one.
@@ -414,7 +418,7 @@ async fn watch_of_a_missing_key_blocks_on_the_returned_consul_index() {
     let store = open(config(proxy.host()));
     let mut watch = store.watch_key("missing");
     assert!(next(&mut watch).await.entry.is_none());
-    assert!(wait_until(PATIENCE, async || proxy.requests().len() >= 2).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || proxy.requests().len() >= 2).await);
     let answer = consul.request("GET", "/v1/kv/missing", b"");
     let index = answer.lines().find_map(|line| line.strip_prefix("X-Consul-Index: ")).unwrap();
     let requests = proxy.requests();
@@ -460,7 +464,7 @@ async fn watch_starts_once_an_unreachable_store_becomes_available() {
     set(&open(config(consul.host())), "key", "a", "x").await.unwrap();
     let proxy = FaultProxy::start(consul.addr()).await;
     let host = proxy.host();
-    a_watch_begins_when_the_server_appears(&Way::Http(proxy), || open(config(host))).await;
+    a_watch_begins_when_the_server_appears(&StoreLink::Http(proxy), || open(config(host))).await;
 }
 
 #[tokio::test]
@@ -521,18 +525,18 @@ async fn watch_ignores_responses_with_an_older_index() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
-    proxy.set(invented(100, "key", &Notes::dated("a", "new", 1000)));
+    proxy.set(invented(100, "key", &Notes::with_timestamp("a", "new", 1000)));
     let mut watch = store.watch_key("key");
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("new"));
-    proxy.set(invented(50, "key", &Notes::dated("a", "old", 500)));
+    proxy.set(invented(50, "key", &Notes::with_timestamp("a", "old", 500)));
     let mut texts = Vec::new();
     let asked = proxy.requests().len();
-    assert!(wait_until(PATIENCE, async || proxy.requests().len() >= asked + 4).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || proxy.requests().len() >= asked + 4).await);
     assert!(
         proxy.requests()[asked..].iter().any(|r| r.starts_with("GET /v1/kv/key HTTP")),
         "the leader was not queried"
     );
-    proxy.set(invented(51, "key", &Notes::dated("a", "newest", 2000)));
+    proxy.set(invented(51, "key", &Notes::with_timestamp("a", "newest", 2000)));
     next_where(&mut watch, |change| {
         texts.push(notes(change).get("a").unwrap().to_owned());
         texts.last().is_some_and(|text| text == "newest")
@@ -549,8 +553,8 @@ async fn a_collected_tombstone_is_not_mistaken_for_a_restore() {
     // Each key is given with its `ModifyIndex`, which is also the time of its note.
     let listing = |index: u64, keys: &[(&str, i64)]| {
         let pair = |&(key, at): &(&str, i64)| {
-            let value =
-                base64::prelude::BASE64_STANDARD.encode(serde_json::to_vec(&Notes::dated("a", "x", at)).unwrap());
+            let value = base64::prelude::BASE64_STANDARD
+                .encode(serde_json::to_vec(&Notes::with_timestamp("a", "x", at)).unwrap());
             serde_json::json!({"Key": key, "Value": value, "ModifyIndex": at})
         };
         let body = keys.iter().map(pair).collect::<serde_json::Value>().to_string();
@@ -558,7 +562,7 @@ async fn a_collected_tombstone_is_not_mistaken_for_a_restore() {
     };
     let blocks_on = async |index: u64| {
         let query = format!("index={index}&");
-        assert!(wait_until(PATIENCE, async || proxy.requests().iter().any(|it| it.contains(&query))).await);
+        assert!(wait_until(WAIT_TIMEOUT, async || proxy.requests().iter().any(|it| it.contains(&query))).await);
     };
     proxy.set(listing(11, &[("p/a", 5)]));
     let mut watch = store.watch_prefix("p/");

@@ -9,7 +9,7 @@ use annulus::kv::{Store as _, StoreError};
 use annulus::stores::consul::{ConsulOptions, ConsulStore, ConsulTls};
 use annulus_testkit::consul::{Consul, certificates};
 use annulus_testkit::keeping_notes::{codecs, next, notes, set};
-use annulus_testkit::running::{example, unconfigured};
+use annulus_testkit::running::{clean_command, example};
 use futures_util::StreamExt as _;
 
 fn open(host: String, tls: ConsulTls) -> Result<Arc<ConsulStore>, StoreError> {
@@ -147,6 +147,6 @@ async fn consul_tls_example_joins_the_ring() {
     let (Some(ours), Some(program)) = (certificates(), example("consul_tls")) else { return };
     let Some(consul) = Consul::start_tls(ours.path(), false) else { return };
     let authority = ours.path().join("consul-agent-ca.pem");
-    let done = unconfigured(program.to_str().unwrap()).arg(consul.https_host()).arg(authority).output().unwrap();
+    let done = clean_command(program.to_str().unwrap()).arg(consul.https_host()).arg(authority).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&done.stdout), "shop-1 is in the ring\n", "{done:?}");
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use annulus_testkit::running::{Running, example, unconfigured};
+use annulus_testkit::running::{ChildGuard, clean_command, example};
 use annulus_testkit::{PortLease, wait_until};
 use axum::extract::{Request, State};
 use axum::response::IntoResponse;
@@ -15,8 +15,8 @@ use reqwest::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderMap};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-fn start(program: &Path, arguments: &[&str]) -> Running {
-    unconfigured(program.to_str().unwrap()).args(arguments).spawn().unwrap().into()
+fn start(program: &Path, arguments: &[&str]) -> ChildGuard {
+    clean_command(program.to_str().unwrap()).args(arguments).spawn().unwrap().into()
 }
 
 /// Forwards requests under `/team` to the server's `/annulus`, like an ingress.
@@ -106,7 +106,7 @@ fn promised(name: &str) -> String {
 fn small_examples_print_their_documented_output() {
     for name in ["own_value", "sharded_actors", "quorum_write", "plain_thread", "host_metrics", "events"] {
         let Some(program) = example(name) else { return };
-        let done = unconfigured(program.to_str().unwrap()).output().unwrap();
+        let done = clean_command(program.to_str().unwrap()).output().unwrap();
         assert_eq!(String::from_utf8(done.stdout).unwrap(), promised(name), "{name}");
         assert!(done.status.success(), "{name}");
     }

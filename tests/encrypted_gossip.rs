@@ -131,7 +131,7 @@ async fn key_rotation_under_load_survives_actor_crashes() {
     let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
     for node in &fleet.nodes {
         node.install_key(new.clone()).await.unwrap();
-        work.goes_on().await;
+        work.wait_for_progress().await;
     }
     // The restarted actors use the current keys, not the configured ones.
     for (node, actor) in fleet.nodes.iter().zip(["membership", "transport"]) {
@@ -140,14 +140,14 @@ async fn key_rotation_under_load_survives_actor_crashes() {
     }
     for node in &fleet.nodes {
         node.use_key(&new_id).await.unwrap();
-        work.goes_on().await;
+        work.wait_for_progress().await;
     }
     for node in &fleet.nodes {
         node.remove_key(&old).await.unwrap();
         let keys = node.keys();
         assert_eq!(keys.len(), 1);
         assert_eq!((keys[0].id.as_str(), keys[0].primary, keys[0].configured), (new_id.as_str(), true, false));
-        work.goes_on().await;
+        work.wait_for_progress().await;
     }
     fleet.complete().await;
     for events in &mut events {
@@ -156,7 +156,7 @@ async fn key_rotation_under_load_survives_actor_crashes() {
         }
     }
     let report = work.stop().await;
-    report.assert_flawless();
+    report.assert_no_failures();
     report.assert_nothing_lost(&fleet.nodes).await;
 
     // The old key is now rejected, and the new one is accepted.

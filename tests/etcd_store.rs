@@ -8,12 +8,12 @@ use annulus::kv::{CasOutcome, SharedStore, Store, StoreError, Value};
 use annulus::stores::etcd::{EtcdOptions, EtcdStore, REQUEST_LIMIT};
 use annulus_testkit::etcd::Etcd;
 use annulus_testkit::keeping_notes::{
-    self, PATIENCE, a_watch_begins_when_the_server_appears, a_watch_never_shows_less, codecs, forget, next, next_where,
-    notes, read, set, three_writers_lose_no_increment, with_note,
+    self, WAIT_TIMEOUT, a_watch_begins_when_the_server_appears, a_watch_never_shows_less, codecs, forget, next,
+    next_where, notes, read, set, three_writers_lose_no_increment, with_note,
 };
 use annulus_testkit::notes::Notes;
-use annulus_testkit::relay::{Line, Relay};
-use annulus_testkit::trouble::Way;
+use annulus_testkit::relay::{Relay, RelayMode};
+use annulus_testkit::trouble::StoreLink;
 use annulus_testkit::{store_suite, wait_until};
 
 fn config(host: String) -> EtcdOptions {
@@ -25,7 +25,7 @@ fn open(config: EtcdOptions) -> Arc<EtcdStore> {
 }
 
 fn text(name: &str, text: &str, at: i64) -> Vec<u8> {
-    serde_json::to_vec(&Notes::dated(name, text, at)).unwrap()
+    serde_json::to_vec(&Notes::with_timestamp(name, text, at)).unwrap()
 }
 
 async fn suite(version: &str) {
@@ -218,10 +218,10 @@ async fn watch_rereads_and_resumes_after_compaction() {
     etcd.put("watched-key", &text("a", "1", 1));
     // The key is sent first in the read and then in the watch. The relay delays the watch.
     let relay = Relay::holding(etcd.addr(), "watched-key", 2).await;
-    let store = open(EtcdOptions { request_timeout: PATIENCE, ..config(relay.host()) });
+    let store = open(EtcdOptions { request_timeout: WAIT_TIMEOUT, ..config(relay.host()) });
     let mut watch = store.watch_key("watched-key");
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("1"));
-    assert!(wait_until(PATIENCE, async || relay.occurrences() == 2).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || relay.occurrences() == 2).await);
     for round in 2..=5 {
         etcd.put("watched-key", &text("a", &round.to_string(), round));
     }
@@ -281,7 +281,7 @@ async fn hung_server_times_out_writes_and_marks_watches_stale() {
     assert_eq!(store.watch_age(Now::read()), None, "no watch has been polled yet");
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("before"));
     let heard = Now::read();
-    relay.set(Line::Stuck);
+    relay.set(RelayMode::Stuck);
     let hangs = set(&store, "key", "a", "x").await;
     assert!(matches!(hangs, Err(StoreError::Timeout { after, .. }) if after == Duration::from_secs(1)), "{hangs:?}");
     let lost = next(&mut watch).await;
@@ -290,14 +290,14 @@ async fn hung_server_times_out_writes_and_marks_watches_stale() {
     let age = store.watch_age(Now::read()).expect("two watches");
     assert!(age >= Duration::from_secs(1), "an outage report must not reset the watch age: {age:?}");
     etcd.put("key", &text("a", "meanwhile", 2));
-    relay.set(Line::Open);
+    relay.set(RelayMode::Open);
     let back = next_where(&mut watch, |change| change.fresh).await;
     assert_eq!(notes(&back).get("a"), Some("meanwhile"));
     assert!(next_where(&mut quiet, |change| change.fresh).await.entry.is_none());
     let now = Now::read();
     assert!(store.watch_age(now).expect("two watches") < now.mono - heard.mono, "both watches got a new response");
     drop((watch, quiet));
-    assert!(wait_until(PATIENCE, async || store.watch_age(Now::read()).is_none()).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || store.watch_age(Now::read()).is_none()).await);
 }
 
 #[tokio::test]
@@ -306,7 +306,7 @@ async fn watch_starts_once_an_unreachable_store_becomes_available() {
     etcd.put("key", &text("a", "x", 1));
     let relay = Relay::start(etcd.addr()).await;
     let host = relay.host();
-    a_watch_begins_when_the_server_appears(&Way::Bytes(relay), || open(config(host))).await;
+    a_watch_begins_when_the_server_appears(&StoreLink::Bytes(relay), || open(config(host))).await;
 }
 
 #[tokio::test]
@@ -320,7 +320,7 @@ async fn watch_and_writes_recover_after_an_etcd_restart() {
     etcd.put("key", &text("a", "after", i64::MAX - 1));
     let change = next_where(&mut watch, |change| change.fresh && notes(change).get("a") == Some("after")).await;
     assert!(change.entry.unwrap().version > first.entry.unwrap().version);
-    assert!(wait_until(PATIENCE, async || set(&store, "key", "b", "x").await.is_ok()).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || set(&store, "key", "b", "x").await.is_ok()).await);
 }
 
 #[tokio::test]
@@ -345,7 +345,7 @@ async fn client_fails_over_to_the_next_endpoint() {
     let mut watch = store.watch_key("key");
     next(&mut watch).await;
     assert_eq!((first.connections(), second.connections()), (1, 0), "a working endpoint is reused");
-    first.set(Line::Closed);
+    first.set(RelayMode::Closed);
     assert_eq!(read(&store, "key").await.get("a"), Some("1"));
     etcd.put("key", &text("a", "2", i64::MAX - 1));
     next_where(&mut watch, |change| {
@@ -391,14 +391,14 @@ async fn client_authenticates_and_reauthenticates_when_its_token_is_invalidated(
         // A new password in the password file takes effect without a restart.
         assert!(filed.get("ring/key").await.is_err());
         std::fs::write(&file, "secret\n").unwrap();
-        assert!(wait_until(PATIENCE, async || filed.get("ring/key").await.is_ok()).await, "{version}");
+        assert!(wait_until(WAIT_TIMEOUT, async || filed.get("ring/key").await.is_ok()).await, "{version}");
 
         let error = wrong.get("ring/key").await.unwrap_err().to_string();
         assert!(error.contains("authentication failed") && !error.contains("wrong"), "{error}");
 
         etcd.restart();
         let back = async || set(&store, "ring/key", "a", "3").await.is_ok();
-        assert!(wait_until(PATIENCE, back).await, "{version}: {:?}", set(&store, "ring/key", "a", "3").await);
+        assert!(wait_until(WAIT_TIMEOUT, back).await, "{version}: {:?}", set(&store, "ring/key", "a", "3").await);
         next_where(&mut watch, |change| change.fresh && notes(change).get("a") == Some("3")).await;
     }
 }

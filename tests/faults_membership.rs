@@ -13,8 +13,8 @@ use annulus::transport::{MemoryNetwork, MemoryTransport, Transport};
 use annulus::{Node, Problem, Severity};
 use annulus_core::wire::message::{Alive, Message, VSN, WireIp};
 use annulus_core::wire::{PacketOptions, encode_message, encode_packets};
-use annulus_testkit::fleet::{RING, config, id, is_complete, live_members, ring_text, until, until_seen};
-use annulus_testkit::lossy::Lossy;
+use annulus_testkit::fleet::{RING, config, id, is_complete, live_members, ring_text, until, until_with_state};
+use annulus_testkit::lossy::LossyTransport;
 use annulus_testkit::page;
 use rand::SeedableRng as _;
 use serde_json::Value;
@@ -68,13 +68,13 @@ async fn until_reached(node: &Node, member: &str, way: &str) {
 
 async fn until_problem(node: &Node, code: &str, subject: &str) -> Problem {
     let name = format!("{} says {code} of {subject}", node.id());
-    until_seen(&name, || node.problems(), async || problem(node, code, subject).is_some()).await;
+    until_with_state(&name, || node.problems(), async || problem(node, code, subject).is_some()).await;
     problem(node, code, subject).unwrap()
 }
 
 async fn until_over(node: &Node, code: &str, subject: &str) {
     let name = format!("{code} of {subject} is over on {}", node.id());
-    until_seen(&name, || node.problems(), async || problem(node, code, subject).is_none()).await;
+    until_with_state(&name, || node.problems(), async || problem(node, code, subject).is_none()).await;
 }
 
 async fn json(node: &Node, path: &str) -> Value {
@@ -108,7 +108,7 @@ async fn mistyped_label_reports_alone_on_the_node_and_foreign_label_on_its_seeds
         assert!(text.contains(part), "{part} in {text}");
     }
     // After the last attempt it becomes ready, which pods that start in sequence require. It still reports the problem.
-    until_seen("it is ready", || lost.ready(), async || lost.ready().is_ok()).await;
+    until_with_state("it is ready", || lost.ready(), async || lost.ready().is_ok()).await;
     let (status, text) = page(&lost, "/ready").await;
     assert_eq!(status, 200, "{text}");
     assert!(text.starts_with("ready\nwarning: ") && text.contains("warning: alone (node-3)"), "{text}");
@@ -138,8 +138,12 @@ async fn mistyped_label_reports_alone_on_the_node_and_foreign_label_on_its_seeds
     // With the right label it joins, and the problems clear.
     lost.stop().await;
     let found = start(&network, 3, &[addr(1), addr(2)], prod).await;
-    until_seen("all three are one", || ring_text(&found), async || is_complete(&found, 3) && is_complete(&one, 3))
-        .await;
+    until_with_state(
+        "all three are one",
+        || ring_text(&found),
+        async || is_complete(&found, 3) && is_complete(&one, 3),
+    )
+    .await;
     assert!(problems(&found).is_empty(), "{:?}", problems(&found));
     assert!(found.seeds().iter().all(|seed| seed.outcome == "member"), "{:?}", found.seeds());
     for node in [one, two, found] {
@@ -159,8 +163,12 @@ async fn node_restarted_with_another_label_reports_the_label_of_its_seeds() {
     // It restarts with another label, while the other node still lists and probes it.
     two.stop().await;
     let two = start_as(2, &[addr(1)], "prdo").await;
-    until_seen("it knows their label", || two.seeds(), async || two.seeds().iter().all(|seed| seed.outcome == "label"))
-        .await;
+    until_with_state(
+        "it knows their label",
+        || two.seeds(),
+        async || two.seeds().iter().all(|seed| seed.outcome == "label"),
+    )
+    .await;
     let reason = two.seeds()[0].reason.clone().unwrap();
     assert!(reason.contains("\"prod\"") && reason.contains("\"prdo\""), "{reason}");
     until_problem(&one, "foreign_label", "10.0.0.2").await;
@@ -188,7 +196,7 @@ async fn ready_without_seeds_never_blocks_readiness_at_startup_and_after_seed_lo
 
     let seed = start(&network, 1, &[], |_| {}).await;
     until("they found each other", async || live_members(&node).len() == 2).await;
-    until_seen("it is ready", || node.problems(), async || node.ready().is_ok()).await;
+    until_with_state("it is ready", || node.problems(), async || node.ready().is_ok()).await;
     until_over(&node, "seed_unreachable", "10.0.0.1:7946").await;
     assert_eq!(node.seeds()[0].outcome, "member");
 
@@ -228,9 +236,11 @@ async fn unreachable_and_unresolvable_seeds_are_reported_although_another_seed_r
 
 /// Wraps a transport to pass streams but drop packets above `largest`, like a firewall that allows only TCP or only
 /// small packets.
-fn firewalled(inner: MemoryTransport, largest: &Arc<AtomicUsize>) -> Arc<Lossy> {
+fn firewalled(inner: MemoryTransport, largest: &Arc<AtomicUsize>) -> Arc<LossyTransport> {
     let largest = largest.clone();
-    Arc::new(Lossy::new(inner).letting_in(move |packet| packet.len() <= largest.load(Ordering::SeqCst)))
+    Arc::new(
+        LossyTransport::new(inner).with_inbound_filter(move |packet| packet.len() <= largest.load(Ordering::SeqCst)),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -298,7 +308,7 @@ async fn failed_etcd_endpoint_is_reported_although_failover_succeeds() {
     config.kv.store = annulus::config::StoreKind::Etcd;
     config.kv.etcd.endpoints = vec![nowhere.clone(), etcd.host()];
     let node = Node::builder(config).start().await.unwrap();
-    until_seen("it is in its ring", || ring_text(&node), async || is_complete(&node, 1)).await;
+    until_with_state("it is in its ring", || ring_text(&node), async || is_complete(&node, 1)).await;
     let failed = until_problem(&node, "store_server_failed", &nowhere).await;
     assert!(failed.text.contains("kv.etcd.endpoints"), "{failed}");
     assert!(problem(&node, "store_server_failed", &etcd.host()).is_none(), "{:?}", node.problems());

@@ -14,9 +14,9 @@ use annulus::ring::InstanceState;
 use annulus::{JSON_PREFIX, Node, Operation, Severity};
 use annulus_testkit::consul::Consul;
 use annulus_testkit::fleet::{
-    self, FLIPPED, Fleet, MIRROR, RING, RuntimeFile, ring_text, two_stores, until, until_seen,
+    self, FLIPPED, Fleet, MIRROR, RING, RuntimeFile, ring_text, two_stores, until, until_with_state,
 };
-use annulus_testkit::problems::{over, problem, told};
+use annulus_testkit::problems::{problem, wait_for_problem, wait_until_cleared};
 use annulus_testkit::proxy::{Fault, FaultProxy};
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ async fn read_only_primary_is_reported_and_marks_no_instance_unhealthy() {
     .await;
     fleet.mirrored().await;
     for node in &fleet.nodes {
-        until_seen(
+        until_with_state(
             "nothing is in the way of a flip",
             || node.preflight(),
             async || node.preflight().unwrap().safe && node.migration().unwrap().rollback == Rollback::Safe,
@@ -52,9 +52,9 @@ async fn read_only_primary_is_reported_and_marks_no_instance_unhealthy() {
 
     // The ACL policy becomes read-only.
     proxy.set(Fault::answer("PUT", "403 Forbidden", "Permission denied"));
-    fleet.endure(HEARTBEAT_TIMEOUT * 2).await;
+    fleet.assert_stable_for(HEARTBEAT_TIMEOUT * 2).await;
     for node in &fleet.nodes {
-        let problem = told(node, "primary_refuses_writes").await;
+        let problem = wait_for_problem(node, "primary_refuses_writes").await;
         assert!(problem.text.contains("Permission denied") && problem.subject == RING, "{problem}");
         assert_eq!(problem.severity, Severity::Warning, "lookups still work: {problem}");
         let gate = gate(node, "primary");
@@ -74,9 +74,9 @@ async fn read_only_primary_is_reported_and_marks_no_instance_unhealthy() {
     // Flipping resolves the fault, even though these nodes flip only when it is safe.
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
-    fleet.endure(HEARTBEAT_TIMEOUT).await;
+    fleet.assert_stable_for(HEARTBEAT_TIMEOUT).await;
     for node in &fleet.nodes {
-        over(node, "primary_refuses_writes").await;
+        wait_until_cleared(node, "primary_refuses_writes").await;
         assert!(gate(node, "primary").open);
     }
     proxy.set(Fault::None);
@@ -99,7 +99,7 @@ async fn only_node_with_rejected_writes_is_not_ready_and_still_detects_dead_inst
     dead.stop().await;
     let healthy = |node: &Node, id: &str| node.ring(RING).unwrap().snapshot().is_healthy(id, Operation::Write);
     for node in &fleet.nodes {
-        until_seen(
+        until_with_state(
             "the dead node and the one that cannot write are unhealthy, the others are not",
             || ring_text(node),
             async || {
@@ -111,17 +111,17 @@ async fn only_node_with_rejected_writes_is_not_ready_and_still_detects_dead_inst
         )
         .await;
     }
-    until_seen("it says that it is not ready", || own.problems(), async || own.ready().is_err()).await;
-    let problem = told(&own, "primary_refuses_writes").await;
+    until_with_state("it says that it is not ready", || own.problems(), async || own.ready().is_err()).await;
+    let problem = wait_for_problem(&own, "primary_refuses_writes").await;
     assert_eq!(problem.severity, Severity::NotReady, "{problem}");
     assert!(problem.text.contains("Permission denied") && problem.text.contains("token"), "{problem}");
 
     proxy.set(Fault::None);
-    over(&own, "primary_refuses_writes").await;
+    wait_until_cleared(&own, "primary_refuses_writes").await;
     for node in &fleet.nodes {
         until("it is healthy again", async || healthy(node, "node-4")).await;
     }
-    until_seen("it is ready again", || own.ready(), async || own.ready().is_ok()).await;
+    until_with_state("it is ready again", || own.ready(), async || own.ready().is_ok()).await;
     fleet.stop().await;
 }
 
@@ -194,7 +194,7 @@ async fn fleet_restores_from_consul_before_its_first_write_after_a_full_crash() 
     for node in &fleet.nodes {
         until("keys that nobody writes are back", async || has(node, "before").await && has(node, "after").await).await;
         assert_eq!(fleet::identities(node), before, "the same instances with the same tokens, without a tokens file");
-        until_seen(
+        until_with_state(
             "the way back is safe",
             || node.migration(),
             async || node.migration().unwrap().rollback == Rollback::Safe,
@@ -218,7 +218,7 @@ async fn full_crash_during_a_consul_outage_reports_restore_waits_and_restores_la
 
     proxy.set(Fault::Refuse);
     let first = fleet.add(1).await;
-    let problem = told(&first, "restore_waits").await;
+    let problem = wait_for_problem(&first, "restore_waits").await;
     assert!(problem.text.contains("consul"), "{problem}");
     assert!(!has(&first, "before").await, "the node runs without the restored keys");
     let gate = gate(&first, "parity");
@@ -229,7 +229,7 @@ async fn full_crash_during_a_consul_outage_reports_restore_waits_and_restores_la
     for key in ["before", "after", "meanwhile"] {
         until(&format!("{key} is there"), async || has(&first, key).await).await;
     }
-    over(&first, "restore_waits").await;
+    wait_until_cleared(&first, "restore_waits").await;
     until("what was written meanwhile is in Consul", async || in_consul(&consul, "meanwhile")).await;
     fleet.stop().await;
 }
@@ -265,7 +265,7 @@ async fn joiner_tokens_only_in_gossip_close_the_parity_gate_despite_fresh_heartb
         fleet.take("node-3").leave().await;
         time.fetch_add(20, Ordering::Relaxed);
     }
-    until_seen(
+    until_with_state(
         "the gate is closed, and says what would move",
         || node.migration(),
         async || {
@@ -278,7 +278,7 @@ async fn joiner_tokens_only_in_gossip_close_the_parity_gate_despite_fresh_heartb
 
     proxy.set(Fault::None);
     fleet.complete().await;
-    until_seen("the gate opens again", || node.migration(), async || gate(&node, "parity").open).await;
+    until_with_state("the gate opens again", || node.migration(), async || gate(&node, "parity").open).await;
     fleet.stop().await;
 }
 
@@ -294,7 +294,7 @@ async fn joiner_without_multi_kv_config_reports_fleet_on_other_store() {
     })
     .await;
     let joiner = fleet.add(3).await;
-    let alone = told(&joiner, "fleet_on_other_store").await;
+    let alone = wait_for_problem(&joiner, "fleet_on_other_store").await;
     assert!(alone.text.contains("node-1") && alone.text.contains("cannot see it"), "{alone}");
     assert_eq!(joiner.migration().unwrap().primary, StoreKind::Consul);
     for node in &fleet.nodes[..2] {
@@ -302,7 +302,7 @@ async fn joiner_without_multi_kv_config_reports_fleet_on_other_store() {
         assert!(problem(node, "fleet_on_other_store").is_none());
     }
     without.write(FLIPPED);
-    over(&joiner, "fleet_on_other_store").await;
+    wait_until_cleared(&joiner, "fleet_on_other_store").await;
     fleet.complete().await;
     fleet.stop().await;
 }
@@ -324,14 +324,14 @@ async fn keys_lost_in_a_consul_restart_are_reported_until_restored() {
     }
     consul.restart();
     for node in &fleet.nodes {
-        let problem = told(node, "only_in_other_store").await;
+        let problem = wait_for_problem(node, "only_in_other_store").await;
         assert!(problem.text.contains("once") && problem.text.contains("annulus migrate restore"), "{problem}");
         assert!(!gate(node, "parity").open && !in_consul(&consul, "once"), "keys are not restored automatically");
     }
     assert!(fleet.nodes[0].restore().await);
     for node in &fleet.nodes {
         until("it is back", async || has(node, "once").await).await;
-        over(node, "only_in_other_store").await;
+        wait_until_cleared(node, "only_in_other_store").await;
     }
     fleet.stop().await;
 }
@@ -344,21 +344,21 @@ async fn failing_mirror_writes_report_mirror_behind_until_resolved() {
     let fleet = flipped(&consul, &proxy, &runtime).await;
     proxy.set(Fault::answer("PUT", "403 Forbidden", "Permission denied"));
     for node in &fleet.nodes {
-        let problem = told(node, "mirror_behind").await;
+        let problem = wait_for_problem(node, "mirror_behind").await;
         assert!(problem.text.contains("Permission denied") && problem.text.contains("has been unsafe"), "{problem}");
     }
     proxy.set(Fault::None);
     for node in &fleet.nodes {
-        over(node, "mirror_behind").await;
+        wait_until_cleared(node, "mirror_behind").await;
     }
     // A value that is too large for Consul.
     put(&fleet.nodes[0], "large", json!("x".repeat(600 << 10))).await;
     // On a busy machine, the write may be reported as delayed before it is known to be too large.
     let names_it = |text: &str| text.contains("large") && text.contains("bytes (limit ");
     let tells = async || problem(&fleet.nodes[0], "mirror_behind").is_some_and(|problem| names_it(&problem.text));
-    until_seen("the key is named, with its size", || fleet.nodes[0].problems(), tells).await;
+    until_with_state("the key is named, with its size", || fleet.nodes[0].problems(), tells).await;
     fleet.nodes[0].kv::<Map>(JSON_PREFIX).delete("large").await.unwrap();
-    over(&fleet.nodes[0], "mirror_behind").await;
+    wait_until_cleared(&fleet.nodes[0], "mirror_behind").await;
     fleet.stop().await;
 }
 
@@ -372,11 +372,11 @@ async fn full_crash_without_mirroring_reports_keys_that_remain_only_in_consul() 
     crash(&mut fleet).await;
 
     let first = fleet.add(1).await;
-    let problem = told(&first, "only_in_other_store").await;
+    let problem = wait_for_problem(&first, "only_in_other_store").await;
     assert!(problem.text.contains("before") && problem.text.contains("annulus migrate restore"), "{problem}");
     assert!(!has(&first, "before").await, "keys are not restored automatically");
     assert!(first.restore().await);
     until("it is back", async || has(&first, "before").await && has(&first, "after").await).await;
-    over(&first, "only_in_other_store").await;
+    wait_until_cleared(&first, "only_in_other_store").await;
     fleet.stop().await;
 }

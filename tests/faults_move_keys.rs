@@ -156,7 +156,7 @@ async fn keys_invalid_in_consul_are_rejected_and_close_the_keys_gate_until_delet
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_rejected_as_too_large_is_not_mirrored() {
-    let Some(consul) = Consul::start_taking(8 * 1024) else { return };
+    let Some(consul) = Consul::start_with_value_limit(8 * 1024) else { return };
     let runtime = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(runtime.path(), "multi_kv_config: {mirror_enabled: true}\n").unwrap();
     let host = consul.host();

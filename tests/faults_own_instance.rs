@@ -14,9 +14,9 @@ use annulus::kv::{CasAction, StoreKind, Value};
 use annulus::ring::{Desc, Instance};
 use annulus::{Node, NodeEvent, NotReady, Operation, Severity};
 use annulus_testkit::fleet::{
-    self, FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, ring_text, two_stores, until, until_seen,
+    self, FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, ring_text, two_stores, until, until_with_state,
 };
-use annulus_testkit::problems::{over, problem, told};
+use annulus_testkit::problems::{problem, wait_for_problem, wait_until_cleared};
 use futures_util::StreamExt as _;
 
 fn in_memory(config: &mut Config) {
@@ -46,7 +46,7 @@ fn saved_tokens(path: &str) -> Vec<u32> {
 /// Checks that every node owns part of the ring, with distinct tokens that are saved in its file.
 async fn share_the_ring(nodes: &[Node], files: &[String]) {
     for node in nodes {
-        until_seen(
+        until_with_state(
             &format!("every instance owns something, as {} sees it", node.id()),
             || (node.ring(RING).unwrap().snapshot().ownership(), node.problems()),
             async || {
@@ -55,8 +55,8 @@ async fn share_the_ring(nodes: &[Node], files: &[String]) {
             },
         )
         .await;
-        over(node, "owns_nothing").await;
-        until_seen(&format!("{} is ready", node.id()), || node.ready(), async || node.ready().is_ok()).await;
+        wait_until_cleared(node, "owns_nothing").await;
+        until_with_state(&format!("{} is ready", node.id()), || node.ready(), async || node.ready().is_ok()).await;
         node.ring(RING).unwrap().get(annulus::key_hash("a key"), Operation::Write).unwrap();
     }
     let snapshot = nodes[0].ring(RING).unwrap().snapshot();
@@ -64,7 +64,7 @@ async fn share_the_ring(nodes: &[Node], files: &[String]) {
     assert_eq!(tokens.len(), 64 * nodes.len());
     for (node, file) in nodes.iter().zip(files) {
         let own = || snapshot.instance(node.id()).unwrap().tokens.to_vec();
-        until_seen("the tokens are saved", || saved_tokens(file), async || saved_tokens(file) == own()).await;
+        until_with_state("the tokens are saved", || saved_tokens(file), async || saved_tokens(file) == own()).await;
     }
     assert!(nodes.iter().any(|node| problem(node, "tokens_redrawn").is_some()), "no node reported tokens_redrawn");
 }
@@ -81,7 +81,7 @@ async fn nodes_with_copied_tokens_files_regenerate_conflicting_tokens_on_join() 
     // Each node starts alone, as in a partition, and serves with the same tokens.
     for number in 1..=3 {
         let node = fleet.add(number).await;
-        until_seen("it is alone and ACTIVE", || ring_text(&node), async || fleet::is_complete(&node, 1)).await;
+        until_with_state("it is alone and ACTIVE", || ring_text(&node), async || fleet::is_complete(&node, 1)).await;
         assert_eq!(node.ring(RING).unwrap().snapshot().instances()[0].tokens.to_vec(), saved_tokens(&files[0]));
     }
     let seeds = vec![fleet.nodes[0].gossip_addr().unwrap()];
@@ -91,7 +91,7 @@ async fn nodes_with_copied_tokens_files_regenerate_conflicting_tokens_on_join() 
     share_the_ring(&fleet.nodes, &files).await;
     // The smallest id keeps its tokens, so not every instance moves.
     assert!(problem(&fleet.nodes[0], "tokens_redrawn").is_none());
-    let text = told(&fleet.nodes[2], "tokens_redrawn").await.text;
+    let text = wait_for_problem(&fleet.nodes[2], "tokens_redrawn").await.text;
     assert!(text.contains("node-3") && text.contains("node-1") && text.contains("tokens-3"), "{text}");
     fleet.stop().await;
 }
@@ -140,10 +140,10 @@ async fn live_instance_that_owns_no_tokens_is_reported_and_not_ready() {
     reader.store().cas(RING_KEY, write).await.unwrap();
     let node = fleet.add(1).await;
     for node in [&node, &reader] {
-        let text = told(node, "owns_nothing").await.text;
+        let text = wait_for_problem(node, "owns_nothing").await.text;
         assert!(text.contains("node-1"), "{text}");
     }
-    until_seen(
+    until_with_state(
         "it is not ready",
         || node.ready(),
         async || {
@@ -154,9 +154,9 @@ async fn live_instance_that_owns_no_tokens_is_reported_and_not_ready() {
     .await;
     assert!(node.metrics().contains("annulus_problems{code=\"owns_nothing\""), "{}", node.metrics());
     node.ring(RING).unwrap().forget("a-dead-one").await.unwrap();
-    until_seen("it is ready", || node.ready(), async || node.ready().is_ok()).await;
-    over(&node, "owns_nothing").await;
-    over(&reader, "owns_nothing").await;
+    until_with_state("it is ready", || node.ready(), async || node.ready().is_ok()).await;
+    wait_until_cleared(&node, "owns_nothing").await;
+    wait_until_cleared(&reader, "owns_nothing").await;
     fleet.stop().await;
 }
 
@@ -181,7 +181,7 @@ async fn auto_forget_removes_one_killed_instance_and_a_fully_replaced_fleet() {
     fleet.complete().await;
     for node in &fleet.nodes {
         node.ring(RING).unwrap().get(annulus::key_hash("a key"), Operation::Write).unwrap();
-        over(node, "auto_forget_held_back").await;
+        wait_until_cleared(node, "auto_forget_held_back").await;
     }
     fleet.stop().await;
 }
@@ -211,11 +211,11 @@ async fn auto_forget_is_delayed_and_reported_without_a_majority_or_gossip() {
             }
         }
     };
-    let text = tokio::time::timeout(fleet::PATIENCE, told).await.expect("auto_forget_held_back was not reported");
+    let text = tokio::time::timeout(fleet::WAIT_TIMEOUT, told).await.expect("auto_forget_held_back was not reported");
     assert!(text.contains("node-") && text.contains("ring forget"), "{text}");
     // The problem lasts until the node has seen no such write for long enough.
     fleet.complete().await;
-    over(&node, "auto_forget_held_back").await;
+    wait_until_cleared(&node, "auto_forget_held_back").await;
     fleet.stop().await;
 }
 
@@ -233,7 +233,7 @@ async fn two_with_one_id(customise: impl Fn(usize, &mut Config) + Clone + Send +
     fleet.complete().await;
     let second = fleet.add(7).await;
     for (node, code) in [(&first, "entry_overwritten"), (&second, "id_taken")] {
-        let text = told(node, code).await.text;
+        let text = wait_for_problem(node, code).await.text;
         assert!(text.contains(&address(1)) && text.contains(&address(7)) && text.contains("node-1"), "{text}");
     }
     assert_eq!(problem(&second, "id_taken").unwrap().severity, Severity::NotReady);
@@ -246,18 +246,18 @@ async fn two_with_one_id(customise: impl Fn(usize, &mut Config) + Clone + Send +
     );
     assert!(first.ready().is_ok(), "{:?}", first.ready());
     if first.gossip_addr().is_some() {
-        told(&first, "name_taken").await;
+        wait_for_problem(&first, "name_taken").await;
     }
     assert!(problem(&witness, "entry_overwritten").is_none() && problem(&witness, "id_taken").is_none());
 
     // The duplicate stops. A restart at another address is not reported.
     fleet.nodes.pop();
     second.stop().await;
-    over(&first, "entry_overwritten").await;
+    wait_until_cleared(&first, "entry_overwritten").await;
     fleet.take("node-1").stop().await;
     let again = fleet.add(7).await;
     let beats = |node: &Node| node.ring(RING).unwrap().own().unwrap().heartbeats;
-    until_seen(
+    until_with_state(
         "it is back at its new address",
         || (ring_text(&witness), again.problems()),
         async || {
@@ -266,7 +266,7 @@ async fn two_with_one_id(customise: impl Fn(usize, &mut Config) + Clone + Send +
         },
     )
     .await;
-    until_seen("it is ready", || again.ready(), async || again.ready().is_ok()).await;
+    until_with_state("it is ready", || again.ready(), async || again.ready().is_ok()).await;
     for code in ["entry_overwritten", "id_taken"] {
         assert_eq!(problem(&again, code), None);
     }
@@ -330,7 +330,7 @@ async fn failed_runtime_config_save_is_reported_and_retried_and_the_stale_cache_
     let obstacle = obstruct(&cache);
     file.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
-    let text = told(&node, "not_saved").await.text;
+    let text = wait_for_problem(&node, "not_saved").await.text;
     assert!(text.contains(CACHE_FILE), "{text}");
     assert!(!cache.exists(), "the stale cache must be removed");
     node.stop().await;
@@ -339,17 +339,17 @@ async fn failed_runtime_config_save_is_reported_and_retried_and_the_stale_cache_
     // The node must not silently start on the old primary.
     file.remove();
     let node = fleet.add(1).await;
-    let text = told(&node, "runtime_config_cached").await.text;
+    let text = wait_for_problem(&node, "runtime_config_cached").await.text;
     assert!(text.contains("outdated"), "{text}");
     assert!(node.migration().unwrap().waiting_for_runtime);
 
     // With the runtime file it starts. Once there is space, it saves the active configuration automatically.
     file.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
-    over(&node, "runtime_config_cached").await;
-    told(&node, "not_saved").await;
+    wait_until_cleared(&node, "runtime_config_cached").await;
+    wait_for_problem(&node, "not_saved").await;
     std::fs::remove_dir(obstacle).unwrap();
-    over(&node, "not_saved").await;
+    wait_until_cleared(&node, "not_saved").await;
     let saved = load_last_good(data.path()).unwrap().unwrap();
     assert_eq!(saved.multi_kv_config.primary, Some(StoreKind::Memberlist));
     node.stop().await;
@@ -359,7 +359,7 @@ async fn failed_runtime_config_save_is_reported_and_retried_and_the_stale_cache_
     file.remove();
     let node = fleet.add(1).await;
     fleet.primary(StoreKind::Memberlist).await;
-    let text = told(&node, "runtime_config_cached").await.text;
+    let text = wait_for_problem(&node, "runtime_config_cached").await.text;
     assert!(text.contains("names memberlist"), "{text}");
     fleet.stop().await;
 }
@@ -375,11 +375,11 @@ async fn failed_tokens_file_save_is_reported_and_retried() {
         config.rings[0].tokens_file_path.clone_from(&path);
     });
     let node = fleet.add(1).await;
-    let text = told(&node, "not_saved").await.text;
+    let text = wait_for_problem(&node, "not_saved").await.text;
     assert!(text.contains("saving is retried"), "{text}");
     assert_eq!(problem(&node, "not_saved").unwrap().subject, file.display().to_string());
     std::fs::remove_dir(obstacle).unwrap();
-    over(&node, "not_saved").await;
+    wait_until_cleared(&node, "not_saved").await;
     let own = node.ring(RING).unwrap().snapshot().instance("node-1").unwrap().tokens.to_vec();
     assert_eq!(saved_tokens(&file.display().to_string()), own);
     fleet.stop().await;
@@ -392,7 +392,7 @@ async fn failed_tokens_file_save_is_reported_and_retried() {
         config.rings[0].tokens_file_path.clone_from(&path);
     });
     let node = fleet.add(1).await;
-    told(&node, "tokens_file_not_used").await;
+    wait_for_problem(&node, "tokens_file_not_used").await;
     fleet.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -410,7 +410,7 @@ async fn node_is_not_ready_until_its_ring_snapshot_contains_it() {
     for _ in 0..2 {
         let node = fleet.add(1).await;
         let mut ready_before_shown = false;
-        until_seen(
+        until_with_state(
             "it is ready",
             || node.ready(),
             async || {
@@ -434,10 +434,10 @@ async fn too_few_zones_for_the_replication_factor_is_reported() {
     });
     let node = fleet.add(1).await;
     fleet.add(2).await;
-    let text = told(&node, "too_few_zones").await.text;
+    let text = wait_for_problem(&node, "too_few_zones").await.text;
     assert!(text.contains("2 zones for 3 replicas") || text.contains("1 zone"), "{text}");
     fleet.add(3).await;
-    over(&node, "too_few_zones").await;
+    wait_until_cleared(&node, "too_few_zones").await;
     assert_eq!(ring_text(&node).len(), 3);
     fleet.stop().await;
 }

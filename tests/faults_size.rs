@@ -17,7 +17,7 @@ use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::wire::message::StreamMessage;
 use annulus_core::wire::{PacketOptions, encode_request};
 use annulus_testkit::checker::Workload;
-use annulus_testkit::fleet::{self, Fleet, is_complete, until, until_seen};
+use annulus_testkit::fleet::{self, Fleet, is_complete, until, until_with_state};
 use annulus_testkit::growth::assert_near_linear;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -285,7 +285,7 @@ async fn push_pull_over_the_size_limit_omits_and_reports_only_the_largest_value(
     for key in ["big/a", "big/b"] {
         until(&format!("{key} came by push/pull"), async || blob(&two, key).await == 9 * MIB).await;
     }
-    until_seen("the largest is named", || one.problems(), async || left_out(&one) == ["big/c"]).await;
+    until_with_state("the largest is named", || one.problems(), async || left_out(&one) == ["big/c"]).await;
     let problem = one.problems().into_iter().find(|problem| problem.subject == "big/c").unwrap();
     assert!(problem.text.contains("push/pull") && problem.text.contains("9437"), "{problem}");
 
@@ -311,7 +311,7 @@ async fn push_pull_over_the_size_limit_omits_and_reports_only_the_largest_value(
     one.store().cas("big/a", Box::new(smaller)).await.unwrap();
     until("it came by push/pull", async || blob(&two, "big/c").await == 9 * MIB + 100).await;
     for node in &fleet.nodes {
-        until_seen("nothing is left out", || node.problems(), async || left_out(node).is_empty()).await;
+        until_with_state("nothing is left out", || node.problems(), async || left_out(node).is_empty()).await;
     }
     fleet.stop().await;
 }
@@ -332,12 +332,12 @@ async fn fleet_in(kind: StoreKind, host: String) -> Fleet {
 
 async fn endures(fleet: Fleet, hang: impl FnOnce(), go_on: impl FnOnce()) {
     let workload = Workload::lookups(&fleet.nodes);
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     hang();
-    fleet.endure(HANGS).await;
+    fleet.assert_stable_for(HANGS).await;
     go_on();
-    fleet.heartbeats_go_on().await;
-    workload.goes_on().await;
+    fleet.wait_for_heartbeats().await;
+    workload.wait_for_progress().await;
     workload.stop().await.assert_lookups();
     fleet.stop().await;
 }

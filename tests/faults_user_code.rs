@@ -14,7 +14,7 @@ use annulus::kv::{Admitted, CasAction, Codec, CodecError, Known, Kv, LwwMap, Mer
 use annulus::node::Exit;
 use annulus::{JSON_PREFIX, Node, NodeEvent, WaitError};
 use annulus_testkit::consul::Consul;
-use annulus_testkit::fleet::{Fleet, PATIENCE, RING, id, is_complete, two_stores, until, until_seen};
+use annulus_testkit::fleet::{Fleet, RING, WAIT_TIMEOUT, id, is_complete, two_stores, until, until_with_state};
 use futures_util::StreamExt as _;
 use serde_json::json;
 
@@ -203,7 +203,8 @@ async fn user_code_panics_on_receivers_stop_no_node_and_affect_no_other_key() {
     for node in &fleet.nodes[1..] {
         for bug in BUGS {
             let key = format!("notes/{bug}");
-            until_seen(&format!("{} names {key}", node.id()), || node.problems(), async || named(node, &key)).await;
+            until_with_state(&format!("{} names {key}", node.id()), || node.problems(), async || named(node, &key))
+                .await;
         }
         assert!(!named(node, "notes/good"));
         // Push/pull continues too, omitting values that cannot be encoded.
@@ -267,7 +268,8 @@ async fn consul_values_that_panic_user_code_are_skipped_at_startup_and_runtime()
     });
     for number in [2, 3] {
         let node = start(&mut fleet, number).await;
-        until_seen("what cannot be read is named", || node.problems(), async || named(&node, "notes/decode")).await;
+        until_with_state("what cannot be read is named", || node.problems(), async || named(&node, "notes/decode"))
+            .await;
     }
     fleet.complete().await;
     let again = fleet.take(&id(3));
@@ -283,12 +285,12 @@ async fn consul_values_that_panic_user_code_are_skipped_at_startup_and_runtime()
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, seen).await.expect("other keys are watched");
+        tokio::time::timeout(WAIT_TIMEOUT, seen).await.expect("other keys are watched");
         assert_eq!(count(node, "fine", "first").await, Some(1));
         let error = node.store().get("notes/decode").await.unwrap_err();
         assert!(matches!(error, StoreError::Panicked { .. }), "{error}");
         let gates = || node.migration().unwrap().gates.clone();
-        until_seen("the backfill names what it waits for", gates, async || {
+        until_with_state("the backfill names what it waits for", gates, async || {
             gates().iter().any(|gate| gate.name == "backfill" && gate.reason.contains("notes/decode"))
         })
         .await;
@@ -344,7 +346,7 @@ async fn cas_callback_runs_in_the_calling_task_and_may_block_read_or_panic() {
             assert_eq!(std::thread::current().id(), thread, "the callback runs on the caller's thread");
             let (answer, answered) = mpsc::channel();
             ask.send(answer).unwrap();
-            assert!(answered.recv_timeout(PATIENCE).unwrap(), "the store is readable during the callback");
+            assert!(answered.recv_timeout(WAIT_TIMEOUT).unwrap(), "the store is readable during the callback");
             let mut map = old.unwrap_or_default();
             map.insert(Now::read(), &name, json!(1));
             Ok(Some(map))
@@ -379,7 +381,7 @@ async fn concurrent_writers_to_one_key_all_succeed() {
             })
         });
         for writer in writers.collect::<Vec<_>>() {
-            tokio::time::timeout(PATIENCE, writer).await.expect("no writer should starve").unwrap();
+            tokio::time::timeout(WAIT_TIMEOUT, writer).await.expect("no writer should starve").unwrap();
         }
         // Each update saw the result of the previous one, so none is lost.
         assert_eq!(count(&node, "hot", "total").await, Some(160), "{store:?}");
@@ -390,7 +392,7 @@ async fn concurrent_writers_to_one_key_all_succeed() {
 
 /// Returns the future's result, which must arrive before a deadline.
 async fn ends<T>(what: &str, wait: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what} hangs"))
+    tokio::time::timeout(WAIT_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what} hangs"))
 }
 
 /// Starts every kind of wait on a node. The task finishes when the node stops.

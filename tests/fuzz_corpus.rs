@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use annulus_core::wire::compact::{Beat, Compact, Said, Symbol};
+use annulus_core::wire::compact::{Beat, Compact, CompactMessage, Symbol};
 use annulus_core::wire::message::StreamMessage;
 use annulus_core::wire::{
     Compression, Key, Keyring, Label, PacketOptions, StreamDecoder, StreamSide, decode_packet, encode_message,
@@ -142,20 +142,20 @@ fn seeds() -> Result<Seeds> {
             _ => seeds.stream(name, &bytes, choice, StreamSide::Dialed, &options),
         }
     }
-    let beat = |date| Beat { print: 0x9e37_79b9_7f4a_7c15, date };
+    let beat = |date| Beat { fingerprint: 0x9e37_79b9_7f4a_7c15, timestamp: date };
     for (name, said) in [
-        ("beats", Said::Beats(vec![beat(1_800_000_000), beat(1_799_999_990)])),
-        ("beats-none", Said::Beats(Vec::new())),
-        ("ask", Said::Ask(vec![1, 2, 3])),
-        ("answer", Said::Tell { is_answer: true, pairs: Bytes::from_static(b"\0\0\0\x06\x0a\x04ring") }),
-        ("tell", Said::Tell { is_answer: false, pairs: Bytes::from_static(b"\0\0\0\x06\x0a\x04ring") }),
-        ("compare", Said::Compare { sum: 7, stale: vec![beat(1_800_000_000)] }),
-        ("sketch", Said::Sketch(vec![Symbol { sum: 7, check: 7, count: -1 }; 64])),
-        ("larger", Said::Larger(256)),
-        ("keep", Said::Keep { id: 1, pairs: Bytes::from_static(b"\0\0\0\x06\x0a\x04ring") }),
-        ("kept", Said::Kept { id: 1, unix_millis: 1_800_000_000_000 }),
+        ("beats", CompactMessage::Beats(vec![beat(1_800_000_000), beat(1_799_999_990)])),
+        ("beats-none", CompactMessage::Beats(Vec::new())),
+        ("ask", CompactMessage::Request(vec![1, 2, 3])),
+        ("answer", CompactMessage::Entries { is_response: true, pairs: Bytes::from_static(b"\0\0\0\x06\x0a\x04ring") }),
+        ("tell", CompactMessage::Entries { is_response: false, pairs: Bytes::from_static(b"\0\0\0\x06\x0a\x04ring") }),
+        ("compare", CompactMessage::Compare { sum: 7, stale: vec![beat(1_800_000_000)] }),
+        ("sketch", CompactMessage::Sketch(vec![Symbol { sum: 7, check: 7, count: -1 }; 64])),
+        ("larger", CompactMessage::RequestSketch(256)),
+        ("keep", CompactMessage::Store { id: 1, pairs: Bytes::from_static(b"\0\0\0\x06\x0a\x04ring") }),
+        ("kept", CompactMessage::Stored { id: 1, unix_millis: 1_800_000_000_000 }),
     ] {
-        seeds.add("compact", name, Compact { from: "n1".into(), said }.encode());
+        seeds.add("compact", name, Compact { from: "n1".into(), body: said }.encode());
     }
     Ok(seeds)
 }

@@ -145,7 +145,7 @@ async fn mirroring_memory_to_etcd_passes_the_store_suite() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn value_too_large_for_the_secondary_is_reported_and_blocks_backfill_verification() {
     use annulus::kv::{CasAction, Value};
-    use annulus_testkit::fleet::{PATIENCE, until_seen};
+    use annulus_testkit::fleet::{WAIT_TIMEOUT, until_with_state};
 
     let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
     let host = consul.host();
@@ -166,7 +166,7 @@ async fn value_too_large_for_the_secondary_is_reported_and_blocks_backfill_verif
     store.cas("suite/large", Box::new(large)).await.unwrap();
     file.write(MIRROR);
     let status = || fleet.nodes[0].migration().unwrap();
-    until_seen("it is known not to fit", status, async || {
+    until_with_state("it is known not to fit", status, async || {
         let known = |large: &annulus::migration::LargeValue| large.key == "suite/large" && large.limit == 524_288;
         let status = status();
         status.large_values.iter().any(known) && status.backfill.too_large == 1
@@ -181,7 +181,7 @@ async fn value_too_large_for_the_secondary_is_reported_and_blocks_backfill_verif
     };
     store.cas("suite/small", Box::new(small)).await.unwrap();
     let arrived = async || consul.request("GET", "/v1/kv/suite/?keys", b"").contains("suite/small");
-    assert!(annulus_testkit::wait_until(PATIENCE, arrived).await, "{:?}", status());
+    assert!(annulus_testkit::wait_until(WAIT_TIMEOUT, arrived).await, "{:?}", status());
     assert!(!status().backfill.verified, "{:?}", status());
     assert!(!consul.request("GET", "/v1/kv/suite/?keys", b"").contains("suite/large"));
     for node in &fleet.nodes {

@@ -6,8 +6,8 @@ use annulus::Node;
 use annulus::clock::Now;
 use annulus::config::{Compression, Config};
 use annulus::ring::InstanceState;
-use annulus_testkit::dskit_peer::{DskitPeer, gossip_like_grafana, ours, same_owners, theirs};
-use annulus_testkit::fleet::{self, RING, RING_KEY, id, live_members, ring_text, until, until_seen};
+use annulus_testkit::dskit_peer::{DskitPeer, annulus_view, dskit_view, gossip_like_grafana, same_owners};
+use annulus_testkit::fleet::{self, RING, RING_KEY, id, live_members, ring_text, until, until_with_state};
 
 const LABEL: &str = "a.label";
 
@@ -39,18 +39,20 @@ fn join(node: &Node) -> String {
 }
 
 /// Waits until all members see the same ring with exactly these instances.
-async fn one_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
+async fn wait_for_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
     for node in nodes {
         let what = format!("{} sees {ids:?}", node.id());
-        until_seen(&what, || ring_text(node), async || ours(node).keys().eq(ids)).await;
+        until_with_state(&what, || ring_text(node), async || annulus_view(node).keys().eq(ids)).await;
     }
     for peer in peers {
-        until(&format!("dskit at {} sees {ids:?}", peer.gossip()), async || theirs(peer).await.keys().eq(ids)).await;
+        until(&format!("dskit at {} sees {ids:?}", peer.gossip()), async || dskit_view(peer).await.keys().eq(ids))
+            .await;
     }
     // Tokens and registration times arrive with the next heartbeats at the latest.
     for peer in peers {
         for node in nodes {
-            until(&format!("{} and dskit agree", node.id()), async || ours(node) == theirs(peer).await).await;
+            until(&format!("{} and dskit agree", node.id()), async || annulus_view(node) == dskit_view(peer).await)
+                .await;
         }
     }
 }
@@ -74,9 +76,9 @@ async fn annulus_and_dskit_share_one_ring_in_either_join_direction() {
     two.memberlist.compression = Compression::Lzw;
     let two = start(two).await;
     let all = ["dskit-1", "dskit-2", "node-1", "node-2"];
-    one_ring(&[&one, &two], &[&first, &second], &all).await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &all).await;
     for node in [&one, &two] {
-        until_seen("all are members", || live_members(node), async || live_members(node).len() == 4).await;
+        until_with_state("all are members", || live_members(node), async || live_members(node).len() == 4).await;
         same_owners(node, &first).await;
         same_owners(node, &second).await;
     }
@@ -84,26 +86,26 @@ async fn annulus_and_dskit_share_one_ring_in_either_join_direction() {
     // Writes reach all members, and a forgotten instance stays forgotten.
     let ghost = "/put?key=collectors/ring&addr=127.0.0.1:1&zone=zone-b&tokens=1,2,4000000000&id=";
     for name in ["x-forgotten-by-dskit", "x-forgotten-by-us"] {
-        first.tell(&format!("{ghost}{name}")).await;
+        first.call(&format!("{ghost}{name}")).await;
     }
     let with_ghosts = ["dskit-1", "dskit-2", "node-1", "node-2", "x-forgotten-by-dskit", "x-forgotten-by-us"];
-    one_ring(&[&one, &two], &[&first, &second], &with_ghosts).await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &with_ghosts).await;
     same_owners(&two, &second).await;
-    second.tell("/remove?key=collectors/ring&id=x-forgotten-by-dskit").await;
+    second.call("/remove?key=collectors/ring&id=x-forgotten-by-dskit").await;
     assert!(two.ring(RING).unwrap().forget("x-forgotten-by-us").await.unwrap());
-    one_ring(&[&one, &two], &[&first, &second], &all).await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &all).await;
 
     // Read-only and leaving instances.
-    second.tell("/readonly?to=true").await;
+    second.call("/readonly?to=true").await;
     let wanted = Some((InstanceState::Active, true));
     until("we see that dskit takes no writes", async || state(&one, "dskit-2") == wanted).await;
-    second.tell("/readonly?to=false").await;
-    first.tell("/state?to=LEAVING").await;
+    second.call("/readonly?to=false").await;
+    first.call("/state?to=LEAVING").await;
     let wanted = Some((InstanceState::Leaving, false));
     until("we see that dskit leaves", async || state(&two, "dskit-1") == wanted).await;
     same_owners(&one, &second).await;
-    first.tell("/state?to=ACTIVE").await;
-    one_ring(&[&one, &two], &[&first, &second], &all).await;
+    first.call("/state?to=ACTIVE").await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &all).await;
 
     // Both implementations use the same names for transport metrics.
     for metrics in [one.metrics(), first.metrics().await] {
@@ -122,13 +124,13 @@ async fn annulus_and_dskit_share_one_ring_in_either_join_direction() {
     second.leave().await;
     let report = two.leave().await;
     assert!(report.unfinished.is_empty(), "{report:?}");
-    one_ring(&[&one], &[&first], &["dskit-1", "node-1"]).await;
-    until_seen("two members are left", || live_members(&one), async || live_members(&one).len() == 2).await;
+    wait_for_ring(&[&one], &[&first], &["dskit-1", "node-1"]).await;
+    until_with_state("two members are left", || live_members(&one), async || live_members(&one).len() == 2).await;
 
     // The tombstones do not prevent the instances from returning.
     let second = peer("dskit-2", "zone-c", LABEL, &[&join(&one)]).await.unwrap();
     let two = start(config(2, &[first.gossip()])).await;
-    one_ring(&[&one, &two], &[&first, &second], &all).await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &all).await;
     same_owners(&two, &second).await;
     one.leave().await;
     two.leave().await;
@@ -148,26 +150,26 @@ async fn annulus_and_dskit_instances_keep_their_tokens_across_restarts() {
     let arguments = [stays, &[&through]].concat();
     let dskit = peer("dskit-1", "zone-a", LABEL, &arguments).await.unwrap();
     let all = ["dskit-1", "node-1"];
-    one_ring(&[&node], &[&dskit, &reader], &all).await;
-    let before = ours(&node);
+    wait_for_ring(&[&node], &[&dskit, &reader], &all).await;
+    let before = annulus_view(&node);
 
     node.leave().await;
     let node = start(one.clone()).await;
-    one_ring(&[&node], &[&dskit, &reader], &all).await;
+    wait_for_ring(&[&node], &[&dskit, &reader], &all).await;
     until("our instance is active again", async || state(&node, "node-1").unwrap().0 == InstanceState::Active).await;
-    assert_eq!(ours(&node), before);
+    assert_eq!(annulus_view(&node), before);
 
     dskit.leave().await;
     let dskit = peer("dskit-1", "zone-a", LABEL, &arguments).await.unwrap();
     until("dskit is active again", async || state(&node, "dskit-1").unwrap().0 == InstanceState::Active).await;
-    one_ring(&[&node], &[&dskit, &reader], &all).await;
-    assert_eq!(ours(&node), before);
+    wait_for_ring(&[&node], &[&dskit, &reader], &all).await;
+    assert_eq!(annulus_view(&node), before);
 
     // Kill the peer and restart it as a new member with the same instance.
     drop(dskit);
     let dskit = peer("dskit-1", "zone-a", LABEL, &arguments).await.unwrap();
-    one_ring(&[&node], &[&dskit, &reader], &all).await;
-    assert_eq!(ours(&node), before);
+    wait_for_ring(&[&node], &[&dskit, &reader], &all).await;
+    assert_eq!(annulus_view(&node), before);
     node.leave().await;
 }
 
@@ -178,13 +180,13 @@ async fn instance_removed_by_dskit_reregisters_before_its_next_heartbeat() {
     config.rings[0].heartbeat_period = Duration::from_secs(600);
     config.rings[0].heartbeat_timeout = Duration::from_secs(3600);
     let node = start(config).await;
-    one_ring(&[&node], &[&dskit], &["dskit-1", "node-1"]).await;
-    let before = ours(&node);
+    wait_for_ring(&[&node], &[&dskit], &["dskit-1", "node-1"]).await;
+    let before = annulus_view(&node);
     let last = dskit.ring(RING_KEY).await["node-1"].timestamp;
     // Several writes in one second get future timestamps, and would override a removal with an earlier timestamp.
     until("its date is past", async || Now::read().unix_secs() > last).await;
     // Imitate a dskit mirror with a stale copy: it marks instances missing from its copy as LEFT at the current time.
-    dskit.tell("/remove?key=collectors/ring&id=node-1").await;
+    dskit.call("/remove?key=collectors/ring&id=node-1").await;
     let seen = std::sync::Mutex::new(None);
     let both = || {
         (
@@ -193,14 +195,14 @@ async fn instance_removed_by_dskit_reregisters_before_its_next_heartbeat() {
             last,
         )
     };
-    until_seen("it is back", both, async || {
+    until_with_state("it is back", both, async || {
         let now = dskit.ring(RING_KEY).await.remove("node-1").map(|it| (it.state, it.timestamp));
         *seen.lock().unwrap() = now;
         now.is_some_and(|(state, at)| at > last && state == "ACTIVE")
     })
     .await;
-    one_ring(&[&node], &[&dskit], &["dskit-1", "node-1"]).await;
-    assert_eq!(ours(&node), before, "tokens and registration time are unchanged");
+    wait_for_ring(&[&node], &[&dskit], &["dskit-1", "node-1"]).await;
+    assert_eq!(annulus_view(&node), before, "tokens and registration time are unchanged");
     node.leave().await;
 }
 
@@ -219,7 +221,8 @@ async fn label_mismatch_keeps_annulus_and_dskit_apart_and_both_report_it() {
     })
     .await;
     until("dskit refuses ours", async || dskit.log().contains("unacceptable label")).await;
-    until_seen("we have a ring of our own", || ring_text(&node), async || fleet::ring_ids(&node) == [id(1)]).await;
+    until_with_state("we have a ring of our own", || ring_text(&node), async || fleet::ring_ids(&node) == [id(1)])
+        .await;
     assert_eq!(live_members(&node), [id(1)]);
     assert_eq!(dskit.ring(RING_KEY).await.keys().collect::<Vec<_>>(), ["dskit-1"]);
     node.leave().await;

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use annulus::ring::{InstanceState, Operation, RangeMove};
 use annulus::{Node, NodeBuilder, RangeChange, RingHandle};
-use annulus_testkit::fleet::{Fleet, RING, until, until_seen};
+use annulus_testkit::fleet::{Fleet, RING, until, until_with_state};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The recorded hand-overs: keys gained, keys lost, and the other instances involved.
-type Told = Arc<Mutex<Vec<(u64, u64, Vec<String>)>>>;
+type RecordedCalls = Arc<Mutex<Vec<(u64, u64, Vec<String>)>>>;
 
 fn keys<'a>(moves: impl Iterator<Item = &'a annulus::ring::RangeMove>) -> u64 {
     moves.map(|one| one.range.keys()).sum()
 }
 
 /// Adds hand-over callbacks that record their arguments and finish when `go_on` is notified.
-fn noting(builder: NodeBuilder, told: &Told, go_on: &Arc<Notify>) -> NodeBuilder {
+fn noting(builder: NodeBuilder, told: &RecordedCalls, go_on: &Arc<Notify>) -> NodeBuilder {
     let (told, go_on) = (told.clone(), go_on.clone());
     builder.hand_over(RING, move |change: RangeChange| {
         let (told, go_on) = (told.clone(), go_on.clone());
@@ -45,11 +45,11 @@ fn state(node: &Node, id: &str) -> Option<InstanceState> {
 async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving() {
     let mut fleet = Fleet::empty(|_, config| config.rings[0].replication_factor = 1);
     let first = fleet.add(1).await;
-    let (told, go_on) = (Told::default(), Arc::<Notify>::default());
+    let (told, go_on) = (RecordedCalls::default(), Arc::<Notify>::default());
     let sizes = |ring: &str, tenant: &str| usize::from(ring == RING && tenant == "small");
     let second =
         noting(fleet.builder(2), &told, &go_on).shard_sizes(sizes).feature_version(7, 3).start().await.unwrap();
-    until_seen(
+    until_with_state(
         "the second one joins",
         || state(&first, "node-2"),
         async || state(&first, "node-2") == Some(InstanceState::Joining) && !told.lock().is_empty(),
@@ -197,7 +197,7 @@ async fn writes_during_joins_and_leaves_end_up_on_their_read_owners() {
             };
             written.lock().iter().filter(|key| !has(**key)).count()
         };
-        until_seen("every row is at an owner of its key", lost, async || lost() == 0).await;
+        until_with_state("every row is at an owner of its key", lost, async || lost() == 0).await;
         assert!(written.lock().len() > 100);
         fleet.stop().await;
     }
@@ -210,7 +210,7 @@ async fn leaving_instance_hands_over_writes_it_accepted_for_a_joining_instance()
     let rows = Rows::default();
     let second = keeping(fleet.builder(2), &rows).start().await.unwrap();
     until("the second one serves", async || state(&second, "node-2") == Some(InstanceState::Active)).await;
-    let (told, go_on) = (Told::default(), Arc::<Notify>::default());
+    let (told, go_on) = (RecordedCalls::default(), Arc::<Notify>::default());
     let third = noting(fleet.builder(3), &told, &go_on).start().await.unwrap();
     until("the third one has fetched", async || {
         state(&second, "node-3") == Some(InstanceState::Joining) && !told.lock().is_empty()

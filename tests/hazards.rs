@@ -12,10 +12,10 @@ use annulus::kv::StoreKind;
 use annulus::ring::{Desc, InstanceState};
 use annulus_testkit::consul::Consul;
 use annulus_testkit::fleet::{
-    FLIPPED, Fleet, MIRROR, RING, RuntimeFile, is_complete, ring_text, two_stores, until, until_seen,
+    FLIPPED, Fleet, MIRROR, RING, RuntimeFile, is_complete, ring_text, two_stores, until, until_with_state,
 };
 use annulus_testkit::proxy::{Fault, FaultProxy};
-use annulus_testkit::ring_in_consul::{self, Ages};
+use annulus_testkit::ring_in_consul::{self, RingStats};
 
 /// The delay of a response, and the share of responses that are delayed.
 const LATE: Duration = Duration::from_secs(2);
@@ -44,13 +44,13 @@ fn migrates(config: &mut Config, consul: &str, runtime: &str) {
 }
 
 /// Polls the nodes' rings and records every instance seen as LEFT.
-struct Looker {
+struct Observer {
     nodes: Arc<Mutex<Vec<Node>>>,
     left: Arc<Mutex<BTreeSet<String>>>,
     task: tokio::task::JoinHandle<()>,
 }
 
-impl Looker {
+impl Observer {
     fn start(nodes: &[Node]) -> Self {
         let (nodes, left) = (Arc::new(Mutex::new(nodes.to_vec())), Arc::<Mutex<BTreeSet<String>>>::default());
         let (looked_at, seen) = (nodes.clone(), left.clone());
@@ -75,7 +75,7 @@ impl Looker {
     }
 }
 
-impl Drop for Looker {
+impl Drop for Observer {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -87,7 +87,7 @@ fn gone(desc: &Desc) -> Vec<String> {
 }
 
 /// Polls Consul until `done` returns true.
-async fn looking_at(consul: &Consul, ages: &mut Ages, what: &str, mut done: impl FnMut(&Desc) -> bool) {
+async fn looking_at(consul: &Consul, ages: &mut RingStats, what: &str, mut done: impl FnMut(&Desc) -> bool) {
     until(what, async || {
         tokio::task::block_in_place(|| {
             ages.look(consul).unwrap();
@@ -114,12 +114,12 @@ async fn late_consul_responses_during_joins_mark_no_instance_left() {
     .await;
     fleet.mirrored().await;
     let observer = fleet.builder(OBSERVER).start().await.unwrap();
-    until_seen("the observer sees all", || ring_text(&observer), async || is_complete(&observer, 6)).await;
-    let looker = Looker::start(&fleet.nodes);
+    until_with_state("the observer sees all", || ring_text(&observer), async || is_complete(&observer, 6)).await;
+    let looker = Observer::start(&fleet.nodes);
     looker.add(&observer);
 
     proxy.set(Fault::SomeLate { method: "PUT", by: LATE, share: SHARE, seed: 1 });
-    let mut ages = Ages::default();
+    let mut ages = RingStats::default();
     for number in 7..7 + JOINERS {
         let node = fleet.add(number).await;
         looker.add(&node);
@@ -132,7 +132,7 @@ async fn late_consul_responses_during_joins_mark_no_instance_left() {
     proxy.set(Fault::None);
     fleet.mirrored().await;
     for node in fleet.nodes.iter().chain([&observer]) {
-        until_seen("all are there", || ring_text(node), async || is_complete(node, 6 + JOINERS)).await;
+        until_with_state("all are there", || ring_text(node), async || is_complete(node, 6 + JOINERS)).await;
     }
     assert!(looker.left().is_empty() && ages.left.is_empty(), "{:?}, in Consul {:?}", looker.left(), ages.left);
     assert_eq!((ages.stale_looks, ages.fewest), (0, Some(6)), "{ages:?}");
@@ -161,15 +161,15 @@ async fn gossip_isolated_node_does_not_write_stale_heartbeats_to_consul() {
         fleet.add(number).await;
     }
     for node in &fleet.nodes {
-        until_seen("all five are there", || ring_text(node), async || is_complete(node, 5)).await;
+        until_with_state("all five are there", || ring_text(node), async || is_complete(node, 5)).await;
     }
     fleet.mirrored().await;
-    let looker = Looker::start(&fleet.nodes);
+    let looker = Observer::start(&fleet.nodes);
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     assert_eq!(fleet.nodes[4].members().list.len(), 1, "the node should have no peers");
 
-    let mut ages = Ages::default();
+    let mut ages = RingStats::default();
     let begin = ring_in_consul::ring(&consul).unwrap();
     let beaten = |desc: &Desc| {
         begin.live().all(|(id, then)| desc.instances.get(id).is_some_and(|now| now.timestamp >= then.timestamp + LONG))

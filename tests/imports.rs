@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// A top-level module and the other modules that it may import. Imports within a module are always allowed.
-type Room = (&'static str, &'static [&'static str]);
+type Module = (&'static str, &'static [&'static str]);
 
 /// Each crate's directory and its top-level modules.
-const MAY_IMPORT: &[(&str, &[Room])] = &[
+const MAY_IMPORT: &[(&str, &[Module])] = &[
     (
         "core/src",
         &[
@@ -96,7 +96,7 @@ const TOOLS: &[&str] = &[
 
 /// All of `annulus-core`.
 const CORE: &str = "core";
-const CORE_ROOMS: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migration", "guide"];
+const CORE_MODULES: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migration", "guide"];
 
 #[test]
 fn modules_import_only_from_lower_layers() {
@@ -128,7 +128,7 @@ fn collect(folder: &Path, into: &mut Vec<PathBuf>) {
 }
 
 /// Returns how many modules of its own crate and of the core a file uses, and the forbidden ones among them.
-fn check(rooms: &[Room], path: &str, text: &str) -> (usize, Vec<String>) {
+fn check(rooms: &[Module], path: &str, text: &str) -> (usize, Vec<String>) {
     let room = path.split(['/', '.']).next().unwrap();
     let Some((_, allowed)) = rooms.iter().find(|(name, _)| *name == room) else {
         return (0, vec![format!("{path}: the room `{room}` is not in the table of who may import whom")]);
@@ -139,7 +139,7 @@ fn check(rooms: &[Room], path: &str, text: &str) -> (usize, Vec<String>) {
         name == room
             || TOOLS.contains(&name)
             || allowed.contains(&name)
-            || (allowed.contains(&CORE) && CORE_ROOMS.contains(&name))
+            || (allowed.contains(&CORE) && CORE_MODULES.contains(&name))
     };
     let wrong = used.iter().filter(|(_, name)| !may(name));
     let faults = wrong.map(|(line, name)| format!("{path}:{line}: `{room}` must not import `{name}`")).collect();

@@ -11,10 +11,10 @@ use annulus::swim::SwimConfig;
 use annulus_core::wire::{Compression, Label, PacketOptions};
 use annulus_testkit::interop::alertmanager::{Alertmanager, SID, V025, V028, swim_config};
 use annulus_testkit::interop::core_node::CoreNode;
-use annulus_testkit::interop::deaths::Deaths;
+use annulus_testkit::interop::deaths::DetectionTimes;
 use annulus_testkit::interop::loopback::Loopback;
 use annulus_testkit::interop::matrix::Scenario;
-use annulus_testkit::interop::refutation::{peer_refutes, we_refute};
+use annulus_testkit::interop::refutation::{annulus_refutes, peer_refutes};
 use annulus_testkit::interop::release::Release;
 use annulus_testkit::interop::{for_each_version, until};
 use bytes::Bytes;
@@ -157,8 +157,8 @@ async fn a_killed_member_is_noticed_as_soon_as_among_servers(version: Release) {
         begin.elapsed()
     };
     let (by_us, among_them, by_them) = tokio::join!(by_us, both(&among_them), both(&by_them));
-    Deaths { by_us, by_them, among_them }
-        .are_noticed_in_time(&swim_config(), |scenario, took| version.passed(scenario, took));
+    DetectionTimes { by_us, by_them, among_them }
+        .assert_within_bound(&swim_config(), |scenario, took| version.passed(scenario, took));
 }
 
 async fn a_suspected_member_that_lives_refutes(version: Release) {
@@ -175,7 +175,7 @@ async fn a_suspected_member_that_lives_refutes(version: Release) {
     version.passed(Scenario::TheirRefutation, took);
 
     let newcomer = core("newcomer", &c, swim_config());
-    let took = we_refute(&ours, server.addr(), || server.log(), &newcomer).await;
+    let took = annulus_refutes(&ours, server.addr(), || server.log(), &newcomer).await;
     version.passed(Scenario::OurRefutation, took);
     server.sees(&[server.addr(), ours.addr(), newcomer.addr()]).await;
 }

@@ -25,7 +25,7 @@ const SIZE: usize = 10;
 const PORT: u16 = 7946;
 
 /// The kinds of member.
-enum Someone {
+enum AnyPeer {
     Core(CoreNode),
     Node(Node),
     Go(GoPeer),
@@ -37,22 +37,22 @@ enum Someone {
 struct Member {
     name: String,
     addr: SocketAddr,
-    who: Someone,
+    who: AnyPeer,
 }
 
 impl Member {
-    fn new(name: impl Into<String>, addr: SocketAddr, who: Someone) -> Self {
+    fn new(name: impl Into<String>, addr: SocketAddr, who: AnyPeer) -> Self {
         Self { name: name.into(), addr, who }
     }
 
     async fn join(&self, seed: SocketAddr) {
         match &self.who {
-            Someone::Core(node) => node.join(seed).await.unwrap(),
-            Someone::Node(node) => drop(node.join(vec![seed]).await.unwrap()),
-            Someone::Go(peer) => peer.join(seed).await.unwrap(),
-            Someone::Serf(agent) => drop(agent.join(seed).unwrap()),
+            AnyPeer::Core(node) => node.join(seed).await.unwrap(),
+            AnyPeer::Node(node) => drop(node.join(vec![seed]).await.unwrap()),
+            AnyPeer::Go(peer) => peer.join(seed).await.unwrap(),
+            AnyPeer::Serf(agent) => drop(agent.join(seed).unwrap()),
             // Alertmanager accepts seeds only at startup.
-            Someone::Alertmanager(_) => {}
+            AnyPeer::Alertmanager(_) => {}
         }
     }
 
@@ -62,16 +62,16 @@ impl Member {
         names.sort_unstable();
         let what = format!("{} sees {names:?}", self.name);
         match &self.who {
-            Someone::Core(node) => drop(node.sees(&names).await),
-            Someone::Node(node) => drop(until(&what, async || live_members(node), |seen| *seen == names).await),
-            Someone::Go(peer) => drop(peer.sees(&names).await),
-            Someone::Serf(agent) => {
+            AnyPeer::Core(node) => drop(node.sees(&names).await),
+            AnyPeer::Node(node) => drop(until(&what, async || live_members(node), |seen| *seen == names).await),
+            AnyPeer::Go(peer) => drop(peer.sees(&names).await),
+            AnyPeer::Serf(agent) => {
                 let alive = async || -> Vec<String> {
                     agent.members().into_iter().filter(|member| member.1 == "alive").map(|member| member.0).collect()
                 };
                 until(&what, alive, |seen| *seen == names).await;
             }
-            Someone::Alertmanager(server) => {
+            AnyPeer::Alertmanager(server) => {
                 let addrs: Vec<_> = members.iter().map(|member| member.addr).collect();
                 server.sees(&addrs).await;
             }
@@ -80,24 +80,24 @@ impl Member {
 
     async fn leave(self) {
         match self.who {
-            Someone::Core(node) => node.leave().await,
-            Someone::Node(node) => drop(node.leave().await),
-            Someone::Go(peer) => drop(peer.tell("leave").await),
-            Someone::Serf(agent) => drop(agent.try_run(&["leave"]).unwrap()),
-            Someone::Alertmanager(mut server) => {
+            AnyPeer::Core(node) => node.leave().await,
+            AnyPeer::Node(node) => drop(node.leave().await),
+            AnyPeer::Go(peer) => drop(peer.call("leave").await),
+            AnyPeer::Serf(agent) => drop(agent.try_run(&["leave"]).unwrap()),
+            AnyPeer::Alertmanager(mut server) => {
                 server.terminate();
-                until("it said goodbye and ended", async || (), |()| !server.runs()).await;
+                until("it said goodbye and ended", async || (), |()| !server.is_running()).await;
             }
         }
     }
 
     async fn kill(self) {
         match self.who {
-            Someone::Core(node) => node.kill(),
-            Someone::Node(node) => node.stop().await,
-            Someone::Go(mut peer) => peer.kill(),
-            Someone::Serf(mut agent) => agent.kill(),
-            Someone::Alertmanager(mut server) => server.kill(),
+            AnyPeer::Core(node) => node.kill(),
+            AnyPeer::Node(node) => node.stop().await,
+            AnyPeer::Go(mut peer) => peer.kill(),
+            AnyPeer::Serf(mut agent) => agent.kill(),
+            AnyPeer::Alertmanager(mut server) => server.kill(),
         }
     }
 }
@@ -167,7 +167,7 @@ fn homes() -> [Loopback; SIZE] {
 /// Starts a core node at its previous address.
 fn core(name: &str, at: &Loopback, config: &SwimConfig, meta: impl Into<Bytes>) -> Member {
     let node = CoreNode::start(name, at.ip(), PORT, config.clone(), meta);
-    Member::new(name, node.addr(), Someone::Core(node))
+    Member::new(name, node.addr(), AnyPeer::Core(node))
 }
 
 /// Starts a whole node with the timings of [`Settings::fast`] at its previous address. The node configuration has no
@@ -183,7 +183,7 @@ async fn whole_node(number: usize, name: &str, at: &Loopback) -> Member {
     config.memberlist.suspicion_mult = Some(4);
     let node = Node::builder(config).start().await.unwrap();
     let addr = node.gossip_addr().unwrap();
-    Member::new(name, addr, Someone::Node(node))
+    Member::new(name, addr, AnyPeer::Node(node))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -214,7 +214,7 @@ async fn after_a_minute_of_churn_with_memberlist_all_views_agree() {
                 let library = if odd == 1 { Library::Hashicorp } else { Library::Grafana };
                 let peer = GoPeer::start(library, &name, at, settings.clone()).await.unwrap();
                 versions.lock().unwrap()[odd / 2] = peer.version().to_owned();
-                Member::new(name, peer.addr(), Someone::Go(peer))
+                Member::new(name, peer.addr(), AnyPeer::Go(peer))
             }
         }
     })
@@ -237,7 +237,7 @@ async fn after_a_minute_of_churn_with_serf_all_views_agree() {
             0 | 2 => core(&name, at, &serf::swim_config(), serf::tags(&[("role", &name)])),
             odd => {
                 let agent = Serf::start(versions[odd / 2], &name, at, PORT, &[]).await.unwrap();
-                Member::new(name, agent.addr(), Someone::Serf(agent))
+                Member::new(name, agent.addr(), AnyPeer::Serf(agent))
             }
         }
     })
@@ -263,7 +263,7 @@ async fn after_a_minute_of_churn_with_alertmanager_all_views_agree() {
                 let seed: Vec<String> = seed.iter().map(|addr| format!("--cluster.peer={addr}")).collect();
                 let server = Alertmanager::start(versions[odd / 2 % 3], at, &seed).await.unwrap();
                 // Alertmanager generates a new name on each start.
-                Member::new(server.name().await, server.addr(), Someone::Alertmanager(server))
+                Member::new(server.name().await, server.addr(), AnyPeer::Alertmanager(server))
             }
         }
     })

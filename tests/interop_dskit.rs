@@ -12,13 +12,13 @@ use annulus::ring::InstanceState;
 use annulus::swim::MemberState;
 use annulus::{JSON_PREFIX, Node, NodeEvent};
 use annulus_testkit::beside_dskit::{
-    LABEL, Tokens, all_have, deleted, dskit, gossip, heartbeats, is_at, many, members, node, one_ring, put, rings,
-    write,
+    LABEL, Tokens, deleted, dskit, gossip, heartbeats, members, node, put, ring_of_size, rings, wait_for_address,
+    wait_for_ring, wait_for_tokens, write,
 };
-use annulus_testkit::dskit_peer::{self, DskitPeer, ours, same_owners, theirs};
-use annulus_testkit::fleet::{self, RING, RING_KEY, live_members, member_state, until, until_seen};
+use annulus_testkit::dskit_peer::{self, DskitPeer, annulus_view, dskit_view, same_owners};
+use annulus_testkit::fleet::{self, RING, RING_KEY, live_members, member_state, until, until_with_state};
 use annulus_testkit::interop::matrix::{Peer, Scenario, passed};
-use annulus_testkit::{PortLease, figure};
+use annulus_testkit::{PortLease, metric_value};
 use futures_util::{FutureExt as _, StreamExt as _};
 
 /// A value type that dskit does not know.
@@ -30,19 +30,20 @@ fn record(scenario: Scenario, took: Duration) {
 
 async fn sees_state(node: &Node, name: &str, state: MemberState) {
     let what = format!("{} sees {name} as {state:?}", node.id());
-    until_seen(&what, || member_state(node, name), async || member_state(node, name) == Some(state)).await;
+    until_with_state(&what, || member_state(node, name), async || member_state(node, name) == Some(state)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_join_both_ways_and_are_one_ring() {
     let Some(first) = dskit("theirs-1", &[]).await else { return };
     let one = node(1, &[], |_| {}).await;
-    until("each has a ring of its own", async || ours(&one).len() == 1 && theirs(&first).await.len() == 1).await;
+    until("each has a ring of its own", async || annulus_view(&one).len() == 1 && dskit_view(&first).await.len() == 1)
+        .await;
     let begin = Instant::now();
     first.join(&one).await.unwrap();
     members(&[&one], &[&first], &["node-1", "theirs-1"]).await;
     record(Scenario::JoinsUs, begin.elapsed());
-    one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
+    wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
     same_owners(&one, &first).await;
     record(Scenario::Ring, begin.elapsed());
 
@@ -50,7 +51,7 @@ async fn members_join_both_ways_and_are_one_ring() {
     let two = node(2, &[first.gossip()], |_| {}).await;
     members(&[&one, &two], &[&first], &["node-1", "node-2", "theirs-1"]).await;
     record(Scenario::WeJoin, begin.elapsed());
-    one_ring(&[&one, &two], &[&first], &["node-1", "node-2", "theirs-1"]).await;
+    wait_for_ring(&[&one, &two], &[&first], &["node-1", "node-2", "theirs-1"]).await;
     same_owners(&two, &first).await;
 
     // Annulus nodes exchange compact heartbeats and values that dskit has no codec for. dskit peers must receive
@@ -61,14 +62,14 @@ async fn members_join_both_ways_and_are_one_ring() {
     };
     let written = one.kv::<Flags>(JSON_PREFIX).update("flags", switch).await.unwrap();
     let key = format!("{JSON_PREFIX}flags");
-    one.confirm(&key, &written, Concern::Nodes(2), fleet::PATIENCE).await.unwrap();
+    one.confirm(&key, &written, Concern::Nodes(2), fleet::WAIT_TIMEOUT).await.unwrap();
     let unconfirmed = one.confirm(&key, &written, Concern::Nodes(3), Duration::from_secs(1)).await.unwrap_err();
     assert!(unconfirmed.silent.contains(&"theirs-1".to_owned()), "a dskit peer never confirms: {unconfirmed}");
     until("the other one has it", async || two.kv::<Flags>(JSON_PREFIX).get("flags").await.unwrap().is_some()).await;
-    let beats = || figure(&two.metrics(), "annulus_compact_heartbeats_total");
+    let beats = || metric_value(&two.metrics(), "annulus_compact_heartbeats_total");
     until("heartbeats come in few bytes", async || beats() > 10.0).await;
     let theirs = first.metrics().await;
-    assert!(figure(&theirs, "memberlist_client_received_broadcasts_total") > 10.0, "{theirs}");
+    assert!(metric_value(&theirs, "memberlist_client_received_broadcasts_total") > 10.0, "{theirs}");
     assert!(theirs.contains("\nmemberlist_client_received_broadcasts_invalid_total 0\n"), "{theirs}");
     one.stop().await;
     two.stop().await;
@@ -78,32 +79,32 @@ async fn members_join_both_ways_and_are_one_ring() {
 async fn states_are_exchanged_both_ways_also_large_ones() {
     let Some(first) = dskit("theirs-1", &[]).await else { return };
     let one = node(1, &[first.gossip()], |_| {}).await;
-    one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
+    wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
     let small = Tokens::from([("by-dskit".to_owned(), vec![1, 2]), ("by-us".to_owned(), vec![3, 4])]);
     put(&first, "small", "by-dskit", &small["by-dskit"]).await;
     write(&one, "small", &Tokens::from([("by-us".to_owned(), small["by-us"].clone())])).await;
-    all_have(&[&one], &[&first], "small", &small).await;
-    let large = many(800);
+    wait_for_tokens(&[&one], &[&first], "small", &small).await;
+    let large = ring_of_size(800);
 
     // Let the broadcasts finish before the next node joins.
     heartbeats(&one, 4).await;
     let begin = Instant::now();
     let two = node(2, &[first.gossip()], |_| {}).await;
-    all_have(&[&two], &[], "small", &small).await;
+    wait_for_tokens(&[&two], &[], "small", &small).await;
     let second = dskit("theirs-2", &[]).await.unwrap();
     second.join(&two).await.unwrap();
-    all_have(&[], &[&second], "small", &small).await;
+    wait_for_tokens(&[], &[&second], "small", &small).await;
     record(Scenario::PushPull, begin.elapsed());
 
     write(&one, "large", &large).await;
-    all_have(&[&one, &two], &[&first, &second], "large", &large).await;
+    wait_for_tokens(&[&one, &two], &[&first, &second], "large", &large).await;
     heartbeats(&one, 4).await;
     let begin = Instant::now();
     let three = node(3, &[second.gossip()], |_| {}).await;
-    all_have(&[&three], &[], "large", &large).await;
+    wait_for_tokens(&[&three], &[], "large", &large).await;
     let third = dskit("theirs-3", &[]).await.unwrap();
     third.join(&three).await.unwrap();
-    all_have(&[], &[&third], "large", &large).await;
+    wait_for_tokens(&[], &[&third], "large", &large).await;
     record(Scenario::LargeState, begin.elapsed());
     for node in [&one, &two, &three] {
         node.stop().await;
@@ -117,22 +118,22 @@ async fn instances_and_keys_removed_by_either_side_stay_removed() {
     let (id_1, id_2) = ("x-forgotten-by-dskit", "x-forgotten-by-us");
     put(&first, "ring", id_1, &[1, 2]).await;
     put(&first, "ring", id_2, &[3, 4]).await;
-    one_ring(&[&one], &[&first], &["node-1", "theirs-1", id_1, id_2]).await;
+    wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1", id_1, id_2]).await;
 
     let begin = Instant::now();
-    first.tell(&format!("/remove?key={RING_KEY}&id={id_1}")).await;
+    first.call(&format!("/remove?key={RING_KEY}&id={id_1}")).await;
     assert!(one.ring(RING).unwrap().forget(id_2).await.unwrap());
-    one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
+    wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
     let removal = begin.elapsed();
 
     for key in ["deleted-by-dskit", "deleted-by-us"] {
         put(&first, key, "by-dskit", &[1, 2]).await;
         write(&one, key, &Tokens::from([("by-us".to_owned(), vec![3])])).await;
         let both = Tokens::from([("by-dskit".to_owned(), vec![1, 2]), ("by-us".to_owned(), vec![3])]);
-        all_have(&[&one], &[&first], key, &both).await;
+        wait_for_tokens(&[&one], &[&first], key, &both).await;
     }
     let begin = Instant::now();
-    first.tell("/delete?key=collectors/deleted-by-dskit").await;
+    first.call("/delete?key=collectors/deleted-by-dskit").await;
     rings(&one).delete("deleted-by-us").await.unwrap();
     let keys = ["deleted-by-dskit", "deleted-by-us"];
     for key in keys {
@@ -147,9 +148,9 @@ async fn instances_and_keys_removed_by_either_side_stay_removed() {
     let two = node(2, &[first.gossip()], |_| {}).await;
     let second = dskit("theirs-2", &[]).await.unwrap();
     second.join(&one).await.unwrap();
-    one_ring(&[&one, &two], &[&first, &second], &["node-1", "node-2", "theirs-1", "theirs-2"]).await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &["node-1", "node-2", "theirs-1", "theirs-2"]).await;
     heartbeats(&one, 3).await;
-    one_ring(&[&one, &two], &[&first, &second], &["node-1", "node-2", "theirs-1", "theirs-2"]).await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &["node-1", "node-2", "theirs-1", "theirs-2"]).await;
     for node in [&one, &two] {
         assert_eq!(rings(node).list().await.unwrap(), ["ring"], "{}", node.id());
     }
@@ -182,7 +183,7 @@ async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address()
     let begin = Instant::now();
     let leaver = dskit("leaver", &[&through]).await.unwrap();
     assert_ne!(leaver.gossip(), before);
-    is_at(&[&one, &two], &[&witness], "leaver", leaver.gossip()).await;
+    wait_for_address(&[&one, &two], &[&witness], "leaver", leaver.gossip()).await;
     record(Scenario::TheirRestart, begin.elapsed());
 
     let before = gossip(&two);
@@ -196,12 +197,12 @@ async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address()
     let two = node(2, &[leaver.gossip()], |_| {}).await;
     assert_ne!(gossip(&two), before);
     // Had the member been marked dead instead of left, its name would be rejected at a new address.
-    is_at(&[&one], &[&witness, &leaver], "node-2", gossip(&two)).await;
+    wait_for_address(&[&one], &[&witness, &leaver], "node-2", gossip(&two)).await;
     record(Scenario::OurRestart, begin.elapsed());
     while let Some(event) = events.next().now_or_never().flatten() {
         assert!(!matches!(event, NodeEvent::MemberFailed { .. }), "{event:?}");
     }
-    one_ring(&[&one, &two], &[&witness, &leaver], &everyone).await;
+    wait_for_ring(&[&one, &two], &[&witness, &leaver], &everyone).await;
     one.stop().await;
     two.stop().await;
 }
@@ -260,8 +261,8 @@ async fn an_instance_returns_with_its_tokens_after_a_kill() {
     let port = PortLease::new(1).release()[0];
     let one = node(1, &[witness.gossip()], |config| config.memberlist.bind_port = port).await;
     let ids = ["node-1", "node-2", "theirs-1", "witness"];
-    one_ring(&[&one, &other], &[&witness, &victim], &ids).await;
-    let before = ours(&other);
+    wait_for_ring(&[&one, &other], &[&witness, &victim], &ids).await;
+    let before = annulus_view(&other);
     let active = |id: &str| other.ring(RING).unwrap().desc().instances.get(id).map(|it| (it.state, it.timestamp));
 
     let last = active("theirs-1").unwrap().1;
@@ -271,9 +272,9 @@ async fn an_instance_returns_with_its_tokens_after_a_kill() {
     let back =
         |seen: Option<(InstanceState, i64)>, last| seen.is_some_and(|(s, at)| s == InstanceState::Active && at > last);
     until("dskit's instance is back", async || back(active("theirs-1"), last)).await;
-    one_ring(&[&one, &other], &[&witness, &victim], &ids).await;
+    wait_for_ring(&[&one, &other], &[&witness, &victim], &ids).await;
     record(Scenario::TheirInstance, begin.elapsed());
-    assert_eq!(ours(&other), before);
+    assert_eq!(annulus_view(&other), before);
 
     let last = active("node-1").unwrap().1;
     one.stop().await;
@@ -281,9 +282,9 @@ async fn an_instance_returns_with_its_tokens_after_a_kill() {
     // Restart at the same address, because dskit keeps a member's address until it detects its death.
     let one = node(1, &[witness.gossip()], |config| config.memberlist.bind_port = port).await;
     until("our instance is back", async || back(active("node-1"), last)).await;
-    one_ring(&[&one, &other], &[&witness, &victim], &ids).await;
+    wait_for_ring(&[&one, &other], &[&witness, &victim], &ids).await;
     record(Scenario::OurInstance, begin.elapsed());
-    assert_eq!(ours(&other), before);
+    assert_eq!(annulus_view(&other), before);
     one.stop().await;
     other.stop().await;
 }
@@ -311,7 +312,7 @@ async fn another_label_or_none_is_refused_on_both_sides() {
         stranger.stop().await;
     }
     members(&[&one], &[&peer], &["node-1", "theirs"]).await;
-    one_ring(&[&one], &[&peer], &["node-1", "theirs"]).await;
+    wait_for_ring(&[&one], &[&peer], &["node-1", "theirs"]).await;
     record(Scenario::Label, begin.elapsed());
     one.stop().await;
 }
@@ -338,7 +339,7 @@ async fn compressed_and_plain_members_understand_each_other() {
         ids.push("theirs".to_owned());
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         members(&nodes, &[&peer], &ids).await;
-        one_ring(&nodes, &[&peer], &ids).await;
+        wait_for_ring(&nodes, &[&peer], &ids).await;
         heartbeats(nodes[0], 2).await;
         for node in nodes {
             let refused = node.members().refused.clone();

@@ -8,7 +8,9 @@ use annulus::migration::{Blocker, GateState};
 use annulus::node::Preflight;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::dskit_peer::gossip_like_grafana;
-use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, PATIENCE, RING, RuntimeFile, ring_ids, two_stores, until_seen};
+use annulus_testkit::fleet::{
+    FLIPPED, Fleet, MIRROR, RING, RuntimeFile, WAIT_TIMEOUT, ring_ids, two_stores, until_with_state,
+};
 use annulus_testkit::{go, skip_or_fail};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -37,13 +39,13 @@ impl DskitFleet {
         Some((fleet, seed))
     }
 
-    async fn tell(&mut self, command: &str) {
+    async fn call(&mut self, command: &str) {
         self.commands.write_all(format!("{command}\n").as_bytes()).await.unwrap();
         self.answer().await;
     }
 
     async fn answer(&mut self) -> Value {
-        let line = tokio::time::timeout(PATIENCE, self.answers.next_line()).await.unwrap().unwrap();
+        let line = tokio::time::timeout(WAIT_TIMEOUT, self.answers.next_line()).await.unwrap().unwrap();
         serde_json::from_str(&line.expect("dskit-fleet is still running")).unwrap()
     }
 }
@@ -69,28 +71,29 @@ async fn the_verdict_names_each_unready_member_and_the_flip_brings_nobody_back()
     let verdict = |overrides: &[&str]| Preflight::verdict(&[&node.preflight().unwrap()], overrides);
     let blocked = async |gate: &str, matches: &dyn Fn(&Blocker) -> bool| {
         let found = async || verdict(&[]).blockers.iter().any(|blocker| blocker.gate == gate && matches(blocker));
-        until_seen(&format!("{gate} blocks the flip"), || verdict(&[]), found).await;
+        until_with_state(&format!("{gate} blocks the flip"), || verdict(&[]), found).await;
     };
 
     blocked("members", &|blocker| blocker.reason.contains("dskit-2") && !blocker.reason.contains("dskit-1")).await;
     blocked("heartbeats", &|blocker| blocker.state == GateState::Closed && blocker.reason.contains("dskit-1")).await;
 
     // The member deletes its entry from Consul. Gossip still has the copy from the backfill.
-    dskit.tell("stop").await;
-    until_seen("dskit-2 is gone", || ring_ids(&node), async || ring_ids(&node) == ["dskit-1"]).await;
+    dskit.call("stop").await;
+    until_with_state("dskit-2 is gone", || ring_ids(&node), async || ring_ids(&node) == ["dskit-1"]).await;
     blocked("parity", &|blocker| blocker.reason.contains("dskit-2")).await;
 
-    dskit.tell("mirror").await;
+    dskit.call("mirror").await;
     let overrides = ["mirroring", "others"];
-    until_seen("only the overrides are needed", || verdict(&overrides), async || verdict(&overrides).is_safe()).await;
+    until_with_state("only the overrides are needed", || verdict(&overrides), async || verdict(&overrides).is_safe())
+        .await;
     blocked("mirroring", &|blocker| blocker.state == GateState::Unknown && blocker.reason.contains("dskit-1")).await;
 
     runtime.write(FLIPPED);
-    dskit.tell("flip").await;
+    dskit.call("flip").await;
     fleet.primary(StoreKind::Memberlist).await;
     let heartbeat = || node.ring(RING).unwrap().desc().instances["dskit-1"].timestamp;
     let flipped_at = heartbeat();
-    until_seen("heartbeats arrive by gossip", heartbeat, async || heartbeat() >= flipped_at + 2).await;
+    until_with_state("heartbeats arrive by gossip", heartbeat, async || heartbeat() >= flipped_at + 2).await;
     assert_eq!(ring_ids(&node), ["dskit-1"]);
     fleet.stop().await;
 }

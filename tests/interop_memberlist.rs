@@ -6,11 +6,11 @@ use annulus::swim::MemberState;
 use annulus::swim::SwimConfig;
 use annulus_core::wire::{Compression, Key, Keyring, Label, PacketOptions};
 use annulus_testkit::interop::core_node::CoreNode;
-use annulus_testkit::interop::deaths::Deaths;
+use annulus_testkit::interop::deaths::DetectionTimes;
 use annulus_testkit::interop::go_peer::{GoPeer, Library, Settings};
 use annulus_testkit::interop::loopback::Loopback;
 use annulus_testkit::interop::matrix::{Scenario, passed};
-use annulus_testkit::interop::refutation::{peer_refutes, we_refute};
+use annulus_testkit::interop::refutation::{annulus_refutes, peer_refutes};
 use annulus_testkit::interop::{for_each_version, until};
 use base64::Engine as _;
 
@@ -71,21 +71,21 @@ async fn exchange_messages(node: &CoreNode, peer: &GoPeer, tag: &str) -> (Durati
     until(&format!("{} knows {}", peer.name(), node.name()), known, |all| all.iter().any(|n| n == node.name())).await;
     let begin = Instant::now();
     node.send(peer.name(), format!("packet of ours {tag}"));
-    peer.tell(&format!("udp {} packet of theirs {tag}", node.name())).await;
+    peer.call(&format!("udp {} packet of theirs {tag}", node.name())).await;
     node.broadcast(tag, format!("broadcast of ours {tag}"));
-    peer.tell(&format!("broadcast broadcast of theirs {tag}")).await;
-    peer.hears(&format!("packet of ours {tag}")).await;
-    node.hears(format!("packet of theirs {tag}")).await;
-    peer.hears(&format!("broadcast of ours {tag}")).await;
-    node.hears(format!("broadcast of theirs {tag}")).await;
+    peer.call(&format!("broadcast broadcast of theirs {tag}")).await;
+    peer.wait_for_message(&format!("packet of ours {tag}")).await;
+    node.wait_for_message(format!("packet of theirs {tag}")).await;
+    peer.wait_for_message(&format!("broadcast of ours {tag}")).await;
+    node.wait_for_message(format!("broadcast of theirs {tag}")).await;
     let packets = begin.elapsed();
     let begin = Instant::now();
     // Too large for a packet.
     let long = |whose: &str| format!("stream of {whose} {tag} {}", "0123456789".repeat(2_000));
     node.send(peer.name(), long("ours"));
-    peer.tell(&format!("tcp {} {}", node.name(), long("theirs"))).await;
-    peer.hears(&long("ours")).await;
-    node.hears(long("theirs")).await;
+    peer.call(&format!("tcp {} {}", node.name(), long("theirs"))).await;
+    peer.wait_for_message(&long("ours")).await;
+    node.wait_for_message(long("theirs")).await;
     (packets, begin.elapsed())
 }
 
@@ -93,7 +93,7 @@ async fn exchange_states(node: &CoreNode, peer: &GoPeer, tag: &str) -> Duration 
     let begin = Instant::now();
     let state = |whose: &str| format!("state of {whose} {tag} {}", "abcdefghij".repeat(500));
     node.set_state(state("ours"));
-    peer.tell(&format!("state {}", state("theirs"))).await;
+    peer.call(&format!("state {}", state("theirs"))).await;
     peer.receives_state(&state("ours")).await;
     node.receives_state(state("theirs")).await;
     begin.elapsed()
@@ -127,7 +127,7 @@ async fn members_join_both_ways_and_tell_each_other_everything(library: Library)
     we_see_meta(&ours, "theirs", "meta of theirs").await;
     let begin = Instant::now();
     ours.set_meta("news of ours");
-    peer.tell("meta news of theirs").await;
+    peer.call("meta news of theirs").await;
     sees_meta(&peer, "ours", "news of ours").await;
     we_see_meta(&ours, "theirs", "news of theirs").await;
     we_see_meta(&third, "theirs", "news of theirs").await;
@@ -158,7 +158,7 @@ async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address(l
     witness.sees(&everyone).await;
 
     let begin = Instant::now();
-    theirs.tell("leave").await;
+    theirs.call("leave").await;
     ours.sees_state("theirs", MemberState::Left).await;
     record(Scenario::TheirLeave, begin.elapsed());
     assert!(!ours.saw_failure_of("theirs"));
@@ -238,7 +238,7 @@ async fn a_killed_member_is_noticed_as_soon_as_among_peers(library: Library) {
         begin.elapsed()
     };
     let (by_us, among_them, by_them) = tokio::join!(by_us, both(&peer_1, &peer_2), both(&peer_3, &peer_4));
-    Deaths { by_us, by_them, among_them }.are_noticed_in_time(&fast(), record);
+    DetectionTimes { by_us, by_them, among_them }.assert_within_bound(&fast(), record);
 
     // A second later, new members on other ports reclaim the dead members' names.
     let begin = Instant::now();
@@ -283,7 +283,7 @@ async fn a_suspected_member_that_lives_refutes(library: Library) {
     witness.leave().await;
     theirs.sees(&["ours", "theirs"]).await;
     let newcomer = core("newcomer", &b, fast());
-    let took = we_refute(&ours, theirs.addr(), || theirs.process_log(), &newcomer).await;
+    let took = annulus_refutes(&ours, theirs.addr(), || theirs.process_log(), &newcomer).await;
     newcomer.sees(&["newcomer", "ours", "theirs"]).await;
     record(Scenario::OurRefutation, took);
     assert!(!theirs.lost("ours"));
@@ -372,7 +372,7 @@ async fn keys_are_rotated_in_a_running_cluster(library: Library) {
             "key-use" => keys.use_key(&new).unwrap(),
             _ => keys.remove(&old).unwrap(),
         }
-        peer.tell(&format!("{step} {}", if step == "key-remove" { &old_text } else { &new_text })).await;
+        peer.call(&format!("{step} {}", if step == "key-remove" { &old_text } else { &new_text })).await;
         for node in &nodes {
             node.set_keys(keys.clone());
             exchange_messages(node, &peer, &format!("{step} {}", node.name())).await;
@@ -441,8 +441,12 @@ async fn both_memberlist_libraries_and_annulus_form_one_cluster() {
     let everyone = ["grafana", "hashicorp", "ours", "third"];
     tokio::join!(hashicorp.sees(&everyone), grafana.sees(&everyone), ours.sees(&everyone), third.sees(&everyone));
     let took = begin.elapsed();
-    hashicorp.tell("broadcast for all of you").await;
-    tokio::join!(grafana.hears("for all of you"), ours.hears("for all of you"), third.hears("for all of you"));
+    hashicorp.call("broadcast for all of you").await;
+    tokio::join!(
+        grafana.wait_for_message("for all of you"),
+        ours.wait_for_message("for all of you"),
+        third.wait_for_message("for all of you")
+    );
     for peer in [(Library::Hashicorp, &hashicorp), (Library::Grafana, &grafana)] {
         passed(peer.0.peer(), peer.1.version(), Scenario::MixedVersions, took);
     }

@@ -171,7 +171,7 @@ async fn nodes_change_their_keys_while_they_run(library: Library) {
     let begin = Instant::now();
     let (old, new) = (Key::from_base64(OLD_KEY).unwrap(), Key::from_base64(NEW_KEY).unwrap());
     for step in ["key-add", "key-use", "key-remove"] {
-        peer.tell(&format!("{step} {}", if step == "key-remove" { OLD_KEY } else { NEW_KEY })).await;
+        peer.call(&format!("{step} {}", if step == "key-remove" { OLD_KEY } else { NEW_KEY })).await;
         for node in [&first, &second] {
             match step {
                 "key-add" => node.install_key(new.clone()).await.unwrap(),
@@ -179,7 +179,7 @@ async fn nodes_change_their_keys_while_they_run(library: Library) {
                 _ => node.remove_key(&old.id()).await.unwrap(),
             }
         }
-        peer.tell(&format!("meta {step}")).await;
+        peer.call(&format!("meta {step}")).await;
         for node in [&first, &second] {
             let meta = async || node.members().list.iter().find(|m| m.name == "theirs".into()).map(|m| m.meta.clone());
             let what = format!("{} hears of {step}", node.id());

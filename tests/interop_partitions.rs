@@ -4,10 +4,12 @@
 
 use annulus::ring::Operation;
 use annulus::ring::partition::{PartitionError, PartitionRingDesc, PartitionState};
-use annulus_testkit::fleet::{until, until_seen};
-use annulus_testkit::mixed_fleet::{KEY, Seen, all_see, dskit, node, partitions, route_alike};
+use annulus_testkit::fleet::{until, until_with_state};
+use annulus_testkit::mixed_fleet::{
+    KEY, PartitionView, dskit, node, partitions, wait_for_partitions, wait_for_same_routing,
+};
 
-fn seen<const N: usize>(all: [(i32, &str, &str); N]) -> Seen {
+fn seen<const N: usize>(all: [(i32, &str, &str); N]) -> PartitionView {
     all.into_iter().map(|(number, state, owner)| (number, (state.to_owned(), vec![owner.to_owned()]))).collect()
 }
 
@@ -19,30 +21,30 @@ async fn annulus_and_dskit_share_one_partition_ring() {
     let two = node(2, &[third.gossip()], true).await;
     fourth.join(&one).await.unwrap();
     let all = [(1, "ACTIVE", "node-1"), (2, "ACTIVE", "node-2"), (3, "ACTIVE", "theirs-3"), (4, "ACTIVE", "theirs-4")];
-    all_see(&[&one, &two], &[&third, &fourth], &seen(all)).await;
-    route_alike(&one, &third).await;
-    route_alike(&two, &fourth).await;
+    wait_for_partitions(&[&one, &two], &[&third, &fourth], &seen(all)).await;
+    wait_for_same_routing(&one, &third).await;
+    wait_for_same_routing(&two, &fourth).await;
 
     // The instance ring determines which owners serve reads of a partition.
     let reader = partitions(&one);
     let theirs_owner =
         || reader.replicas(4, Operation::Read).map(|set| set.ids().map(str::to_owned).collect::<Vec<_>>());
-    until_seen("partition 4 is read from its owner", theirs_owner, async || {
+    until_with_state("partition 4 is read from its owner", theirs_owner, async || {
         theirs_owner() == Ok(vec!["theirs-4".into()])
     })
     .await;
 
     // Each implementation changes a partition of the other.
     assert!(partitions(&two).change_state(3, PartitionState::Inactive).await.unwrap());
-    fourth.tell("/partition-state?partition=1&to=PartitionInactive").await;
+    fourth.call("/partition-state?partition=1&to=PartitionInactive").await;
     let refused = partitions(&one).change_state(2, PartitionState::Pending).await.unwrap_err();
     let expected =
         PartitionError::NotAllowed { partition: 2, from: PartitionState::Active, to: PartitionState::Pending };
     assert_eq!(refused.to_string(), expected.to_string());
     let all =
         [(1, "INACTIVE", "node-1"), (2, "ACTIVE", "node-2"), (3, "INACTIVE", "theirs-3"), (4, "ACTIVE", "theirs-4")];
-    all_see(&[&one, &two], &[&third, &fourth], &seen(all)).await;
-    route_alike(&two, &third).await;
+    wait_for_partitions(&[&one, &two], &[&third, &fourth], &seen(all)).await;
+    wait_for_same_routing(&two, &third).await;
 
     // Owners that leave stay registered so that they can return.
     let seeds = [one.gossip_addr().unwrap()];
@@ -50,8 +52,8 @@ async fn annulus_and_dskit_share_one_partition_ring() {
     fourth.leave().await;
     let (two, fourth) = (node(2, &seeds, true).await, dskit(4).await.unwrap());
     fourth.join(&one).await.unwrap();
-    all_see(&[&one, &two], &[&third, &fourth], &seen(all)).await;
-    route_alike(&two, &fourth).await;
+    wait_for_partitions(&[&one, &two], &[&third, &fourth], &seen(all)).await;
+    wait_for_same_routing(&two, &fourth).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,5 +68,5 @@ async fn node_without_a_partition_ring_stores_and_relays_partitions() {
     // A node that joins only through that member receives the partitions from it.
     let other = node(8, &[stranger.gossip_addr().unwrap()], true).await;
     let both = seen([(1, "ACTIVE", "theirs-1"), (8, "ACTIVE", "node-8")]);
-    all_see(&[&other], &[&first], &both).await;
+    wait_for_partitions(&[&other], &[&first], &both).await;
 }

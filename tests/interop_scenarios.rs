@@ -9,12 +9,12 @@ use std::time::Duration;
 use annulus::ring::{Desc, InstanceState};
 use annulus::{Node, RangeChange};
 use annulus_testkit::beside_dskit::{
-    Tokens, all_have, builder, deleted, dskit, gossip, heartbeats, is_at, many, members, node, one_ring, put, rings,
-    their_ring, write,
+    Tokens, builder, deleted, dskit, dskit_ring, gossip, heartbeats, members, node, put, ring_of_size, rings,
+    wait_for_address, wait_for_ring, wait_for_tokens, write,
 };
 use annulus_testkit::dskit_peer::DskitPeer;
-use annulus_testkit::fleet::{RING, RING_KEY, until, until_seen};
-use annulus_testkit::problems::told;
+use annulus_testkit::fleet::{RING, RING_KEY, until, until_with_state};
+use annulus_testkit::problems::wait_for_problem;
 use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -36,7 +36,7 @@ async fn they_show(peer: &DskitPeer, id: &str) -> Option<(String, i64)> {
 
 async fn both_show(node: &Node, peer: &DskitPeer, id: &str, state: &str) {
     let ours = || we_show(node, id).is_some_and(|(it, _)| it == state);
-    until_seen(&format!("we see {id} as {state}"), || we_show(node, id), async || ours()).await;
+    until_with_state(&format!("we see {id} as {state}"), || we_show(node, id), async || ours()).await;
     let theirs = async || they_show(peer, id).await.is_some_and(|(it, _)| it == state);
     until(&format!("dskit sees {id} as {state}"), theirs).await;
 }
@@ -69,14 +69,14 @@ async fn only_goes_forward(node: &Node, peer: &DskitPeer, id: &str) {
 async fn instance_states_propagate_in_order_both_ways_and_never_regress() {
     let Some(first) = dskit("theirs-1", &[]).await else { return };
     let one = node(1, &[first.gossip()], |_| {}).await;
-    one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
+    wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
 
     let through = format!("-memberlist.join={}", gossip(&one));
     let theirs = async {
         let walker = dskit("walker", &["-state=JOINING", &through]).await.unwrap();
         both_show(&one, &first, "walker", "JOINING").await;
         for state in ["ACTIVE", "LEAVING"] {
-            walker.tell(&format!("/state?to={state}")).await;
+            walker.call(&format!("/state?to={state}")).await;
             both_show(&one, &first, "walker", state).await;
         }
         walker.leave().await;
@@ -104,7 +104,7 @@ async fn instance_states_propagate_in_order_both_ways_and_never_regress() {
     };
     let all = async {
         tokio::join!(theirs, ours);
-        one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
+        wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
         // Push/pull brings neither instance back.
         heartbeats(&one, 2).await;
     };
@@ -113,7 +113,7 @@ async fn instance_states_propagate_in_order_both_ways_and_never_regress() {
         () = only_goes_forward(&one, &first, "node-2") => {}
         () = all => {}
     }
-    one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
+    wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
 
     // dskit also sees when an instance becomes read-only, as it does before a scale-down.
     one.ring(RING).unwrap().set_read_only(true).await.unwrap();
@@ -154,7 +154,7 @@ async fn we_remove(node: &Node, part: &Part) {
 
 async fn they_remove(peer: &DskitPeer, part: &Part) {
     let removals = part.iter().map(|(id, _)| async move {
-        peer.tell(&format!("/remove?key=collectors/{TOGETHER}&id={id}")).await;
+        peer.call(&format!("/remove?key=collectors/{TOGETHER}&id={id}")).await;
     });
     join_all(removals).await;
 }
@@ -166,9 +166,9 @@ async fn concurrent_writes_are_not_lost_while_nodes_join_with_a_large_state() {
     let two = node(2, &[first.gossip()], |_| {}).await;
     let through = format!("-memberlist.join={}", gossip(&two));
     let second = dskit("theirs-2", &[&through]).await.unwrap();
-    let large = many(150);
+    let large = ring_of_size(150);
     write(&one, "large", &large).await;
-    all_have(&[&one, &two], &[&first, &second], "large", &large).await;
+    wait_for_tokens(&[&one, &two], &[&first, &second], "large", &large).await;
 
     let all: Tokens = (1..=16).map(|number| (format!("instance-{number:02}"), vec![number])).collect();
     let entries: Vec<(String, Vec<u32>)> = all.clone().into_iter().collect();
@@ -182,8 +182,8 @@ async fn concurrent_writes_are_not_lost_while_nodes_join_with_a_large_state() {
         async { dskit("theirs-3", &[&through]).await.unwrap() },
     );
     let (nodes, peers) = ([&one, &two, &three], [&first, &second, &third]);
-    all_have(&nodes, &peers, TOGETHER, &all).await;
-    all_have(&nodes, &peers, "large", &large).await;
+    wait_for_tokens(&nodes, &peers, TOGETHER, &all).await;
+    wait_for_tokens(&nodes, &peers, "large", &large).await;
 
     // Each member removes the instances that another wrote.
     tokio::join!(
@@ -192,9 +192,9 @@ async fn concurrent_writes_are_not_lost_while_nodes_join_with_a_large_state() {
         they_remove(&first, parts[1]),
         they_remove(&third, parts[2]),
     );
-    all_have(&nodes, &peers, TOGETHER, &Tokens::new()).await;
+    wait_for_tokens(&nodes, &peers, TOGETHER, &Tokens::new()).await;
     heartbeats(&one, 2).await;
-    all_have(&nodes, &peers, TOGETHER, &Tokens::new()).await;
+    wait_for_tokens(&nodes, &peers, TOGETHER, &Tokens::new()).await;
     join_all(nodes.map(Node::stop)).await;
 }
 
@@ -207,7 +207,7 @@ fn keys(node: &Node) -> f64 {
 
 /// Returns dskit's store entry for a key, or null once dskit has forgotten it.
 async fn entry(peer: &DskitPeer, key: &str) -> Value {
-    peer.tell("/memberlist").await["Store"][format!("collectors/{key}")].clone()
+    peer.call("/memberlist").await["Store"][format!("collectors/{key}")].clone()
 }
 
 /// dskit ignores writes to a deleted key while it remembers the deletion, which is one second here. Annulus remembers
@@ -217,33 +217,33 @@ async fn deleted_key_can_be_recreated_by_annulus_or_dskit() {
     let Some(first) = dskit("theirs-1", &["-memberlist.obsolete-entries-timeout=1s"]).await else { return };
     let soon = Duration::from_secs(3);
     let one = node(1, &[first.gossip()], |config| config.memberlist.obsolete_entries_timeout = soon).await;
-    one_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
+    wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
     let [old, new] = [("old", 1), ("new", 2)].map(|(id, token)| Tokens::from([(id.to_owned(), vec![token])]));
     for key in ["by-us", "by-dskit"] {
         put(&first, key, "old", &old["old"]).await;
-        all_have(&[&one], &[&first], key, &old).await;
+        wait_for_tokens(&[&one], &[&first], key, &old).await;
     }
     let known = keys(&one);
     rings(&one).delete("by-us").await.unwrap();
-    first.tell("/delete?key=collectors/by-dskit").await;
+    first.call("/delete?key=collectors/by-dskit").await;
     until("dskit hears what we deleted", async || deleted(&first, "by-us").await).await;
     until("we hear what dskit deleted", async || rings(&one).get("by-dskit").await.unwrap().is_none()).await;
 
     // Annulus treats the key as new immediately. dskit does so once it has forgotten the deletion.
     write(&one, "by-us", &new).await;
-    all_have(&[&one], &[], "by-us", &new).await;
-    let has_it = async || entry(&first, "by-us").await["Deleted"] == false && their_ring(&first, "by-us").await == new;
+    wait_for_tokens(&[&one], &[], "by-us", &new).await;
+    let has_it = async || entry(&first, "by-us").await["Deleted"] == false && dskit_ring(&first, "by-us").await == new;
     until("dskit has the new key", has_it).await;
 
     until("dskit has forgotten its own delete", async || entry(&first, "by-dskit").await.is_null()).await;
-    until_seen("we have, too", || keys(&one), async || keys(&one) < known).await;
+    until_with_state("we have, too", || keys(&one), async || keys(&one) < known).await;
     put(&first, "by-dskit", "new", &new["new"]).await;
     for key in ["by-us", "by-dskit"] {
-        all_have(&[&one], &[&first], key, &new).await;
+        wait_for_tokens(&[&one], &[&first], key, &new).await;
     }
     heartbeats(&one, 2).await;
     for key in ["by-us", "by-dskit"] {
-        all_have(&[&one], &[&first], key, &new).await;
+        wait_for_tokens(&[&one], &[&first], key, &new).await;
         assert_eq!(entry(&first, key).await["Deleted"], false, "{key}");
     }
     one.stop().await;
@@ -259,17 +259,17 @@ async fn duplicate_member_name_is_reported_and_the_first_member_keeps_it() {
 
     let through = format!("-memberlist.join={}", gossip(&one));
     let twin = dskit("twin", &["-memberlist.nodename=node-1", &through]).await.unwrap();
-    let text = told(&one, "name_taken").await.text;
+    let text = wait_for_problem(&one, "name_taken").await.text;
     assert!(text.contains("node-1") && text.contains(&twin.gossip().to_string()), "{text}");
     // The duplicate still appears in the ring. Only the member list excludes it.
-    one_ring(&[&one, &two], &[&witness, &twin], &["node-1", "node-2", "twin", "witness"]).await;
-    is_at(&[&one, &two], &[&witness], "node-1", gossip(&one)).await;
+    wait_for_ring(&[&one, &two], &[&witness, &twin], &["node-1", "node-2", "twin", "witness"]).await;
+    wait_for_address(&[&one, &two], &[&witness], "node-1", gossip(&one)).await;
 
     // The duplicate's leave message carries the first member's name, so the first member refutes it.
     twin.leave().await;
-    one_ring(&[&one, &two], &[&witness], &everyone).await;
+    wait_for_ring(&[&one, &two], &[&witness], &everyone).await;
     heartbeats(&two, 2).await;
-    is_at(&[&one, &two], &[&witness], "node-1", gossip(&one)).await;
+    wait_for_address(&[&one, &two], &[&witness], "node-1", gossip(&one)).await;
     members(&[&one, &two], &[&witness], &everyone).await;
     one.stop().await;
     two.stop().await;
@@ -284,10 +284,10 @@ async fn seeds_restarted_empty_recover_all_state_from_peers() {
     let joins = seeds.map(|seed| format!("-memberlist.join={seed}"));
     let second = dskit("theirs-2", &[&joins[0], &joins[1]]).await.unwrap();
     let everyone = ["node-1", "node-2", "theirs-1", "theirs-2"];
-    one_ring(&[&one, &two], &[&first, &second], &everyone).await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &everyone).await;
     let kept = Tokens::from([("kept".to_owned(), vec![1, 2])]);
     put(&first, "kept", "kept", &kept["kept"]).await;
-    all_have(&[&one, &two], &[&first, &second], "kept", &kept).await;
+    wait_for_tokens(&[&one, &two], &[&first, &second], "kept", &kept).await;
 
     // Both are killed and restart at the same addresses, without seeds.
     drop(first);
@@ -296,8 +296,8 @@ async fn seeds_restarted_empty_recover_all_state_from_peers() {
     let first = dskit("theirs-1", &[&port]).await.unwrap();
     let one = node(1, &[], |config| config.memberlist.bind_port = seeds[1].port()).await;
     members(&[&one, &two], &[&first, &second], &everyone).await;
-    one_ring(&[&one, &two], &[&first, &second], &everyone).await;
-    all_have(&[&one, &two], &[&first, &second], "kept", &kept).await;
+    wait_for_ring(&[&one, &two], &[&first, &second], &everyone).await;
+    wait_for_tokens(&[&one, &two], &[&first, &second], "kept", &kept).await;
     one.stop().await;
     two.stop().await;
 }

@@ -9,10 +9,10 @@ use annulus::swim::MemberState;
 use annulus::swim::SwimConfig;
 use annulus_core::wire::{Compression, Key, Keyring, Label, PacketOptions};
 use annulus_testkit::interop::core_node::CoreNode;
-use annulus_testkit::interop::deaths::Deaths;
+use annulus_testkit::interop::deaths::DetectionTimes;
 use annulus_testkit::interop::loopback::Loopback;
 use annulus_testkit::interop::matrix::Scenario;
-use annulus_testkit::interop::refutation::{peer_refutes, we_refute};
+use annulus_testkit::interop::refutation::{annulus_refutes, peer_refutes};
 use annulus_testkit::interop::release::Release;
 use annulus_testkit::interop::serf::{
     Serf, V09, V010, highest_clock, leave_intent, state_with_event, swim_config, tags, user_event,
@@ -72,7 +72,7 @@ async fn exchange(node: &CoreNode, agent: &Serf, tag: &str) -> (Duration, Durati
     let begin = Instant::now();
     node.send(agent.name(), user_event(&format!("packet-{tag}"), "ours", clock()));
     agent.try_run(&["event", "-coalesce=false", &format!("theirs-{tag}"), "payload"]).unwrap();
-    agent.hears(&format!("packet-{tag}"), "ours").await;
+    agent.wait_for_message(&format!("packet-{tag}"), "ours").await;
     let wanted = format!("theirs-{tag}");
     let has = |bytes: &[u8]| bytes.first() == Some(&3) && bytes.windows(wanted.len()).any(|w| w == wanted.as_bytes());
     until("we hear its event", async || node.messages().len(), |_| node.messages().iter().any(|m| has(m))).await;
@@ -82,7 +82,7 @@ async fn exchange(node: &CoreNode, agent: &Serf, tag: &str) -> (Duration, Durati
     // Too large for a packet.
     let long = "0123456789".repeat(400);
     node.send(agent.name(), user_event(&format!("stream-{tag}"), &long, clock()));
-    agent.hears(&format!("stream-{tag}"), &long).await;
+    agent.wait_for_message(&format!("stream-{tag}"), &long).await;
     (packets, begin.elapsed())
 }
 
@@ -126,7 +126,7 @@ async fn members_join_both_ways_and_tell_each_other_everything(version: Release)
     let clock = highest_clock(&[ours.messages(), ours.states()].concat()) + 1;
     newcomer.set_state(state_with_event("in-the-state", "ours", clock));
     newcomer.join(agent.addr()).await.unwrap();
-    agent.hears("in-the-state", "ours").await;
+    agent.wait_for_message("in-the-state", "ours").await;
     let remembered = |state: &[u8]| state.first() == Some(&2) && state.windows(8).any(|window| window == b"theirs-1");
     until(
         "its state tells of its events",
@@ -236,8 +236,8 @@ async fn a_killed_member_is_noticed_as_soon_as_among_agents(version: Release) {
         both(&agent_1, &agent_2),
         both(&agent_3, &agent_4),
     );
-    Deaths { by_us, by_them, among_them }
-        .are_noticed_in_time(&swim_config(), |scenario, took| version.passed(scenario, took));
+    DetectionTimes { by_us, by_them, among_them }
+        .assert_within_bound(&swim_config(), |scenario, took| version.passed(scenario, took));
 }
 
 async fn a_suspected_member_that_lives_refutes(version: Release) {
@@ -258,7 +258,7 @@ async fn a_suspected_member_that_lives_refutes(version: Release) {
     leave(&witness, &[&theirs]).await;
     theirs.shows("witness", "left").await;
     let newcomer = core("newcomer", &c, swim_config());
-    let took = we_refute(&ours, theirs.addr(), || theirs.log(), &newcomer).await;
+    let took = annulus_refutes(&ours, theirs.addr(), || theirs.log(), &newcomer).await;
     version.passed(Scenario::OurRefutation, took);
     assert!(!theirs.saw_failure_of("ours"), "{}", theirs.log());
 }

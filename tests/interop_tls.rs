@@ -8,10 +8,10 @@ use std::time::{Duration, Instant, SystemTime};
 use annulus::Node;
 use annulus::config::Config;
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
-use annulus_testkit::dskit_peer::{self, DskitPeer, gossip_like_grafana, ours, same_owners, theirs};
-use annulus_testkit::fleet::{self, RING_KEY, live_members, ring_text, until, until_seen};
+use annulus_testkit::dskit_peer::{self, DskitPeer, annulus_view, dskit_view, gossip_like_grafana, same_owners};
+use annulus_testkit::fleet::{self, RING_KEY, live_members, ring_text, until, until_with_state};
 use annulus_testkit::interop::matrix::{Peer, Scenario, passed};
-use annulus_testkit::problems::{problem, told};
+use annulus_testkit::problems::{problem, wait_for_problem};
 
 const LABEL: &str = "interop";
 
@@ -45,14 +45,14 @@ fn count(node: &Node, which: &str, direction: &str, what: &str) -> u64 {
 /// Waits until a node has counted a failed handshake.
 async fn failed(node: &Node, direction: &str, reason: &str) {
     let counted = async || count(node, "failed", direction, reason) > 0;
-    until_seen(&format!("a handshake failed, {direction}: {reason}"), || node.metrics(), counted).await;
+    until_with_state(&format!("a handshake failed, {direction}: {reason}"), || node.metrics(), counted).await;
 }
 
 /// Waits until all members see the same ring with exactly these instances.
-async fn one_ring(node: &Node, peers: &[&DskitPeer], ids: &[&str]) {
-    until_seen(&format!("we see {ids:?}"), || ring_text(node), async || ours(node).keys().eq(ids)).await;
+async fn wait_for_ring(node: &Node, peers: &[&DskitPeer], ids: &[&str]) {
+    until_with_state(&format!("we see {ids:?}"), || ring_text(node), async || annulus_view(node).keys().eq(ids)).await;
     for peer in peers {
-        until(&format!("dskit sees {ids:?}"), async || theirs(peer).await == ours(node)).await;
+        until(&format!("dskit sees {ids:?}"), async || dskit_view(peer).await == annulus_view(node)).await;
     }
 }
 
@@ -72,7 +72,7 @@ async fn tls_peers_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     let Some(first) = dskit("theirs-1", &files.flags()).await else { return };
     let one = node(1, |config| files.apply(config)).await;
     one.join(vec![first.gossip()]).await.unwrap();
-    one_ring(&one, &[&first], &["node-1", "theirs-1"]).await;
+    wait_for_ring(&one, &[&first], &["node-1", "theirs-1"]).await;
     same_owners(&one, &first).await;
     until("sessions with dskit are resumed", async || count(&one, "done", "out", "resumed") > 5).await;
     until("dskit dials us and shows its certificate", async || count(&one, "done", "in", "full") > 5).await;
@@ -93,7 +93,7 @@ async fn tls_peers_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     failed(&one, "in", "untrusted").await;
     let said = || problem(&one, "tls_failed").map(|it| (it.subject, it.text));
     let says = async || said().is_some_and(|(_, text)| text.contains("is not signed by the authorities in"));
-    until_seen("we say that we refuse it", &said, says).await;
+    until_with_state("we say that we refuse it", &said, says).await;
     record(Scenario::TlsAuthority, begin.elapsed());
 
     let begin = Instant::now();
@@ -103,7 +103,7 @@ async fn tls_peers_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     })
     .await;
     let misnamed = MemberFiles::of(&authority);
-    misnamed.show(authority.certificate(&["others"], in_days(365)));
+    misnamed.set_certificate(authority.certificate(&["others"], in_days(365)));
     let mut flags = misnamed.flags();
     flags.push("-memberlist.tls-server-name=others".to_owned());
     let stranger = dskit("stranger", &flags).await.unwrap();
@@ -115,16 +115,16 @@ async fn tls_peers_with_the_same_ca_share_a_ring_and_others_are_rejected() {
 
     let begin = Instant::now();
     let ended = MemberFiles::of(&authority);
-    ended.show(authority.certificate(&["127.0.0.1"], days_ago(1)));
+    ended.set_certificate(authority.certificate(&["127.0.0.1"], days_ago(1)));
     let stranger = dskit("stranger", &ended.flags()).await.unwrap();
     let (we, _) = apart(&one, &stranger).await;
     assert!(we.contains("the peer's certificate is not valid now"), "{we}");
     failed(&one, "in", "expired").await;
     // The certificate must expire while the node runs, because a node does not start with an expired one.
-    ended.show(authority.certificate(&["127.0.0.1"], SystemTime::now() + Duration::from_secs(6)));
+    ended.set_certificate(authority.certificate(&["127.0.0.1"], SystemTime::now() + Duration::from_secs(6)));
     let two = node(2, |config| ended.apply(config)).await;
     let has_ended = async || problem(&two, "certificate_expires").is_some_and(|it| it.text.contains("expired at"));
-    until_seen("our certificate has ended", || two.problems(), has_ended).await;
+    until_with_state("our certificate has ended", || two.problems(), has_ended).await;
     let it = first.join(&two).await.unwrap_err();
     assert!(it.contains("certificate has expired"), "{it}");
     record(Scenario::TlsExpired, begin.elapsed());
@@ -146,11 +146,11 @@ async fn tls_peers_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     let begin = Instant::now();
     let text = std::fs::read_to_string(files.path("cert")).unwrap();
     std::fs::write(files.path("cert"), &text[..text.len() / 2]).unwrap();
-    told(&one, "certificate_not_used").await;
+    wait_for_problem(&one, "certificate_not_used").await;
     let whole = MemberFiles::of(&authority);
     let second = dskit("theirs-2", &whole.flags()).await.unwrap();
     second.join(&one).await.unwrap();
-    one_ring(&one, &[&first, &second], &["node-1", "theirs-1", "theirs-2"]).await;
+    wait_for_ring(&one, &[&first, &second], &["node-1", "theirs-1", "theirs-2"]).await;
     record(Scenario::TlsHalfFile, begin.elapsed());
     assert_eq!(live_members(&one).len(), 3);
     one.stop().await;

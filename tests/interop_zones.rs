@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 use annulus::Node;
 use annulus::swim::{MemberState, NodeRole};
 use annulus_testkit::PortLease;
-use annulus_testkit::dskit_peer::{self, DskitPeer, gossip_like_grafana, ours, theirs};
-use annulus_testkit::fleet::{self, RING, RING_KEY, live_members, member_state, ring_text, until, until_seen};
+use annulus_testkit::dskit_peer::{self, DskitPeer, annulus_view, dskit_view, gossip_like_grafana};
+use annulus_testkit::fleet::{self, RING, RING_KEY, live_members, member_state, ring_text, until, until_with_state};
 use annulus_testkit::interop::matrix::{Peer, Scenario, passed};
-use annulus_testkit::zone_lines::{ZoneLine, ZoneLines};
+use annulus_testkit::zone_lines::{ZoneRelay, ZoneRelays};
 
 use NodeRole::{Bridge, Member};
 
 const LABEL: &str = "zones";
 
 /// An Annulus node and its link to the zone network.
-struct Ours(Node, #[expect(dead_code, reason = "open as long as the node lives")] ZoneLine);
-struct Theirs(DskitPeer, ZoneLine);
+struct Ours(Node, #[expect(dead_code, reason = "open as long as the node lives")] ZoneRelay);
+struct Theirs(DskitPeer, ZoneRelay);
 
-async fn node(number: usize, zone: &str, role: NodeRole, seed: SocketAddr, lines: &ZoneLines) -> Ours {
+async fn node(number: usize, zone: &str, role: NodeRole, seed: SocketAddr, lines: &ZoneRelays) -> Ours {
     let line = lines.to(zone).await;
     let mut config = fleet::config(number);
     gossip_like_grafana(&mut config, LABEL);
@@ -36,12 +36,12 @@ async fn node(number: usize, zone: &str, role: NodeRole, seed: SocketAddr, lines
     memberlist.zone_aware_routing.enabled = true;
     memberlist.zone_aware_routing.role = role;
     let node = Node::builder(config).start().await.unwrap();
-    line.leads_to(node.gossip_addr().unwrap());
+    line.set_upstream(node.gossip_addr().unwrap());
     Ours(node, line)
 }
 
 /// Starts a dskit peer in a zone. Returns `None` if Go is not installed.
-async fn dskit(id: &str, zone: &str, role: NodeRole, seed: Option<SocketAddr>, lines: &ZoneLines) -> Option<Theirs> {
+async fn dskit(id: &str, zone: &str, role: NodeRole, seed: Option<SocketAddr>, lines: &ZoneRelays) -> Option<Theirs> {
     let line = lines.to(zone).await;
     // The peer reports only its advertised port, so choose the bind port here.
     let port = PortLease::new(1).release()[0];
@@ -65,7 +65,7 @@ async fn dskit(id: &str, zone: &str, role: NodeRole, seed: Option<SocketAddr>, l
     ];
     arguments.extend(seed.map(|seed| format!("-memberlist.join={seed}")));
     let peer = DskitPeer::start(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-    line.leads_to(([127, 0, 0, 1], port).into());
+    line.set_upstream(([127, 0, 0, 1], port).into());
     Some(Theirs(peer, line))
 }
 
@@ -73,18 +73,18 @@ async fn dskit(id: &str, zone: &str, role: NodeRole, seed: Option<SocketAddr>, l
 async fn all_see(nodes: &[&Ours], peers: &[&Theirs], id: &str, is_there: bool) {
     let what = if is_there { "sees" } else { "does not see" };
     for Ours(node, _) in nodes {
-        let seen = async || ours(node).contains_key(id) == is_there;
-        until_seen(&format!("{} {what} {id}", node.id()), || ring_text(node), seen).await;
+        let seen = async || annulus_view(node).contains_key(id) == is_there;
+        until_with_state(&format!("{} {what} {id}", node.id()), || ring_text(node), seen).await;
     }
     for Theirs(peer, _) in peers {
-        until(&format!("dskit {what} {id}"), async || theirs(peer).await.contains_key(id) == is_there).await;
+        until(&format!("dskit {what} {id}"), async || dskit_view(peer).await.contains_key(id) == is_there).await;
     }
 }
 
 /// Adds an instance to the ring through a dskit peer.
 async fn put(Theirs(peer, _): &Theirs, id: &str) {
     let token: u32 = id.bytes().map(u32::from).sum();
-    peer.tell(&format!("/put?key={RING_KEY}&id={id}&addr=127.0.0.1:1&tokens={token}")).await;
+    peer.call(&format!("/put?key={RING_KEY}&id={id}&addr=127.0.0.1:1&tokens={token}")).await;
 }
 
 /// Removes an instance through an Annulus node.
@@ -103,7 +103,7 @@ async fn choices(Theirs(peer, _): &Theirs) -> [f64; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn zone_aware_routing_with_dskit_survives_bridge_loss_and_zone_partition() {
-    let lines = ZoneLines::default();
+    let lines = ZoneRelays::default();
     let Some(b_bridge) = dskit("b-bridge", "zone-b", Bridge, None, &lines).await else { return };
     let seed = b_bridge.1.addr();
     let begin = Instant::now();
@@ -126,7 +126,7 @@ async fn zone_aware_routing_with_dskit_survives_bridge_loss_and_zone_partition()
     .into();
     for Theirs(peer, _) in peers {
         let wanted = serde_json::json!(places);
-        until("dskit knows zones and roles", async || peer.tell("/zones").await == wanted).await;
+        until("dskit knows zones and roles", async || peer.call("/zones").await == wanted).await;
     }
     for Ours(node, _) in nodes {
         let seen = || -> BTreeMap<String, [String; 2]> {
@@ -137,7 +137,7 @@ async fn zone_aware_routing_with_dskit_survives_bridge_loss_and_zone_partition()
             members.list.iter().map(|member| (member.name.to_string(), place(member))).collect()
         };
         let wanted = places.iter().map(|(name, place)| ((*name).to_owned(), place.map(str::to_owned))).collect();
-        until_seen("we know zones and roles", seen, async || seen() == wanted).await;
+        until_with_state("we know zones and roles", seen, async || seen() == wanted).await;
     }
     put(&a_member, "news-a").await;
     all_see(&nodes, &peers, "news-a", true).await;
@@ -160,8 +160,8 @@ async fn zone_aware_routing_with_dskit_survives_bridge_loss_and_zone_partition()
     all_see(&nodes[..2], &peers[..2], "news-b", true).await;
     all_see(&nodes[2..], &peers[2..], "news-c", true).await;
     let state = || member_state(&a_bridge.0, "node-3");
-    until_seen("it is missed", state, async || state() == Some(MemberState::Dead)).await;
-    assert!(!ours(&a_bridge.0).contains_key("news-c") && !ours(&c_member.0).contains_key("news-b"));
+    until_with_state("it is missed", state, async || state() == Some(MemberState::Dead)).await;
+    assert!(!annulus_view(&a_bridge.0).contains_key("news-c") && !annulus_view(&c_member.0).contains_key("news-b"));
     lines.heal();
     let begin = Instant::now();
     for id in ["news-b", "news-c"] {
@@ -169,7 +169,7 @@ async fn zone_aware_routing_with_dskit_survives_bridge_loss_and_zone_partition()
     }
     passed(Peer::Dskit, &dskit_peer::version(), Scenario::ZoneCutOff, begin.elapsed());
     for Ours(node, _) in nodes {
-        until_seen("all are members again", || live_members(node), async || live_members(node).len() == 6).await;
+        until_with_state("all are members again", || live_members(node), async || live_members(node).len() == 6).await;
     }
 
     // Remove a zone's only bridge: first an Annulus node, then a dskit peer.
@@ -191,7 +191,7 @@ async fn zone_aware_routing_with_dskit_survives_bridge_loss_and_zone_partition()
         let problems = c_member.0.problems().into_iter();
         problems.filter(|problem| problem.code == "zone_without_bridge").map(|problem| problem.subject).collect()
     };
-    until_seen("both zones are told to have no bridge", told, async || told() == ["zone-a", "zone-b"]).await;
+    until_with_state("both zones are told to have no bridge", told, async || told() == ["zone-a", "zone-b"]).await;
     for Ours(node, _) in nodes {
         node.stop().await;
     }

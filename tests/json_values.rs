@@ -6,7 +6,7 @@ use annulus::http::{Api, Method, in_process};
 use annulus::kv::LwwMap;
 use annulus::transport::MemoryNetwork;
 use annulus::{Config, JSON_PREFIX, Node};
-use annulus_testkit::fleet::until_seen;
+use annulus_testkit::fleet::until_with_state;
 use http_body_util::BodyExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -50,7 +50,7 @@ async fn random_values_are_read_back_unchanged_on_every_node() {
     let written: Map<String, Value> = (0..500).map(value).collect();
     assert_eq!(request(&writer, Method::PUT, format!("\u{feff}{}", json!(written))).await.0, 200);
     let peer = start(&network, 2).await;
-    until_seen("the peer has the key", || (), async || request(&peer, Method::GET, "").await.0 == 200).await;
+    until_with_state("the peer has the key", || (), async || request(&peer, Method::GET, "").await.0 == 200).await;
     for node in [writer, peer] {
         let shown = request(&node, Method::GET, "").await.1;
         let typed = node.kv::<LwwMap<Value>>(JSON_PREFIX).get("values").await.unwrap().unwrap();

@@ -47,7 +47,7 @@ async fn roll_out(rounds: &'static [(LabelStep, Round)], to: &str) {
             let node = fleet.add(number).await;
             fleet.complete().await;
             work.add(&node);
-            work.goes_on().await;
+            work.wait_for_progress().await;
             for events in &mut events {
                 while let Some(event) = events.next().now_or_never().flatten() {
                     assert!(!matches!(event, NodeEvent::MemberFailed { .. }), "round {round}: {event:?}");
@@ -61,7 +61,7 @@ async fn roll_out(rounds: &'static [(LabelStep, Round)], to: &str) {
         until("all send the label", async || node.labels().unwrap().sent.get(to) == Some(&NODES)).await;
     }
     let report = work.stop().await;
-    report.assert_flawless();
+    report.assert_no_failures();
     report.assert_nothing_lost(&fleet.nodes).await;
     fleet.stop().await;
 }

@@ -10,9 +10,9 @@ use annulus::kv::LwwMap;
 use annulus::testing::Cluster;
 use annulus::{JSON_PREFIX, Node, RangeChange};
 use annulus_testkit::dskit_peer::{DskitPeer, gossip_like_grafana};
-use annulus_testkit::fleet::{self, MIRROR, PATIENCE, RING, RING_KEY, RuntimeFile, two_stores};
+use annulus_testkit::fleet::{self, MIRROR, RING, RING_KEY, RuntimeFile, WAIT_TIMEOUT, two_stores};
 use annulus_testkit::mixed_fleet::KEY;
-use annulus_testkit::{figure, page, wait_until};
+use annulus_testkit::{metric_value, page, wait_until};
 use futures_util::StreamExt as _;
 
 const LABEL: &str = "metrics";
@@ -129,7 +129,7 @@ async fn every_dskit_metric_is_documented_and_shared_metrics_match_in_type_and_l
     let Some(peer) = dskit(&runtime).await else { return };
 
     // Every metric that dskit can register.
-    let described: BTreeMap<String, serde_json::Value> = serde_json::from_value(peer.tell("/described").await).unwrap();
+    let described: BTreeMap<String, serde_json::Value> = serde_json::from_value(peer.call("/described").await).unwrap();
     let (theirs, ours): (BTreeSet<_>, BTreeSet<_>) = (described.keys().collect(), documented.keys().collect());
     assert_eq!(theirs, ours, "src/node/metrics/upstream.rs must list dskit's metrics");
     for (name, metric) in &described {
@@ -154,7 +154,7 @@ async fn every_dskit_metric_is_documented_and_shared_metrics_match_in_type_and_l
     // The shutdown metric appears only after an instance has left. The network metrics depend on the operating system.
     let may_lack = |name: &String| name == SHUTDOWN || name.starts_with("process_network_");
     let mut lacking = Vec::new();
-    let are_there = wait_until(PATIENCE, async || {
+    let are_there = wait_until(WAIT_TIMEOUT, async || {
         let ours = ours().await;
         lacking = wanted.keys().filter(|name| !ours.contains_key(*name)).cloned().collect();
         lacking.iter().all(may_lack) && node.ready().is_ok()
@@ -172,9 +172,9 @@ async fn every_dskit_metric_is_documented_and_shared_metrics_match_in_type_and_l
 
 /// Returns how much a node's metric increases during `done`.
 fn grows(node: &Node, name: &str, done: impl FnOnce()) -> f64 {
-    let before = figure(&node.metrics(), name);
+    let before = metric_value(&node.metrics(), name);
     done();
-    figure(&node.metrics(), name) - before
+    metric_value(&node.metrics(), name) - before
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn store_metrics_track_cas_watches_broadcasts_and_tombstones() {
     });
     let mut cluster = cluster.start();
     let node = &cluster.node(0).clone();
-    let shows = |name: &str| figure(&node.metrics(), name);
+    let shows = |name: &str| metric_value(&node.metrics(), name);
     let write = |entry: &str, outcome: Result<(), &'static str>| {
         let flags = node.kv::<LwwMap<serde_json::Value>>(JSON_PREFIX);
         let set = |flags: &mut LwwMap<serde_json::Value>| outcome.map(|()| flags.insert(Now::read(), entry, 1.into()));

@@ -12,7 +12,7 @@ use annulus::{JSON_PREFIX, Node};
 use annulus_testkit::checker::Workload;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::fleet::{
-    self, FLIPPED, Fleet, MIRROR, PATIENCE, RING, RING_KEY, RuntimeFile, WIRED, identities, two_stores, until,
+    self, FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WAIT_TIMEOUT, WIRED, identities, two_stores, until,
 };
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
@@ -97,7 +97,7 @@ impl Watchers {
     async fn stop(self) {
         self.stop.send_replace(true);
         for task in self.tasks {
-            let steps = tokio::time::timeout(PATIENCE, task)
+            let steps = tokio::time::timeout(WAIT_TIMEOUT, task)
                 .await
                 .expect("the watcher should stop")
                 .expect("a watch regressed");
@@ -175,7 +175,7 @@ async fn watch_ring(node: Node, stop: Stop, instances: usize) -> u64 {
 async fn next<T>(watch: &mut (impl futures_util::Stream<Item = T> + Unpin), stop: &Stop) -> Option<T> {
     let mut stopped = stop.subscribe();
     tokio::select! {
-        step = tokio::time::timeout(PATIENCE, watch.next()) => {
+        step = tokio::time::timeout(WAIT_TIMEOUT, watch.next()) => {
             Some(step.expect("a watch event in time").expect("the watch should stay open"))
         }
         _ = stopped.wait_for(|stopped| *stopped) => None,
@@ -197,7 +197,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
     let before = snapshots(&fleet);
     let mut workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
     let watchers = Watchers::start(&fleet.nodes);
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
 
     // Mirror.
     runtime.write(MIRROR);
@@ -206,13 +206,13 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
     set(&fleet.nodes[1], "is-deleted-in-consul", "x", 1).await;
     // Delete it from a node other than the writer, which still has the value.
     values(&fleet.nodes[2]).delete("is-deleted-in-consul").await.unwrap();
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
 
     // Flip, roll back, and flip again.
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     assert_same_owners(&fleet, &before);
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     assert!(phase(Phase::Flipped)());
     for node in &fleet.nodes {
         until("a key that nobody writes was copied", async || {
@@ -232,7 +232,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
     runtime.write(FLIPPED_BACK);
     fleet.primary(StoreKind::Consul).await;
     assert_same_owners(&fleet, &before);
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     fleet.mirrored().await;
     for node in &fleet.nodes {
         assert!(values(node).get("is-deleted-in-gossip").await.unwrap().is_none());
@@ -241,7 +241,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     assert_same_owners(&fleet, &before);
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
 
     // Removing the section changes nothing.
     for text in ["# multi_kv_config is gone\n", "overrides: {}\n", ""] {
@@ -251,7 +251,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
             until("the file is read", async || node.runtime_config().unwrap().reloads > reloads).await;
         }
     }
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     for node in &fleet.nodes {
         let status = node.migration().unwrap();
         assert_eq!((status.primary, status.mirror_enabled, status.flips_total), (StoreKind::Memberlist, true, 3));
@@ -266,7 +266,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
     }
     assert_eq!(identities(&fleet.nodes[0]), identity, "the same instances with the same tokens since the beginning");
     assert_eq!(fleet.nodes[0].ring(RING).unwrap().snapshot().owners_changed(&before[0]), 0);
-    workload.ends_well(&fleet).await;
+    workload.stop_and_verify(&fleet).await;
     fleet.stop().await;
 }
 
@@ -284,7 +284,7 @@ async fn node_started_mid_migration_uses_the_current_primary() {
     assert_eq!((status.primary, status.flips_total, status.mirror_enabled), (StoreKind::Consul, 0, true));
     fleet.complete().await;
     fleet.mirrored().await;
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
 
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
@@ -299,7 +299,7 @@ async fn node_started_mid_migration_uses_the_current_primary() {
         .await;
     }
     until("the late node mirrors into Consul", async || in_consul(&consul, "annulus/kv/from-5")).await;
-    workload.ends_well(&fleet).await;
+    workload.stop_and_verify(&fleet).await;
     fleet.stop().await;
 }
 
@@ -309,8 +309,8 @@ async fn nodes_that_start_when_gossip_is_primary_never_write_to_consul() {
     let runtime = RuntimeFile::new("multi_kv_config: { primary: memberlist, mirror_enabled: false }\n");
     let fleet = Fleet::start(3, customise(&consul, &runtime)).await;
     let workload = Workload::start(&fleet.nodes);
-    workload.goes_on().await;
-    workload.ends_well(&fleet).await;
+    workload.wait_for_progress().await;
+    workload.stop_and_verify(&fleet).await;
     fleet.stop().await;
     assert!(!in_consul(&consul, RING_KEY));
     let answer = consul.request("GET", "/v1/kv/?recurse", b"");
@@ -338,12 +338,12 @@ async fn nodes_that_flip_at_different_times_stay_one_ring() {
             file.write(there);
             until("one more node has flipped", async || node.migration().unwrap().primary == expected).await;
             // Half of the nodes read from each store. All write to both.
-            workload.goes_on().await;
+            workload.wait_for_progress().await;
             assert_same_owners(&fleet, &before);
         }
     }
     watchers.stop().await;
-    workload.ends_well(&fleet).await;
+    workload.stop_and_verify(&fleet).await;
     fleet.stop().await;
 }
 
@@ -355,7 +355,7 @@ async fn after_the_flip_nodes_keep_working_without_consul() {
     fleet.mirrored().await;
     let before = snapshots(&fleet);
     let workload = Workload::start(&fleet.nodes);
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     consul.stop();
@@ -366,9 +366,9 @@ async fn after_the_flip_nodes_keep_working_without_consul() {
         })
         .await;
     }
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     assert_same_owners(&fleet, &before);
-    workload.ends_well(&fleet).await;
+    workload.stop_and_verify(&fleet).await;
     // A Consul that restarts empty is refilled from the outbox and by heartbeats.
     consul.restart();
     for node in &fleet.nodes {

@@ -16,19 +16,19 @@ use annulus_testkit::checker::Workload;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::Etcd;
 use annulus_testkit::fleet::{
-    self, Fleet, MIRROR, RuntimeFile, identities, is_complete, ring_text, two_stores, until_seen,
+    self, Fleet, MIRROR, RuntimeFile, identities, is_complete, ring_text, two_stores, until_with_state,
 };
 use annulus_testkit::proxy::FaultProxy;
 use annulus_testkit::relay::Relay;
-use annulus_testkit::trouble::{Becoming, Trouble, Way};
-use annulus_testkit::witness::Witness;
+use annulus_testkit::trouble::{FlipOutcome, LinkFault, StoreLink};
+use annulus_testkit::witness::RingMonitor;
 
 const NODES: usize = 3;
 
 /// Every kind of fault, split between two fleets that run concurrently, because most of the time is spent waiting for
 /// timeouts.
-const HALVES: [&[Trouble]; 2] = {
-    let (some, others) = Trouble::ALL.split_at(4);
+const HALVES: [&[LinkFault]; 2] = {
+    let (some, others) = LinkFault::ALL.split_at(4);
     [some, others]
 };
 
@@ -44,7 +44,7 @@ fn primary(store: StoreKind) -> String {
 struct Move {
     fleet: Fleet,
     workload: Workload,
-    witness: Witness,
+    witness: RingMonitor,
     runtime: RuntimeFile,
     old: StoreKind,
     new: StoreKind,
@@ -68,7 +68,7 @@ impl Move {
         })
         .await;
         let workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
-        let witness = Witness::start(&fleet.nodes);
+        let witness = RingMonitor::start(&fleet.nodes);
         Self { fleet, workload, witness, runtime, old, new }
     }
 
@@ -82,7 +82,7 @@ impl Move {
     async fn restart(&mut self, number: usize) -> Node {
         let node = self.fleet.take(&fleet::id(number));
         self.workload.retire(node.id()).await;
-        self.witness.leave_out(&node);
+        self.witness.unwatch(&node);
         node.leave().await;
         let node = self.fleet.add(number).await;
         for node in &self.fleet.nodes {
@@ -95,7 +95,7 @@ impl Move {
 
     async fn whole(&self, node: &Node) {
         let what = format!("the ring of {} is complete", node.id());
-        until_seen(&what, || ring_text(node), async || is_complete(node, NODES)).await;
+        until_with_state(&what, || ring_text(node), async || is_complete(node, NODES)).await;
     }
 
     /// Waits until every node's migration status meets the condition.
@@ -103,28 +103,28 @@ impl Move {
         for node in &self.fleet.nodes {
             let what = format!("{} {what}", node.id());
             let said = || node.migration();
-            until_seen(&what, said, async || said().is_some_and(|status| condition(&status))).await;
+            until_with_state(&what, said, async || said().is_some_and(|status| condition(&status))).await;
         }
     }
 
     async fn flipped(&self, to: StoreKind) {
         self.fleet.primary(to).await;
-        self.workload.goes_on().await;
+        self.workload.wait_for_progress().await;
     }
 
     /// Enables the mirror, flips, rolls back and disables the mirror, injecting and healing a fault at each step.
     /// `becoming` specifies whether the old and the new store can become primary during the fault.
-    async fn there_and_back(&self, what: &str, becoming: [Becoming; 2], trouble: impl Fn(), heal: impl Fn()) {
+    async fn there_and_back(&self, what: &str, becoming: [FlipOutcome; 2], trouble: impl Fn(), heal: impl Fn()) {
         let [old, new] = becoming;
         let phase = |step: &str| self.witness.phase(&format!("{what}, {step}"));
         phase("mirror on");
         trouble();
         self.runtime.write(MIRROR);
         self.all("mirrors", |status| status.mirror_enabled).await;
-        self.workload.lookups_go_on().await;
+        self.workload.wait_for_lookups().await;
         heal();
         self.fleet.mirrored().await;
-        self.workload.goes_on().await;
+        self.workload.wait_for_progress().await;
 
         phase("flip");
         trouble();
@@ -146,25 +146,25 @@ impl Move {
         trouble();
         self.runtime.write(WIRED);
         self.all("does not mirror", |status| !status.mirror_enabled).await;
-        self.workload.lookups_go_on().await;
+        self.workload.wait_for_lookups().await;
         heal();
         self.all("has sent everything", |status| status.outbox_len == 0).await;
-        self.workload.goes_on().await;
+        self.workload.wait_for_progress().await;
     }
 
     /// Checks that a possible flip completes, and that a blocked flip leaves every node on its store and reporting why.
-    async fn asked_to_flip(&self, from: StoreKind, to: StoreKind, becoming: Becoming) {
+    async fn asked_to_flip(&self, from: StoreKind, to: StoreKind, becoming: FlipOutcome) {
         let waits = |status: &MigrationStatus| status.pending_flip.is_some() && status.primary == from;
         match becoming {
-            Becoming::Primary => self.flipped(to).await,
-            Becoming::Never => {
+            FlipOutcome::Primary => self.flipped(to).await,
+            FlipOutcome::Never => {
                 self.all("waits", waits).await;
-                self.workload.lookups_go_on().await;
+                self.workload.wait_for_lookups().await;
                 self.all("still waits", waits).await;
             }
-            Becoming::Perhaps => {
+            FlipOutcome::Perhaps => {
                 self.all("waits or has flipped", |status| waits(status) || status.primary == to).await;
-                self.workload.lookups_go_on().await;
+                self.workload.wait_for_lookups().await;
             }
         }
     }
@@ -176,7 +176,7 @@ impl Move {
         let report = self.workload.stop().await;
         report.assert_lookups();
         report.assert_nothing_lost(&self.fleet.nodes).await;
-        self.witness.assert_flawless();
+        self.witness.assert_no_failures();
         println!("{what}: {writes} writes acknowledged, {lookups} lookups, {injected} faults injected");
         self.fleet.stop().await;
     }
@@ -191,15 +191,15 @@ const TORN_DOWN: u8 = 2;
 /// `meanwhile` acts on the server during a fault. `gone` runs once the old store is no longer needed.
 async fn five_steps(
     [old, new]: [StoreKind; 2],
-    way: Arc<Way>,
-    troubles: &[Trouble],
-    meanwhile: impl Fn(Trouble),
+    way: Arc<StoreLink>,
+    troubles: &[LinkFault],
+    meanwhile: impl Fn(LinkFault),
     gone: impl FnOnce(),
 ) {
     let step = Arc::new(AtomicU8::new(BEFORE));
     let (now, to) = (step.clone(), way.clone());
     let customise = move |_: usize, config: &mut Config| {
-        to.point(config);
+        to.configure(config);
         match now.load(Ordering::Relaxed) {
             BEFORE => config.kv.store = old,
             MULTI => two_stores(config, old, new),
@@ -211,16 +211,16 @@ async fn five_steps(
     };
     let [from, into] = [old, new];
     // The faults affect only the connection to the server, so gossip can always become primary.
-    let becoming = |store: StoreKind, trouble: Trouble| match store {
-        StoreKind::Memberlist => Becoming::Primary,
-        _ => trouble.becoming_primary(),
+    let becoming = |store: StoreKind, trouble: LinkFault| match store {
+        StoreKind::Memberlist => FlipOutcome::Primary,
+        _ => trouble.flip_outcome(),
     };
     let mut moving = Move::start(customise, RuntimeFile::new(WIRED), from, into).await;
     let before = identities(&moving.fleet.nodes[0]);
 
     moving.witness.phase("wire");
     step.store(MULTI, Ordering::Relaxed);
-    way.set(Trouble::Delay);
+    way.set(LinkFault::Delay);
     moving.roll().await;
     way.heal();
     moving.fleet.complete().await;
@@ -246,14 +246,14 @@ async fn five_steps(
     assert_eq!(early.migration().unwrap().primary, into);
     step.store(TORN_DOWN, Ordering::Relaxed);
     // The server may be unreachable if it is the old store, but not if it is the new one.
-    way.set(if into == StoreKind::Memberlist { Trouble::Lost } else { Trouble::Delay });
+    way.set(if into == StoreKind::Memberlist { LinkFault::Lost } else { LinkFault::Delay });
     moving.roll().await;
     way.heal();
     // No node has two stores now, so the section can be removed.
     moving.runtime.write("# multi_kv_config is gone\n");
     moving.witness.phase("clean");
     gone();
-    moving.workload.goes_on().await;
+    moving.workload.wait_for_progress().await;
     moving.fleet.complete().await;
     assert_eq!(
         identities(&moving.fleet.nodes[0]),
@@ -266,9 +266,9 @@ async fn five_steps(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_step_migration_from_consul_survives_every_fault() {
-    let through = async |troubles: &[Trouble]| {
+    let through = async |troubles: &[LinkFault]| {
         let Some(mut consul) = Consul::start() else { return };
-        let way = Arc::new(Way::Http(FaultProxy::start(consul.addr()).await));
+        let way = Arc::new(StoreLink::Http(FaultProxy::start(consul.addr()).await));
         five_steps([StoreKind::Consul, StoreKind::Memberlist], way, troubles, |_| {}, move || consul.stop()).await;
     };
     let [some, others] = HALVES;
@@ -277,12 +277,12 @@ async fn five_step_migration_from_consul_survives_every_fault() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_step_migration_from_etcd_survives_every_fault_and_compaction() {
-    let through = async |troubles: &[Trouble]| {
+    let through = async |troubles: &[LinkFault]| {
         let Some(etcd) = Etcd::start() else { return };
-        let way = Arc::new(Way::Bytes(Relay::start(etcd.addr()).await));
+        let way = Arc::new(StoreLink::Bytes(Relay::start(etcd.addr()).await));
         let etcd = Mutex::new(etcd);
-        let meanwhile = |trouble: Trouble| {
-            if trouble.becoming_primary() == Becoming::Never {
+        let meanwhile = |trouble: LinkFault| {
+            if trouble.flip_outcome() == FlipOutcome::Never {
                 // Watchers that reconnect find that their revision has been compacted.
                 let etcd = etcd.lock().unwrap();
                 for number in 0..5_u8 {
@@ -301,8 +301,8 @@ async fn five_step_migration_from_etcd_survives_every_fault_and_compaction() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ring_moves_from_gossip_into_consul_in_five_steps() {
     let Some(consul) = Consul::start() else { return };
-    let way = Arc::new(Way::Http(FaultProxy::start(consul.addr()).await));
-    let troubles = [Trouble::Delay, Trouble::Torn, Trouble::Down];
+    let way = Arc::new(StoreLink::Http(FaultProxy::start(consul.addr()).await));
+    let troubles = [LinkFault::Delay, LinkFault::ResetMidResponse, LinkFault::Down];
     five_steps([StoreKind::Memberlist, StoreKind::Consul], way, &troubles, |_| {}, || {}).await;
 }
 
@@ -310,22 +310,22 @@ async fn a_ring_moves_from_gossip_into_consul_in_five_steps() {
 async fn with_stores_down(old_down: bool, new_down: bool) {
     let Some(consul) = Consul::start() else { return };
     let Some(etcd) = Etcd::start() else { return };
-    let old = Arc::new(Way::Http(FaultProxy::start(consul.addr()).await));
-    let new = Arc::new(Way::Bytes(Relay::start(etcd.addr()).await));
+    let old = Arc::new(StoreLink::Http(FaultProxy::start(consul.addr()).await));
+    let new = Arc::new(StoreLink::Bytes(Relay::start(etcd.addr()).await));
     let (to_old, to_new) = (old.clone(), new.clone());
     let customise = move |_: usize, config: &mut Config| {
         two_stores(config, StoreKind::Consul, StoreKind::Etcd);
-        to_old.point(config);
-        to_new.point(config);
+        to_old.configure(config);
+        to_new.configure(config);
     };
     let moving = Move::start(customise, RuntimeFile::new(WIRED), StoreKind::Consul, StoreKind::Etcd).await;
     let etcd = Mutex::new(etcd);
     let trouble = || {
         if old_down {
-            old.set(Trouble::Down);
+            old.set(LinkFault::Down);
         }
         if new_down {
-            new.set(Trouble::Down);
+            new.set(LinkFault::Down);
             etcd.lock().unwrap().stop();
         }
     };
@@ -337,7 +337,7 @@ async fn with_stores_down(old_down: bool, new_down: bool) {
         new.heal();
     };
     let what = format!("consul down: {old_down}, etcd down: {new_down}");
-    let becoming = |down| if down { Becoming::Never } else { Becoming::Primary };
+    let becoming = |down| if down { FlipOutcome::Never } else { FlipOutcome::Primary };
     moving.there_and_back(&what, [becoming(old_down), becoming(new_down)], trouble, heal).await;
     let injected = old.injected() + new.injected();
     moving.end(&what, injected).await;
@@ -351,36 +351,36 @@ async fn consul_to_etcd_migration_and_rollback_survive_store_outages_at_every_st
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consul_snapshot_restore_loses_no_data_in_any_phase() {
     let Some(mut consul) = Consul::start() else { return };
-    let way = Arc::new(Way::Http(FaultProxy::start(consul.addr()).await));
+    let way = Arc::new(StoreLink::Http(FaultProxy::start(consul.addr()).await));
     let to = way.clone();
     let customise = move |_: usize, config: &mut Config| {
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
-        to.point(config);
+        to.configure(config);
     };
     let moving = Move::start(customise, RuntimeFile::new(MIRROR), StoreKind::Consul, StoreKind::Memberlist).await;
     moving.fleet.mirrored().await;
-    moving.workload.goes_on().await;
+    moving.workload.wait_for_progress().await;
 
     moving.witness.phase("set back while Consul is read");
     let snapshot = consul.snapshot();
-    moving.workload.goes_on().await;
+    moving.workload.wait_for_progress().await;
     moving.fleet.mirrored().await;
     consul.restore(&snapshot);
-    moving.workload.goes_on().await;
+    moving.workload.wait_for_progress().await;
 
     moving.witness.phase("flip, and set back right after it");
     moving.runtime.write(&primary(StoreKind::Memberlist));
     moving.flipped(StoreKind::Memberlist).await;
     consul.restore(&snapshot);
-    moving.workload.goes_on().await;
+    moving.workload.wait_for_progress().await;
     moving.fleet.mirrored().await;
 
     moving.witness.phase("Consul is restarted, and set back");
     // Restart Consul empty, which resets its indexes, and then restore an old state.
     consul.restart();
-    moving.workload.goes_on().await;
+    moving.workload.wait_for_progress().await;
     consul.restore(&snapshot);
-    moving.workload.goes_on().await;
+    moving.workload.wait_for_progress().await;
 
     moving.witness.phase("flip back");
     moving.runtime.write(&primary(StoreKind::Consul));

@@ -12,10 +12,12 @@ use annulus::node::Preflight;
 use annulus::ring::InstanceState;
 use annulus_testkit::checker::Workload;
 use annulus_testkit::consul::Consul;
-use annulus_testkit::dskit_peer::{self, DskitPeer, Identities, gossip_like_grafana, ours, same_owners, theirs};
+use annulus_testkit::dskit_peer::{
+    self, DskitPeer, Identities, annulus_view, dskit_view, gossip_like_grafana, same_owners,
+};
 use annulus_testkit::fleet::{
     self, FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WIRED, is_complete, ring_text, two_stores, until,
-    until_seen,
+    until_with_state,
 };
 use annulus_testkit::proxy::{Fault, FaultProxy};
 
@@ -119,16 +121,16 @@ fn changes(before: &Identities, now: &Identities) -> String {
 async fn whole(fleet: &Fleet, peers: &[&DskitPeer], before: &Identities) {
     for node in &fleet.nodes {
         let what = format!("{} sees the five as they were", node.id());
-        until_seen(&what, || changes(before, &ours(node)), async || ours(node) == *before).await;
+        until_with_state(&what, || changes(before, &annulus_view(node)), async || annulus_view(node) == *before).await;
     }
     for peer in peers {
         let seen = Mutex::new(String::new());
         let what = "dskit sees the five as they were";
-        until_seen(
+        until_with_state(
             what,
             || seen.lock().unwrap().clone(),
             async || {
-                let now = theirs(peer).await;
+                let now = dskit_view(peer).await;
                 *seen.lock().unwrap() = changes(before, &now);
                 now == *before
             },
@@ -172,20 +174,20 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     let (store, key) = (format!("-consul.hostname={}", consul.host()), format!("-key={RING_KEY}"));
     let in_consul = DskitPeer::start(&["-ring.store=consul", &store, &key]).await.unwrap();
     for node in &fleet.nodes {
-        until_seen("all five are there", || ring_text(node), async || is_complete(node, ALL.len())).await;
+        until_with_state("all five are there", || ring_text(node), async || is_complete(node, ALL.len())).await;
     }
-    let before = ours(&fleet.nodes[0]);
+    let before = annulus_view(&fleet.nodes[0]);
     whole(&fleet, &[&one, &two, &in_consul], &before).await;
     same_owners(&fleet.nodes[0], &one).await;
     let mut workload = Workload::lookups(&fleet.nodes);
     let witness = Witness::start(&fleet.nodes);
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
 
     // 2: mirror, Annulus first.
     witness.phase("mirror, ours");
     runtime.write(MIRROR);
     fleet.mirrored().await;
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     witness.phase("mirror, all");
     for (hold, peer) in [(&hold_one, &one), (&hold_two, &two)] {
         hold.write(HELD_ON_CONSUL);
@@ -198,7 +200,7 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     witness.phase("swap, ours");
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     wait_for_heartbeats(&fleet, 5).await;
     whole(&fleet, &[&one, &two, &in_consul], &before).await;
 
@@ -208,19 +210,19 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     proxy.set(Fault::Refuse);
     let late = fleet.add(4).await;
     let gone = || witness.seen().iter().any(|what| what.contains("node-4 LEFT"));
-    until_seen("dskit takes the late node for gone", || ring_text(&late), async || gone()).await;
-    workload.goes_on().await;
+    until_with_state("dskit takes the late node for gone", || ring_text(&late), async || gone()).await;
+    workload.wait_for_progress().await;
     proxy.set(Fault::None);
-    until_seen(
+    until_with_state(
         "its outbox is empty",
         || late.migration(),
         async || late.migration().is_some_and(|status| status.outbox_len == 0),
     )
     .await;
     for node in &fleet.nodes {
-        until_seen("all six are there", || ring_text(node), async || is_complete(node, ALL.len() + 1)).await;
+        until_with_state("all six are there", || ring_text(node), async || is_complete(node, ALL.len() + 1)).await;
     }
-    let before = ours(&late);
+    let before = annulus_view(&late);
     wait_for_heartbeats(&fleet, 3).await;
     whole(&fleet, &[&one, &two, &in_consul], &before).await;
 
@@ -239,7 +241,7 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     same_owners(&fleet.nodes[2], &two).await;
 
     // A removed instance disappears everywhere and leaves no tombstone in Consul.
-    two.tell("/put?key=collectors/ring&id=ghost&addr=127.0.0.1:1&tokens=1,2").await;
+    two.call("/put?key=collectors/ring&id=ghost&addr=127.0.0.1:1&tokens=1,2").await;
     for node in &fleet.nodes {
         until("we see the ghost", async || node.ring(RING).unwrap().snapshot().instance("ghost").is_some()).await;
     }
@@ -329,9 +331,9 @@ async fn mixed_fleet_survives_restarts_and_a_rollback_mid_flip_then_completes_th
     fleet.add(2).await;
     fleet.add(3).await;
     for node in &fleet.nodes {
-        until_seen("all five are there", || ring_text(node), async || is_complete(node, ALL.len())).await;
+        until_with_state("all five are there", || ring_text(node), async || is_complete(node, ALL.len())).await;
     }
-    let before = ours(&fleet.nodes[0]);
+    let before = annulus_view(&fleet.nodes[0]);
     for peer in [&one, &two] {
         mirrors(peer).await;
     }
@@ -345,7 +347,7 @@ async fn mixed_fleet_survives_restarts_and_a_rollback_mid_flip_then_completes_th
     first.write(FLIPPED);
     reads(&fleet.nodes[0], StoreKind::Memberlist).await;
     dskit_reads(&one, StoreKind::Memberlist).await;
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     wait_for_heartbeats(&fleet, 3).await;
     whole(&fleet, &[&one, &two], &before).await;
 
@@ -374,13 +376,13 @@ async fn mixed_fleet_survives_restarts_and_a_rollback_mid_flip_then_completes_th
         node.stop().await;
         let node = fleet.add(number).await;
         for node in &fleet.nodes {
-            until_seen("all five are there", || ring_text(node), async || is_complete(node, ALL.len())).await;
+            until_with_state("all five are there", || ring_text(node), async || is_complete(node, ALL.len())).await;
         }
         witness = Witness::start(&fleet.nodes);
         witness.phase("ours are killed");
         reads(&node, if number == 1 { StoreKind::Memberlist } else { StoreKind::Consul }).await;
         workload.add(&node);
-        workload.goes_on().await;
+        workload.wait_for_progress().await;
         whole(&fleet, &[&one, &two], &before).await;
     }
     same_owners(&fleet.nodes[0], &one).await;
@@ -390,7 +392,7 @@ async fn mixed_fleet_survives_restarts_and_a_rollback_mid_flip_then_completes_th
     first.write(FLIPPED_BACK);
     fleet.primary(StoreKind::Consul).await;
     dskit_reads(&one, StoreKind::Consul).await;
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     wait_for_heartbeats(&fleet, 3).await;
     whole(&fleet, &[&one, &two], &before).await;
     for node in &fleet.nodes {
@@ -405,7 +407,7 @@ async fn mixed_fleet_survives_restarts_and_a_rollback_mid_flip_then_completes_th
     for peer in [&one, &two] {
         dskit_reads(peer, StoreKind::Memberlist).await;
     }
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     wait_for_heartbeats(&fleet, 3).await;
     whole(&fleet, &[&one, &two], &before).await;
     same_owners(&fleet.nodes[0], &two).await;
@@ -440,7 +442,7 @@ async fn preflight_needs_evidence_from_every_dskit_instance() {
     let blocked = async |gate: &str, state: GateState, name: &str| {
         let names_it = |one: &Blocker| one.gate == gate && one.state == state && one.reason.contains(name);
         let what = format!("{gate} is {state} for {name}");
-        until_seen(&what, || verdict(&[]), async || verdict(&[]).blockers.iter().any(names_it)).await;
+        until_with_state(&what, || verdict(&[]), async || verdict(&[]).blockers.iter().any(names_it)).await;
     };
 
     // A member that does not mirror. Its name has a random suffix, and the reader's backfill copies its instance.
@@ -451,12 +453,13 @@ async fn preflight_needs_evidence_from_every_dskit_instance() {
     hold.write(HELD_ON_CONSUL);
     mirrors(&one).await;
     let overrides = ["mirroring", "others"];
-    until_seen("only the overrides are needed", || verdict(&overrides), async || verdict(&overrides).is_safe()).await;
+    until_with_state("only the overrides are needed", || verdict(&overrides), async || verdict(&overrides).is_safe())
+        .await;
     blocked("mirroring", GateState::Unknown, "dskit-1").await;
     blocked("others", GateState::Unknown, "dskit-1").await;
 
     // A ring that this node does not have.
-    one.tell("/put?key=collectors/distributor&id=d&addr=127.0.0.1:1&tokens=1").await;
+    one.call("/put?key=collectors/distributor&id=d&addr=127.0.0.1:1&tokens=1").await;
     blocked("prefix", GateState::Unknown, "collectors/distributor").await;
 
     // An instance outside gossip. The reader makes up the member count, and shares the instance's address.
@@ -469,7 +472,7 @@ async fn preflight_needs_evidence_from_every_dskit_instance() {
 async fn reads(node: &Node, store: StoreKind) {
     let what = format!("{} reads {store}", node.id());
     let reads = async || node.migration().is_some_and(|status| status.primary == store);
-    until_seen(&what, || node.migration(), reads).await;
+    until_with_state(&what, || node.migration(), reads).await;
 }
 
 /// Waits until a dskit peer's metrics show that it reads this store.
@@ -493,7 +496,7 @@ async fn wait_for_heartbeats(fleet: &Fleet, count: i64) {
     // Take all baselines now, so that the waits overlap.
     let before: Vec<_> = fleet.nodes.iter().map(beats).collect();
     for (node, before) in fleet.nodes.iter().zip(before) {
-        until_seen(
+        until_with_state(
             "heartbeats go on",
             || beats(node),
             async || {

@@ -7,7 +7,8 @@ use annulus::ring::InstanceState;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::Etcd;
 use annulus_testkit::fleet::{
-    self, FLIPPED, Fleet, MIRROR, RING, RuntimeFile, WIRED, is_complete, ring_ids, ring_text, two_stores, until_seen,
+    self, FLIPPED, Fleet, MIRROR, RING, RuntimeFile, WIRED, is_complete, ring_ids, ring_text, two_stores,
+    until_with_state,
 };
 
 /// Nodes from this number on have a single store.
@@ -39,7 +40,7 @@ async fn mixed_fleet(
 async fn all_see(nodes: &[Node], count: usize) {
     for node in nodes {
         let what = format!("{} sees {count} instances", node.id());
-        until_seen(&what, || ring_text(node), async || is_complete(node, count)).await;
+        until_with_state(&what, || ring_text(node), async || is_complete(node, count)).await;
     }
 }
 
@@ -50,7 +51,7 @@ async fn departed_instances_do_not_return_at_the_flip(mut fleet: Fleet, runtime:
     runtime.write(MIRROR);
     for node in &fleet.nodes[..2] {
         let verified = async || node.migration().is_some_and(|status| status.backfill.verified);
-        until_seen("the backfill is verified", || node.migration(), verified).await;
+        until_with_state("the backfill is verified", || node.migration(), verified).await;
     }
     fleet.take(&fleet::id(3)).leave().await;
     all_see(&fleet.nodes, 2).await;
@@ -66,11 +67,12 @@ async fn departed_instances_do_not_return_at_the_flip(mut fleet: Fleet, runtime:
     fleet.nodes.push(Node::builder(config).start().await.unwrap());
     all_see(&fleet.nodes, 3).await;
     // The flipped nodes do not write either instance back into the old store.
-    fleet.heartbeats_go_on().await;
+    fleet.wait_for_heartbeats().await;
     let mut config = fleet.config(6);
     config.rings[0].join = false;
     let reader = Node::builder(config).start().await.unwrap();
-    until_seen("the plain reader sees the ring", || ring_ids(&reader), async || ring_ids(&reader).len() >= 2).await;
+    until_with_state("the plain reader sees the ring", || ring_ids(&reader), async || ring_ids(&reader).len() >= 2)
+        .await;
     assert!(!ring_ids(&reader).iter().any(|id| id == "node-3" || id == "node-4"), "{:?}", ring_ids(&reader));
     fleet.nodes.push(reader);
     fleet.stop().await;
@@ -126,7 +128,7 @@ async fn a_state_change_within_one_second_is_seen_without_another_heartbeat() {
         let delta = annulus::kv::Value::new(annulus::ring::Desc { instances, ..Default::default() });
         fleet.nodes[2].store().join(fleet::RING_KEY, delta).await.unwrap();
         let seen = || wired.ring(RING).unwrap().desc().instances.get("node-4").map(|entry| entry.state);
-        until_seen(&format!("it is {state}"), seen, async || seen() == Some(state)).await;
+        until_with_state(&format!("it is {state}"), seen, async || seen() == Some(state)).await;
     }
     fleet.stop().await;
 }

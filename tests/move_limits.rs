@@ -9,7 +9,7 @@ use annulus::clock::Now;
 use annulus::kv::{Kv, LwwMap, StoreKind};
 use annulus::{JSON_PREFIX, Node};
 use annulus_testkit::consul::Consul;
-use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, RuntimeFile, WIRED, two_stores, until, until_seen};
+use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, RuntimeFile, WIRED, two_stores, until, until_with_state};
 use annulus_testkit::proxy::{Fault, FaultProxy};
 use serde_json::{Value, json};
 
@@ -126,7 +126,7 @@ async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once
     .await;
     let node = &fleet.nodes[0];
     let gate = |name: &str| node.preflight().unwrap().gates.into_iter().find(|gate| gate.name == name).unwrap();
-    until_seen(
+    until_with_state(
         "the gate is red, and says why",
         || gate("size"),
         async || {
@@ -141,7 +141,7 @@ async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once
     assert!(large[0].key == "annulus/kv/huge" && large[0].size > 600_000 && large.len() == 2, "{large:?}");
 
     runtime.write(MIRROR);
-    until_seen(
+    until_with_state(
         "the backfill is through with the others",
         || node.migration(),
         async || {
@@ -156,7 +156,7 @@ async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once
     assert!(node.metrics().contains("annulus_mirror_values_too_large 1\n"), "{}", node.metrics());
 
     set(&values(node), "huge", json!("fits")).await;
-    until_seen(
+    until_with_state(
         "it is copied",
         || node.migration(),
         async || {
@@ -193,7 +193,7 @@ async fn keys_whose_codec_is_registered_later_are_copied_and_compared_too() {
     fleet.mirrored().await;
     let keys = node.migration().unwrap().backfill.keys;
     let late: Kv<Map> = node.kv("late/");
-    until_seen(
+    until_with_state(
         "the backfill covers what came",
         || node.migration(),
         async || {

@@ -18,8 +18,8 @@ use annulus::swim::MemberState;
 use annulus::transport::MemoryNetwork;
 use annulus::{Exit, Fault, JSON_PREFIX, Node, NodeEvent, Operation, StartError, key_hash};
 use annulus_testkit::fleet::{
-    Fleet, PATIENCE, RING, config, identities, is_complete, live_members, member_state, restarts, ring_ids, ring_text,
-    seed, two_stores, until, until_seen,
+    Fleet, RING, WAIT_TIMEOUT, config, identities, is_complete, live_members, member_state, restarts, ring_ids,
+    ring_text, seed, two_stores, until, until_with_state,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
@@ -58,7 +58,7 @@ async fn event<T>(events: &mut (impl Stream<Item = NodeEvent> + Unpin), wanted: 
             }
         }
     };
-    tokio::time::timeout(PATIENCE, search).await.expect("the event should arrive")
+    tokio::time::timeout(WAIT_TIMEOUT, search).await.expect("the event should arrive")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,7 +139,7 @@ async fn a_split_cluster_becomes_one_again_when_the_network_heals() {
         nodes.push(Node::builder(config).transport(transport).start().await.unwrap());
     }
     for node in &nodes {
-        until_seen("the ring is complete", || ring_text(node), async || is_complete(node, 4)).await;
+        until_with_state("the ring is complete", || ring_text(node), async || is_complete(node, 4)).await;
     }
     let before = identities(&nodes[0]);
     network.partition(&[addr(1), addr(2)], &[addr(3), addr(4)]);
@@ -153,7 +153,7 @@ async fn a_split_cluster_becomes_one_again_when_the_network_heals() {
     network.heal();
     for node in &nodes {
         until("all are members again", async || live_members(node).len() == 4).await;
-        until_seen("the ring is complete again", || ring_text(node), async || is_complete(node, 4)).await;
+        until_with_state("the ring is complete again", || ring_text(node), async || is_complete(node, 4)).await;
         until("both writes are there", async || entries(node, "split").await == ["left", "right"]).await;
         assert_eq!(identities(node), before);
     }
@@ -321,7 +321,7 @@ async fn restart_without_unregistering_keeps_tokens_and_registration() {
         let node = fleet.take(id);
         assert!(node.leave().await.unfinished.is_empty());
         for other in &fleet.nodes {
-            until_seen(
+            until_with_state(
                 "its instance is LEAVING",
                 || ring_text(other),
                 async || {
@@ -369,7 +369,7 @@ async fn abort_if_cluster_join_fails_stops_a_node_that_reaches_no_seed() {
     config.memberlist.stream_timeout = Some(Duration::from_secs(1));
     let transport = Arc::new(network.endpoint("10.0.0.1:7946".parse().unwrap()));
     let node = Node::builder(config).transport(transport).start().await.unwrap();
-    let exit = tokio::time::timeout(PATIENCE, node.closed()).await.expect("the node should stop");
+    let exit = tokio::time::timeout(WAIT_TIMEOUT, node.closed()).await.expect("the node should stop");
     let Exit::Failed { actor, cause } = exit else { panic!("{exit:?}") };
     assert!(actor == "membership" && cause.contains("10.9.9.9:7946"), "{actor}: {cause}");
     assert!(node.ring(RING).unwrap().own().unwrap().heartbeats == 0, "it never registered");
@@ -409,7 +409,7 @@ async fn node_events_are_delivered_in_order() {
 /// Checks that the event stream ends, as it must when the node's last handle is dropped.
 async fn events_end(mut events: impl Stream<Item = NodeEvent> + Unpin) {
     let end = async { while events.next().await.is_some() {} };
-    tokio::time::timeout(PATIENCE, end).await.expect("the event stream should end");
+    tokio::time::timeout(WAIT_TIMEOUT, end).await.expect("the event stream should end");
 }
 
 fn meta(of: &str, seen_by: &Node) -> Option<Bytes> {
@@ -464,8 +464,8 @@ async fn non_joining_node_reads_the_ring_and_an_unknown_ring_returns_none() {
     reader.node.address.clear();
     reader.node.id = "reader".to_owned();
     let reader = Node::builder(reader).start().await.unwrap();
-    until_seen("the reader sees the ring", || ring_text(&reader), async || is_complete(&reader, 2)).await;
-    until_seen("the reader is ready", || reader.ready(), async || reader.ready().is_ok()).await;
+    until_with_state("the reader sees the ring", || ring_text(&reader), async || is_complete(&reader, 2)).await;
+    until_with_state("the reader is ready", || reader.ready(), async || reader.ready().is_ok()).await;
     assert!(reader.ring(RING).unwrap().own().is_none());
     assert_eq!(owners(&reader), owners(&fleet.nodes[0]));
     assert!(reader.ring("no-such-ring").is_none());

@@ -119,7 +119,7 @@ async fn malformed_consul_responses_return_errors_and_leave_the_ring_intact() {
             })
             .await;
         }
-        workload.lookups_go_on().await;
+        workload.wait_for_lookups().await;
         proxy.set(Fault::None);
         for node in &fleet.nodes {
             until(&format!("{} goes on", node.id()), async || {

@@ -6,7 +6,7 @@ use annulus::node::ShadowStatus;
 use annulus::ring::{Desc, RingCodec};
 use annulus::{Node, Operation, key_hash};
 use annulus_testkit::fleet::{
-    FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WIRED, two_stores, until, until_seen,
+    FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WIRED, two_stores, until, until_with_state,
 };
 
 const SWAP: &str = "multi_kv_config: { primary: memberlist }\n";
@@ -30,8 +30,12 @@ fn closed(node: &Node) -> Vec<String> {
 
 async fn gates_open(fleet: &Fleet) {
     for node in &fleet.nodes {
-        until_seen(&format!("the gates of {} are open", node.id()), || closed(node), async || closed(node).is_empty())
-            .await;
+        until_with_state(
+            &format!("the gates of {} are open", node.id()),
+            || closed(node),
+            async || closed(node).is_empty(),
+        )
+        .await;
         assert!(node.preflight().unwrap().safe);
     }
 }
@@ -173,7 +177,7 @@ async fn shadow_lookup_mismatches_are_counted_and_reported() {
     assert!(last.primary.contains("node-3") && last.secondary.contains("empty"), "{last:?}");
 
     // The secondary's ring lacks an instance, so lookups succeed with different owners.
-    until_seen(
+    until_with_state(
         "an answer with other owners is counted",
         || shadow(node),
         async || {

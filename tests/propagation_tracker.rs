@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use annulus_testkit::dskit_peer::{DskitPeer, gossip_like_grafana};
-use annulus_testkit::figure;
-use annulus_testkit::fleet::{self, until_seen};
+use annulus_testkit::fleet::{self, until_with_state};
+use annulus_testkit::metric_value;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn annulus_and_dskit_receive_each_others_beacons() {
@@ -20,8 +20,10 @@ async fn annulus_and_dskit_receive_each_others_beacons() {
     (tracker.enabled, tracker.beacon_interval) = (true, Duration::from_secs(1));
     let node = annulus::Node::builder(config).start().await.unwrap();
     const RECEIVED: &str = "memberlist_propagation_tracker_beacons_received_total";
-    until_seen("theirs come here", || node.metrics(), async || figure(&node.metrics(), RECEIVED) >= 2.0).await;
-    until_seen("ours come there", || peer.log(), async || figure(&peer.metrics().await, RECEIVED) >= 2.0).await;
+    until_with_state("theirs come here", || node.metrics(), async || metric_value(&node.metrics(), RECEIVED) >= 2.0)
+        .await;
+    until_with_state("ours come there", || peer.log(), async || metric_value(&peer.metrics().await, RECEIVED) >= 2.0)
+        .await;
     let metrics = node.metrics();
     assert!(metrics.contains("memberlist_propagation_tracker_delay_seconds_bucket{le=\"+Inf\"}"), "{metrics}");
     node.stop().await;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use annulus::node::RangeChange;
 use annulus::ring::{KeyRange, Operation, RangeMove, RingInstance};
-use annulus_testkit::fleet::{Fleet, PATIENCE, RING};
+use annulus_testkit::fleet::{Fleet, RING, WAIT_TIMEOUT};
 use futures_util::{Stream, StreamExt};
 
 const OP: Operation = Operation::WriteNoExtend;
 
 async fn next<T>(stream: &mut (impl Stream<Item = T> + Unpin)) -> Option<T> {
-    tokio::time::timeout(PATIENCE, stream.next()).await.expect("an item, or the end")
+    tokio::time::timeout(WAIT_TIMEOUT, stream.next()).await.expect("an item, or the end")
 }
 
 fn keys<'a>(ranges: impl IntoIterator<Item = &'a KeyRange>) -> u64 {

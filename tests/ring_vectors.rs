@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::kv::{Codec, Value};
-use annulus_core::ring::tokens::{spread_circle, spread_tokens};
+use annulus_core::ring::tokens::{spread_token_sets, spread_tokens};
 use annulus_core::ring::{
     Desc, Instance, InstanceState, LookupStrategy, Operation, RingCodec, RingError, RingOptions, Snapshot, Strategy,
     merge_dskit, owner_map,
@@ -159,7 +159,7 @@ fn reference_ring(
     states: &BTreeMap<String, String>,
     unhealthy: &[String],
 ) -> Desc {
-    let spread: Vec<Vec<u32>> = spread_circle().take(per_zone).collect();
+    let spread: Vec<Vec<u32>> = spread_token_sets().take(per_zone).collect();
     let mut desc = Desc::default();
     for (zone_index, zone) in zones.iter().enumerate() {
         for (index, all) in spread.iter().enumerate() {

@@ -11,7 +11,7 @@ use annulus::migration::MigrationStatus;
 use annulus::stores::memory::Memory;
 use annulus::{Fault, JSON_PREFIX, Node, NodeEvent, Operation};
 use annulus_testkit::checker::Workload;
-use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, PATIENCE, RING, RING_KEY, RuntimeFile, two_stores, until};
+use annulus_testkit::fleet::{FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WAIT_TIMEOUT, two_stores, until};
 use annulus_testkit::problems;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
@@ -52,7 +52,7 @@ struct Bad {
 const BAD: [Bad; 6] = [
     Bad {
         what: "half-written",
-        make: |file| file.scribble("multi_kv_config: { mirror_enabled: true, pri"),
+        make: |file| file.overwrite_in_place("multi_kv_config: { mirror_enabled: true, pri"),
         told: &["runtime.yaml"],
     },
     Bad { what: "missing", make: RuntimeFile::remove, told: &["runtime.yaml", "no such file"] },
@@ -116,7 +116,7 @@ async fn invalid_file_is_reported_and_ignored_at_every_step_until_fixed() {
                 let metric = "runtime_config_last_reload_successful{config=\"annulus\"} 0";
                 assert!(page.lines().any(|line| line == metric), "{page}");
             }
-            workload.goes_on().await;
+            workload.wait_for_progress().await;
             for node in &fleet.nodes {
                 assert_eq!(standing(node), expected, "{} changed something", bad.what);
             }
@@ -128,7 +128,7 @@ async fn invalid_file_is_reported_and_ignored_at_every_step_until_fixed() {
             }
         }
     }
-    workload.ends_well(&fleet).await;
+    workload.stop_and_verify(&fleet).await;
     fleet.stop().await;
 }
 
@@ -229,7 +229,8 @@ async fn reload_returns_the_active_config_and_callers_can_wait_for_the_flip() {
     file.write(FLIPPED);
     let view = node.reload_runtime_config().await.unwrap();
     assert_eq!((view.healthy, view.config.multi_kv_config.primary), (true, Some(StoreKind::Memberlist)));
-    let flipped = tokio::time::timeout(PATIENCE, node.wait_for_migration(|now| now.primary == StoreKind::Memberlist));
+    let flipped =
+        tokio::time::timeout(WAIT_TIMEOUT, node.wait_for_migration(|now| now.primary == StoreKind::Memberlist));
     assert!(flipped.await.unwrap().unwrap().is_some());
 
     let waiting = tokio::spawn({
@@ -237,7 +238,7 @@ async fn reload_returns_the_active_config_and_callers_can_wait_for_the_flip() {
         async move { node.wait_for_migration(|_| false).await.err() }
     });
     node.stop().await;
-    assert_eq!(tokio::time::timeout(PATIENCE, waiting).await.unwrap().unwrap(), Some(annulus::Exit::Stopped));
+    assert_eq!(tokio::time::timeout(WAIT_TIMEOUT, waiting).await.unwrap().unwrap(), Some(annulus::Exit::Stopped));
 }
 
 /// Returns whether the current runtime file error contains this text.
@@ -273,7 +274,7 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
     assert!(node.migration().unwrap().waiting_for_runtime);
     assert!(node.ready().is_err() && node.ring(RING).unwrap().get(1, Operation::Read).is_err());
     // The node reports the missing file, not a rejected heartbeat, because it has not contacted a store.
-    let waits = problems::told(&node, "runtime_file_awaited").await;
+    let waits = problems::wait_for_problem(&node, "runtime_file_awaited").await;
     assert!(waits.text.contains("is waiting for its runtime file") && waits.subject == RING, "{waits}");
     assert!(problems::problem(&node, "primary_refuses_writes").is_none(), "{:?}", node.problems());
     // An invalid file does not let the node start.
@@ -286,7 +287,7 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
     file.write("multi_kv_config: { primary: memberlist, mirror_enabled: false }\n");
     writer.await.unwrap();
     fleet.complete().await;
-    problems::over(&node, "runtime_file_awaited").await;
+    problems::wait_until_cleared(&node, "runtime_file_awaited").await;
     while let Some(event) = events.next().now_or_never().flatten() {
         let refused = matches!(&event, NodeEvent::ProblemBegan { code, .. } if *code == "primary_refuses_writes");
         assert!(!refused, "waiting must not be reported as a rejected write: {event:?}");
@@ -386,7 +387,8 @@ async fn startup_with_an_invalid_file_uses_the_cached_last_good_config() {
     node.leave().await;
     fleet.take("node-1");
 
-    let bad: [fn(&RuntimeFile); 2] = [|file| file.scribble("multi_kv_config: { primary: memb"), RuntimeFile::remove];
+    let bad: [fn(&RuntimeFile); 2] =
+        [|file| file.overwrite_in_place("multi_kv_config: { primary: memb"), RuntimeFile::remove];
     for make in bad {
         make(&file);
         let node = fleet.add(1).await;

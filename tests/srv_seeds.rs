@@ -60,13 +60,13 @@ async fn empty_srv_response_fails_the_join_and_is_retried() {
     config.memberlist.abort_if_cluster_join_fails = true;
     config.memberlist.max_join_retries = 1;
     let lonely = Node::builder(config).dns_server(dns.addr()).start().await.unwrap();
-    let end = tokio::time::timeout(fleet::PATIENCE, lonely.closed()).await.expect("the node should stop");
+    let end = tokio::time::timeout(fleet::WAIT_TIMEOUT, lonely.closed()).await.expect("the node should stop");
     assert!(format!("{end:?}").contains("could not join any seed"), "{end:?}");
 
     // A node that may run alone finds the others once they appear in DNS.
     let patient = start(3, &format!("dnssrv+{SERVICE}"), &dns).await;
-    let asked = dns.asked();
-    until("it asked again", async || dns.asked() > asked + 2).await;
+    let asked = dns.query_count();
+    until("it asked again", async || dns.query_count() > asked + 2).await;
     assert_eq!(live_members(&patient), [id(3)]);
     dns.set_a("one.annulus.test.", &["127.0.0.1"]);
     dns.set_srv(SERVICE, &[("one.annulus.test.", addr(&seeds.nodes[0]).port())]);

@@ -7,7 +7,7 @@ use annulus::{Config, Node, Operation, key_hash};
 use annulus_testkit::PortLease;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::{Etcd, VERSIONS};
-use annulus_testkit::fleet::{Fleet, RING, RING_KEY, config, is_complete, until, until_seen};
+use annulus_testkit::fleet::{Fleet, RING, RING_KEY, config, is_complete, until, until_with_state};
 use annulus_testkit::proxy::{Fault, FaultProxy};
 use serde_json::json;
 
@@ -34,9 +34,9 @@ fn outage(node: &Node) -> Option<String> {
 /// Asserts that lookups work for longer than the heartbeat timeout, and that the reader reports the cause.
 async fn assert_survives_outage(fleet: &Fleet, reader: &Node) {
     let lookup = |_: &Node| drop(reader.ring(RING).unwrap().get(key_hash("any"), Operation::Write).unwrap());
-    fleet.look_for(HEARTBEAT_TIMEOUT + Duration::from_secs(1), lookup).await;
+    fleet.poll_for(HEARTBEAT_TIMEOUT + Duration::from_secs(1), lookup).await;
     let has_cause = async || outage(reader).is_some_and(|text| text.contains("no leader"));
-    until_seen("the reader reports the missing leader", || outage(reader), has_cause).await;
+    until_with_state("the reader reports the missing leader", || outage(reader), has_cause).await;
 }
 
 /// Returns a fault that repeats Consul's current response for the ring, as a server without a leader does.

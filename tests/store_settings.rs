@@ -6,7 +6,7 @@ use annulus::kv::Store as _;
 use annulus::stores::consul::{ConsulOptions, ConsulStore};
 use annulus_testkit::consul::{Consul, certificates};
 use annulus_testkit::etcd::Etcd;
-use annulus_testkit::keeping_notes::{PATIENCE, codecs};
+use annulus_testkit::keeping_notes::{WAIT_TIMEOUT, codecs};
 use annulus_testkit::proxy::FaultProxy;
 
 fn load(settings: &[&str]) -> Result<Config, ConfigError> {
@@ -18,7 +18,7 @@ fn load(settings: &[&str]) -> Result<Config, ConfigError> {
 /// Starts a node and waits until it reads its own instance back from the store.
 async fn join(settings: &[&str]) -> Node {
     let node = Node::builder(load(settings).unwrap()).start().await.unwrap();
-    tokio::time::timeout(PATIENCE, node.ring("ring").unwrap().wait_for_instances(1)).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, node.ring("ring").unwrap().wait_for_instances(1)).await.unwrap().unwrap();
     node
 }
 

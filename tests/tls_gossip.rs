@@ -15,9 +15,9 @@ use annulus::stores::consul::{ConsulOptions, ConsulStore, ConsulTls};
 use annulus::transport::MemoryNetwork;
 use annulus::{Node, NodeEvent};
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
-use annulus_testkit::fleet::{Fleet, id, live_members, ring_ids, until_seen};
+use annulus_testkit::fleet::{Fleet, id, live_members, ring_ids, until_with_state};
 use annulus_testkit::keeping_notes::codecs;
-use annulus_testkit::problems::{over, problem, told};
+use annulus_testkit::problems::{problem, wait_for_problem, wait_until_cleared};
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio_rustls::{TlsConnector, rustls};
 
@@ -43,14 +43,19 @@ async fn stranger(fleet: &Fleet, number: usize, customise: impl Fn(&mut Config))
 type Change<'a> = &'a dyn Fn(&MemberFiles, &mut Config);
 
 /// Returns a metric's value by name and labels, or 0 if it is absent.
-fn figure(node: &Node, name: &str) -> f64 {
-    annulus_testkit::figure(&node.metrics(), name)
+fn metric_value(node: &Node, name: &str) -> f64 {
+    annulus_testkit::metric_value(&node.metrics(), name)
 }
 
 /// Waits until a node has counted a failed handshake.
 async fn failed(node: &Node, direction: &str, reason: &str) {
     let name = format!("annulus_tls_handshake_failures_total{{direction=\"{direction}\",reason=\"{reason}\"}}");
-    until_seen(&format!("{} counts {name}", node.id()), || node.metrics(), async || figure(node, &name) > 0.0).await;
+    until_with_state(
+        &format!("{} counts {name}", node.id()),
+        || node.metrics(),
+        async || metric_value(node, &name) > 0.0,
+    )
+    .await;
 }
 
 fn addresses(fleet: &Fleet) -> Vec<std::net::SocketAddr> {
@@ -70,9 +75,10 @@ async fn members_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     let first = &fleet.nodes[0];
     for direction in ["in", "out"] {
         let resumed = format!("annulus_tls_handshakes_total{{direction=\"{direction}\",kind=\"resumed\"}}");
-        until_seen("handshakes are resumed", || first.metrics(), async || figure(first, &resumed) > 10.0).await;
+        until_with_state("handshakes are resumed", || first.metrics(), async || metric_value(first, &resumed) > 10.0)
+            .await;
     }
-    let shows = figure(first, "annulus_tls_certificate_expiry_timestamp_seconds{certificate=\"own\"}");
+    let shows = metric_value(first, "annulus_tls_certificate_expiry_timestamp_seconds{certificate=\"own\"}");
     assert!(shows > 1.7e9, "{}", first.metrics());
     assert!(fleet.nodes.iter().all(|node| problem(node, "tls_failed").is_none()));
 
@@ -81,7 +87,7 @@ async fn members_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     let refused = other.join(addresses(&fleet)).await.unwrap_err().to_string();
     assert!(refused.contains("the peer's certificate is not signed by the authorities in"), "{refused}");
     failed(first, "in", "refused").await;
-    let said = told(first, "tls_failed").await;
+    let said = wait_for_problem(first, "tls_failed").await;
     assert!(said.subject == "127.0.0.1" && said.text.contains("rejected this node's certificate"), "{said}");
     let refused = first.join(vec![other.gossip_addr().unwrap()]).await.unwrap_err().to_string();
     assert!(refused.contains("check that memberlist.tls_ca_path on this node"), "{refused}");
@@ -148,7 +154,7 @@ async fn tls_version_or_cipher_mismatch_is_rejected_and_names_the_settings() {
         let refused = offers(tls12, &node).await.to_string();
         assert!(refused.contains("fatal alert"), "{refused}");
         failed(&node, "in", "nothing_in_common").await;
-        let said = told(&node, "tls_failed").await;
+        let said = wait_for_problem(&node, "tls_failed").await;
         assert!(said.text.contains("memberlist.tls_min_version and tls_cipher_suites"), "{said}");
         node.stop().await;
     }
@@ -205,30 +211,30 @@ async fn certificates_rotate_without_restart_and_invalid_ones_are_ignored() {
         (old.certificate(&["127.0.0.1"], in_days(200)), "is not valid for members"),
         ((good.0.clone(), old.certificate(&["members"], in_days(200)).1), "cannot be used"),
     ] {
-        mine.show(wrong);
+        mine.set_certificate(wrong);
         let seen = || problem(&first, "certificate_not_used");
         let told = async || seen().is_some_and(|it| it.text.contains(says));
-        until_seen(&format!("it is told: {says}"), seen, told).await;
+        until_with_state(&format!("it is told: {says}"), seen, told).await;
     }
     fleet.add(3).await;
     fleet.complete().await;
-    mine.show(good);
-    over(&first, "certificate_not_used").await;
+    mine.set_certificate(good);
+    wait_until_cleared(&first, "certificate_not_used").await;
 
     // Rotate the CA: all nodes trust both, then all present new certificates, then all drop the old CA.
     let ends = |node: &Node, what: &str| {
-        figure(node, &format!("annulus_tls_certificate_expiry_timestamp_seconds{{certificate=\"{what}\"}}"))
+        metric_value(node, &format!("annulus_tls_certificate_expiry_timestamp_seconds{{certificate=\"{what}\"}}"))
     };
     let in_force = async |what: &str, replace: &dyn Fn(&MemberFiles)| {
         let before: Vec<f64> = fleet.nodes.iter().map(|node| ends(node, what)).collect();
         files.iter().for_each(replace);
         let changed = || fleet.nodes.iter().map(|node| ends(node, what)).collect::<Vec<_>>();
         let all = async || changed().iter().zip(&before).all(|(now, before)| now != before);
-        until_seen(&format!("the new {what} is in force"), changed, all).await;
+        until_with_state(&format!("the new {what} is in force"), changed, all).await;
     };
     let longer = old.until(in_days(1100));
     in_force("authority", &|files| files.trust(&[&longer, &new])).await;
-    in_force("own", &|files| files.show(new.certificate(&["members"], in_days(300)))).await;
+    in_force("own", &|files| files.set_certificate(new.certificate(&["members"], in_days(300)))).await;
     let newer = new.until(in_days(1200));
     in_force("authority", &|files| files.trust(&[&newer])).await;
     fleet.take(&id(3)).leave().await;
@@ -266,7 +272,7 @@ async fn rolling_switch_to_tls_marks_no_member_failed() {
         }
     })
     .await;
-    let plain = |node: &Node| figure(node, "annulus_tls_handshakes_total{direction=\"in\",kind=\"plain\"}");
+    let plain = |node: &Node| metric_value(node, "annulus_tls_handshakes_total{direction=\"in\",kind=\"plain\"}");
     for next in 1..=3 {
         step.store(next, Ordering::SeqCst);
         for number in 1..=3 {
@@ -289,7 +295,7 @@ async fn rolling_switch_to_tls_marks_no_member_failed() {
         if next == 2 {
             // An operator uses this metric to check that the last step is safe.
             let before: Vec<f64> = fleet.nodes.iter().map(plain).collect();
-            fleet.heartbeats_go_on().await;
+            fleet.wait_for_heartbeats().await;
             assert_eq!(fleet.nodes.iter().map(plain).collect::<Vec<_>>(), before);
         }
     }
@@ -300,9 +306,9 @@ async fn rolling_switch_to_tls_marks_no_member_failed() {
 async fn certificate_close_to_expiry_is_reported() {
     let authority = Authority::new("ours");
     let files = MemberFiles::of(&authority);
-    files.show(authority.certificate(&["127.0.0.1"], in_days(5)));
+    files.set_certificate(authority.certificate(&["127.0.0.1"], in_days(5)));
     let fleet = Fleet::start(1, move |_, config| files.apply(config)).await;
-    let said = told(&fleet.nodes[0], "certificate_expires").await;
+    let said = wait_for_problem(&fleet.nodes[0], "certificate_expires").await;
     assert!(said.subject == "own" && said.text.contains("expires within 5days"), "{said}");
     fleet.stop().await;
 }
@@ -319,7 +325,7 @@ async fn invalid_tls_files_or_settings_fail_startup() {
         let Err(error) = Node::builder(config).start().await else { panic!("startup should fail") };
         error.to_string()
     };
-    let show = |files: &MemberFiles, name: &str, end| files.show(authority.certificate(&[name], end));
+    let show = |files: &MemberFiles, name: &str, end| files.set_certificate(authority.certificate(&[name], end));
     let cases: [(Change<'_>, &str); 6] = [
         (&|files, _| std::fs::remove_file(files.path("key")).unwrap(), "cannot read"),
         (&|files, _| files.trust(&[&Authority::new("theirs")]), "is not signed by the authorities in"),

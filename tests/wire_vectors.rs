@@ -164,9 +164,9 @@ impl Vector {
 }
 
 /// A random source that replays the peer's nonce.
-struct Drawn(Vec<u8>);
+struct FixedRng(Vec<u8>);
 
-impl TryRng for Drawn {
+impl TryRng for FixedRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
@@ -183,7 +183,7 @@ impl TryRng for Drawn {
     }
 }
 
-impl TryCryptoRng for Drawn {}
+impl TryCryptoRng for FixedRng {}
 
 fn decode_stream(body: &[u8], options: &PacketOptions, side: StreamSide) -> Result<StreamMessage, WireError> {
     let mut decoder = StreamDecoder::new(options, side);
@@ -300,7 +300,7 @@ fn go_vectors_reencode_byte_for_byte() -> Result<()> {
             packed_otherwise += 1;
             continue;
         }
-        let (body, options, mut nonces) = (vector.body()?, vector.options()?, Drawn(vector.nonce()?));
+        let (body, options, mut nonces) = (vector.body()?, vector.options()?, FixedRng(vector.nonce()?));
         let (_, crc) = vector.expected();
         let written = match vector.decode()?.with_context(|| name.clone())? {
             Decoded::Packet(packet) => {

@@ -24,10 +24,10 @@ const HEARTBEAT: Duration = Duration::from_secs(2);
 const NOWHERE: &str = "127.0.0.1:1";
 
 /// The longest wait for the fleet to be complete.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polling interval of the observers, the same as on the dskit side.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const MIRROR: &str = "multi_kv_config: { mirror_enabled: true }\n";
 const FLIPPED: &str = "multi_kv_config: { mirror_enabled: true, primary: memberlist }\n";
@@ -222,7 +222,7 @@ impl Fleet {
     }
 
     async fn until(&self, what: &str, condition: impl Fn(&Self) -> bool) -> Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         while !condition(self) {
             if Instant::now() > end {
                 bail!("waited in vain until {what}; {:?}", self.failed);
@@ -246,7 +246,7 @@ async fn look(observer: Node, left: Left) {
                 }
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

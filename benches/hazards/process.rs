@@ -18,7 +18,7 @@ use crate::FleetOptions;
 use annulus_testkit::go;
 
 /// A timeout that only a hung process reaches.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The implementation under test.
 #[derive(Clone, Debug)]
@@ -61,18 +61,18 @@ impl Fleet {
         let input = process.stdin.take().context("no input")?;
         let output = BufReader::new(process.stdout.take().context("no output")?);
         let mut fleet = Self { _process: process, input, output };
-        fleet.hear().await?;
+        fleet.read_reply().await?;
         Ok(fleet)
     }
 
     pub(crate) async fn ask(&mut self, command: &str) -> Result<Value> {
         self.input.write_all(format!("{command}\n").as_bytes()).await.context("the fleet ended")?;
-        self.hear().await.with_context(|| command.to_owned())
+        self.read_reply().await.with_context(|| command.to_owned())
     }
 
-    async fn hear(&mut self) -> Result<Value> {
+    async fn read_reply(&mut self) -> Result<Value> {
         let mut line = String::new();
-        tokio::time::timeout(PATIENCE, self.output.read_line(&mut line)).await.context("no answer")??;
+        tokio::time::timeout(WAIT_TIMEOUT, self.output.read_line(&mut line)).await.context("no answer")??;
         serde_json::from_str(&line).with_context(|| format!("the fleet answered {line:?}"))
     }
 }

@@ -12,7 +12,7 @@ use crate::process::{Fleet, Side};
 use crate::{FleetOptions, Hazard};
 use annulus_testkit::consul::Consul;
 use annulus_testkit::proxy::{Fault, FaultProxy};
-use annulus_testkit::ring_in_consul::Ages;
+use annulus_testkit::ring_in_consul::RingStats;
 
 /// Nodes that join while answers are late.
 const JOINERS: u32 = 10;
@@ -61,7 +61,7 @@ async fn late(side: &Side, seed: u64, consul: &Consul, proxy: &FaultProxy) -> Re
     anyhow::ensure!(quiet["false_left"] == 0, "LEFT before anything was late: {quiet}");
     proxy.set(Fault::SomeLate { method: "PUT", by: LATE, share: SHARE, seed });
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut ages = Ages::default();
+    let mut ages = RingStats::default();
     for _ in 0..JOINERS {
         watch(consul, &mut ages, JOINING.mul_f64(rng.random_range(0.8..1.2)) / JOINERS).await?;
         fleet.ask("join").await?;
@@ -83,7 +83,7 @@ async fn cut(side: &Side, consul: &Consul, proxy: &FaultProxy) -> Result<Value> 
     fleet.ask("mirror").await?;
     sleep(Duration::from_secs(5)).await;
     fleet.ask("flip").await?;
-    let mut ages = Ages::default();
+    let mut ages = RingStats::default();
     watch(consul, &mut ages, AFTER_THE_FLIP).await?;
     let mut result = fleet.ask("count").await?;
     result["looks"] = json!(ages.looks);
@@ -96,7 +96,7 @@ async fn cut(side: &Side, consul: &Consul, proxy: &FaultProxy) -> Result<Value> 
 }
 
 /// Polls the ring in Consul four times per second for `length`.
-async fn watch(consul: &Consul, ages: &mut Ages, length: Duration) -> Result<()> {
+async fn watch(consul: &Consul, ages: &mut RingStats, length: Duration) -> Result<()> {
     let end = Instant::now() + length;
     loop {
         tokio::task::block_in_place(|| ages.look(consul))?;

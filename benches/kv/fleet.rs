@@ -21,7 +21,7 @@ use crate::heartbeats::{self, KEY, Writes};
 const TOKENS: usize = 128;
 
 /// Longest wait until every node has the whole ring.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts the nodes, runs the heartbeats, prints the measurements and exits.
 pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
@@ -85,9 +85,9 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
         nodes.push(node);
     }
     let live = |node: &Node| node.members().list.iter().filter(|member| member.is_live()).count();
-    let complete = wait_until(PATIENCE, async || {
+    let complete = wait_until(WAIT_TIMEOUT, async || {
         for node in &nodes {
-            let known = heartbeats::dates(node).await.map_or(0, |dates| dates.len());
+            let known = heartbeats::timestamps(node).await.map_or(0, |dates| dates.len());
             if known < instances || live(node) < nodes.len() {
                 return false;
             }

@@ -52,9 +52,9 @@ fn heartbeat(stored: Option<&Value>, index: usize) -> CasAction {
 }
 
 /// Returns each instance's last heartbeat as seen by `node`, in Unix seconds.
-pub(crate) async fn dates(node: &Node) -> Result<Vec<i64>> {
+pub(crate) async fn timestamps(node: &Node) -> Result<Vec<i64>> {
     let entry = node.store().get(KEY).await?.context("there is no ring")?;
-    Ok(large_ring::dates(entry.value.downcast_ref().context("not a ring")?))
+    Ok(large_ring::timestamps(entry.value.downcast_ref().context("not a ring")?))
 }
 
 /// Returns the age in seconds of each instance's last heartbeat at each node. Timestamps are whole seconds, which adds
@@ -62,7 +62,7 @@ pub(crate) async fn dates(node: &Node) -> Result<Vec<i64>> {
 pub(crate) async fn ages(nodes: &[Node]) -> Result<Vec<f64>> {
     let mut ages = Vec::new();
     for node in nodes {
-        let dates = dates(node).await?;
+        let dates = timestamps(node).await?;
         let now = Now::read().unix.as_secs_f64();
         ages.extend(dates.into_iter().map(|date| now - date as f64));
     }

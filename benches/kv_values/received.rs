@@ -9,7 +9,7 @@ use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::kv::{Codec as _, Codecs, Value};
 use annulus_core::ring::{Desc, RingCodec, RingOptions, Snapshot};
-use annulus_core::wire::compact::{Compact, Said};
+use annulus_core::wire::compact::{Compact, CompactMessage};
 use annulus_testkit::{large_ring, timing};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -71,7 +71,7 @@ fn store(ring: &Desc, form: Form, now: Now) -> Result<GossipStore> {
     let codecs = Arc::new(Codecs::default());
     codecs.register_key(KEY, Arc::new(RingCodec));
     let mut store = GossipStore::new(GossipConfig::default(), codecs);
-    store.want_whole(form == Form::Whole);
+    store.set_full_encoding_needed(form == Form::Whole);
     store.join(now, KEY, &Value::new(ring.clone()))?;
     while store.poll_output().is_some() {}
     Ok(store)
@@ -88,7 +88,7 @@ fn compact(sender: &mut GossipStore, heartbeats: impl Iterator<Item = Desc>, now
         Output::Broadcast(broadcast) => broadcast.beats,
         _ => Vec::new(),
     });
-    Compact { from: "sender".into(), said: Said::Beats(beats.collect()) }.encode()
+    Compact { from: "sender".into(), body: CompactMessage::Beats(beats.collect()) }.encode()
 }
 
 /// The payload of a packet with this change.

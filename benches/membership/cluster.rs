@@ -17,7 +17,7 @@ use crate::{ClusterOptions, Threads};
 const PORT: u16 = 7946;
 
 /// Polling interval for member lists, the same as on the memberlist side.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) fn main(nodes: usize, options: &ClusterOptions) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -128,7 +128,7 @@ impl Cluster {
         }
         let mut complete = vec![0.0; self.nodes.len()];
         while complete.contains(&0.0) && start.elapsed() < limit {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             for (node, complete) in self.nodes.iter().zip(&mut complete) {
                 if *complete == 0.0 && live(node) >= self.nodes.len() {
                     *complete = milliseconds(start);
@@ -177,7 +177,7 @@ impl Cluster {
     async fn until_gone(&self, name: &str, how: MemberState, start: Instant, limit: Duration) -> Result<Value> {
         let mut gone = vec![0.0; self.nodes.len()];
         while gone.contains(&0.0) && start.elapsed() < limit {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             for (node, gone) in self.nodes.iter().zip(&mut gone) {
                 if *gone == 0.0 && state(node, name).is_none_or(|state| state == how) {
                     *gone = milliseconds(start);

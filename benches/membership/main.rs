@@ -149,7 +149,7 @@ fn together(clusters: &mut [Cluster], command: impl Fn(&Cluster) -> String) -> R
         let command = command(cluster);
         cluster.tell(&command)?;
     }
-    clusters.iter_mut().try_for_each(Cluster::hear)
+    clusters.iter_mut().try_for_each(Cluster::read_reply)
 }
 
 fn storms(options: &Options, runner: &Runner, report: &mut Report) -> Result<()> {

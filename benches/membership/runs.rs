@@ -59,7 +59,7 @@ impl Runner {
         let output = BufReader::new(process.stdout.take().context("no output")?);
         let mut cluster = Cluster { process, input: Some(input), output, nodes, results: Map::new() };
         // The process prints its first line once all its nodes are running.
-        cluster.hear()?;
+        cluster.read_reply()?;
         Ok(cluster)
     }
 }
@@ -79,7 +79,7 @@ impl Cluster {
         writeln!(input, "{command}").context("the cluster ended")
     }
 
-    pub(crate) fn hear(&mut self) -> Result<()> {
+    pub(crate) fn read_reply(&mut self) -> Result<()> {
         let mut line = String::new();
         self.output.read_line(&mut line)?;
         let answer: Map<String, Value> =
@@ -90,7 +90,7 @@ impl Cluster {
 
     pub(crate) fn ask(&mut self, command: &str) -> Result<()> {
         self.tell(command)?;
-        self.hear()
+        self.read_reply()
     }
 
     /// Stops the cluster and returns its results.

@@ -22,7 +22,7 @@ const RING: &str = "bench";
 const KEY: &str = "collectors/ring";
 
 /// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the fleet until the standard input ends.
 pub(crate) fn main(options: &FleetOptions) -> Result<()> {
@@ -96,7 +96,7 @@ impl Fleet {
         for node in &self.nodes {
             while !condition(node) {
                 let gates = node.preflight().map(|said| said.gates);
-                ensure!(began.elapsed() < PATIENCE, "{} is not ready: {gates:?}", node.id());
+                ensure!(began.elapsed() < WAIT_TIMEOUT, "{} is not ready: {gates:?}", node.id());
                 std::thread::sleep(Duration::from_millis(1));
             }
         }

@@ -148,7 +148,7 @@ impl Side {
         let output = BufReader::new(process.stdout.take().context("no output")?);
         let mut side = Self { process, input, output, name: String::new(), size, _files: files };
         // The process prints its name once all its nodes are running and see the ring.
-        side.name = side.hear()?["program"].as_str().unwrap_or_default().to_owned();
+        side.name = side.read_reply()?["program"].as_str().unwrap_or_default().to_owned();
         Ok(side)
     }
 
@@ -179,10 +179,10 @@ impl Side {
 
     fn ask(&mut self, command: &str) -> Result<Value> {
         writeln!(self.input.as_mut().context("the fleet was told to end")?, "{command}").context("the fleet ended")?;
-        self.hear()
+        self.read_reply()
     }
 
-    fn hear(&mut self) -> Result<Value> {
+    fn read_reply(&mut self) -> Result<Value> {
         let mut line = String::new();
         self.output.read_line(&mut line)?;
         serde_json::from_str(&line).with_context(|| format!("the fleet answered {line:?}"))

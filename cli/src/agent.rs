@@ -10,12 +10,12 @@ use clap::{Arg, Args, ValueEnum};
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
-use crate::beside::{self, Beside};
+use super::beside::{self, PortWaiter};
+use super::systemd::Systemd;
 use crate::config::ConfigSource;
-use crate::log::{self, Log, complain};
+use crate::log::{self, Log, print_stderr};
 use crate::output::escape;
 use crate::signals::{Signal, Signals};
-use crate::systemd::Systemd;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -98,13 +98,13 @@ impl Agent {
         // Bind and read certificates first, so that a failure happens before the node joins the cluster.
         let server = http::Server::from_config(&config.http).await?;
         let mut builder = Node::builder(config).http_by_host().revision(env!("ANNULUS_REVISION"));
-        let beside = self.wait_for_port.map(Beside::new);
+        let beside = self.wait_for_port.map(PortWaiter::new);
         if let Some(beside) = &beside {
-            builder = beside.awaited_by(builder);
+            builder = beside.delay_activation(builder);
         }
         let node = builder.start().await?;
         if let Some(beside) = beside {
-            tokio::spawn(beside.look_for(node.clone()));
+            tokio::spawn(beside.wait_for_server(node.clone()));
         }
         tokio::spawn(log.watch(node.clone()));
         let systemd = Systemd::watch(&node);
@@ -125,7 +125,7 @@ impl Agent {
                     }
                     Signal::Unused(name) => tracing::info!("ignoring {name}: the agent does not use this signal"),
                 },
-                exit = node.closed() => return ended(exit),
+                exit = node.closed() => return unexpected_exit(exit),
                 result = &mut http => {
                     node.leave().await;
                     result?.context("the HTTP server failed, so the node left the cluster")?;
@@ -136,14 +136,14 @@ impl Agent {
         tracing::info!("leaving; a second signal ends the process immediately");
         tokio::spawn(async move {
             while signals.next().await != Signal::End {}
-            complain("annulus: received a second signal; exiting before the node has finished leaving");
+            print_stderr("annulus: received a second signal; exiting before the node has finished leaving");
             log::finish();
             std::process::exit(1);
         });
         systemd.leaving().await;
         let report = node.leave().await;
         for part in &report.unfinished {
-            complain(&format!("annulus: not finished: {}", escape(part)));
+            print_stderr(&format!("annulus: not finished: {}", escape(part)));
         }
         drop(stop);
         http.await??;
@@ -151,7 +151,7 @@ impl Agent {
             Exit::Stopped if report.unfinished.is_empty() => Ok(ExitCode::SUCCESS),
             // The exit code must show that the node left something behind, such as its ring entry.
             Exit::Stopped => Ok(ExitCode::FAILURE),
-            failed @ Exit::Failed { .. } => ended(failed),
+            failed @ Exit::Failed { .. } => unexpected_exit(failed),
         }
     }
 }
@@ -172,7 +172,7 @@ async fn serve_http(
 }
 
 /// Returns the error for a node that ended without a shutdown request.
-fn ended(exit: Exit) -> anyhow::Result<ExitCode> {
+fn unexpected_exit(exit: Exit) -> anyhow::Result<ExitCode> {
     match exit {
         Exit::Failed { actor, cause } => bail!("the node failed: {}: {}", escape(&actor), escape(&cause)),
         Exit::Stopped => bail!("the node stopped unexpectedly"),

@@ -9,26 +9,26 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// Interval between connection attempts, and the timeout of each attempt.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Problem code raised while the node waits for the server.
-const AWAITED: &str = "server_awaited";
+const PROBLEM_CODE: &str = "server_awaited";
 
 /// A server that may not have started yet.
-pub(crate) struct Beside {
+pub(crate) struct PortWaiter {
     /// `HOST:PORT`.
     address: String,
     /// Whether it has accepted a connection.
     accepts: watch::Sender<bool>,
 }
 
-impl Beside {
+impl PortWaiter {
     pub(crate) fn new(address: String) -> Self {
         Self { address, accepts: watch::Sender::new(false) }
     }
 
     /// Makes joining instances wait for the server, for at most their ring's `hand_over_timeout`.
-    pub(crate) fn awaited_by(&self, mut builder: NodeBuilder) -> NodeBuilder {
+    pub(crate) fn delay_activation(&self, mut builder: NodeBuilder) -> NodeBuilder {
         let joined = builder.config().rings.iter().filter(|ring| ring.join).map(|ring| ring.name.clone());
         for ring in joined.collect::<Vec<_>>() {
             let accepts = self.accepts.subscribe();
@@ -46,22 +46,22 @@ impl Beside {
     }
 
     /// Retries until the server accepts a connection, and reports a problem in the meantime.
-    pub(crate) async fn look_for(self, node: Node) {
+    pub(crate) async fn wait_for_server(self, node: Node) {
         while let Err(reason) = self.dial().await {
             let text = format!(
                 "the server at {} (--wait-for-port) accepts no connections ({reason}). A joining instance stays \
                  JOINING until it does, for at most hand_over_timeout. Start the server or correct the address",
                 self.address
             );
-            node.raise_problem(AWAITED, &self.address, Severity::Warning, text);
-            sleep(LOOK).await;
+            node.raise_problem(PROBLEM_CODE, &self.address, Severity::Warning, text);
+            sleep(POLL_INTERVAL).await;
         }
-        node.clear_problem(AWAITED, &self.address);
+        node.clear_problem(PROBLEM_CODE, &self.address);
         self.accepts.send_replace(true);
     }
 
     async fn dial(&self) -> Result<(), String> {
-        match timeout(LOOK, TcpStream::connect(&self.address)).await {
+        match timeout(POLL_INTERVAL, TcpStream::connect(&self.address)).await {
             Ok(connected) => connected.map(drop).map_err(|error| error.to_string()),
             Err(_) => Err("connection timed out".to_owned()),
         }

@@ -7,14 +7,14 @@ use crate::output::escape;
 
 /// One entry of `--canary`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Pick {
+pub(crate) enum CanarySelector {
     Node(String),
     Zone(String),
     /// A percentage of the fleet.
-    Share(f64),
+    Percent(f64),
 }
 
-impl FromStr for Pick {
+impl FromStr for CanarySelector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -23,7 +23,7 @@ impl FromStr for Pick {
         }
         let Some(share) = text.strip_suffix('%') else { return Ok(Self::Node(text.to_owned())) };
         match share.trim().parse() {
-            Ok(share) if share > 0.0 && share < 100.0 => Ok(Self::Share(share)),
+            Ok(share) if share > 0.0 && share < 100.0 => Ok(Self::Percent(share)),
             _ => Err("the percentage must be a number above 0 and below 100".to_owned()),
         }
     }
@@ -34,8 +34,8 @@ impl FromStr for Pick {
 ///
 /// # Errors
 /// Fails if `nodes` is empty or a requested zone has no node.
-pub(crate) fn pick(
-    picks: &[Pick],
+pub(crate) fn select(
+    selectors: &[CanarySelector],
     nodes: &[&str],
     leader: &str,
     zones: &BTreeMap<String, String>,
@@ -45,10 +45,10 @@ pub(crate) fn pick(
         return Err("cannot select a canary: this node sees no nodes. Check `annulus members`".to_owned());
     }
     let mut picked = BTreeSet::new();
-    for one in picks {
+    for one in selectors {
         match one {
-            Pick::Node(node) => _ = picked.insert(node.clone()),
-            Pick::Zone(zone) => {
+            CanarySelector::Node(node) => _ = picked.insert(node.clone()),
+            CanarySelector::Zone(zone) => {
                 let mut there = nodes.iter().filter(|node| zones.get(**node) == Some(zone)).peekable();
                 if there.peek().is_none() {
                     let known = zones.values().map(|zone| escape(zone)).collect::<BTreeSet<_>>();
@@ -59,7 +59,7 @@ pub(crate) fn pick(
             }
             // Spread the picks over the list, because names are often sorted by zone or host. Pick at least one node,
             // and not all of them.
-            Pick::Share(share) => {
+            CanarySelector::Percent(share) => {
                 let count = (nodes.len() as f64 * share / 100.0).ceil() as usize;
                 let count = count.min(nodes.len() - 1).max(1);
                 let others: Vec<&str> = nodes.iter().copied().filter(|node| *node != leader).collect();
@@ -80,9 +80,9 @@ mod tests {
     fn nodes_are_picked_by_name_zone_and_share() {
         let nodes = ["a1", "a2", "a3", "b1", "b2", "b3"];
         let zones = nodes.map(|node| (node.to_owned(), node[..1].to_owned())).into();
-        let picked = |picks: &str| {
-            let picks: Vec<Pick> = picks.split(',').map(|pick| pick.parse().unwrap()).collect();
-            pick(&picks, &nodes, "a1", &zones).map(|picked| picked.into_iter().collect::<Vec<_>>().join(" "))
+        let picked = |selectors: &str| {
+            let selectors: Vec<CanarySelector> = selectors.split(',').map(|pick| pick.parse().unwrap()).collect();
+            select(&selectors, &nodes, "a1", &zones).map(|picked| picked.into_iter().collect::<Vec<_>>().join(" "))
         };
         assert_eq!(picked("a2"), Ok("a2".to_owned()));
         assert_eq!(picked("zone=b,a1"), Ok("a1 b1 b2 b3".to_owned()));
@@ -91,10 +91,16 @@ mod tests {
         assert_eq!(picked("99%"), Ok("a2 a3 b1 b2 b3".to_owned()), "the leader is excluded");
         assert_eq!(picked("a1,a2,a3,zone=a"), Ok("a1 a2 a3".to_owned()));
         assert!(picked("zone=c").unwrap_err().contains("zones are a, b"));
-        assert!(pick(&[Pick::Share(5.0)], &[], "a", &BTreeMap::new()).is_err(), "an empty canary set is an error");
-        assert_eq!(pick(&[Pick::Share(5.0)], &["a"], "a", &BTreeMap::new()).map(|picked| picked.len()), Ok(1));
+        assert!(
+            select(&[CanarySelector::Percent(5.0)], &[], "a", &BTreeMap::new()).is_err(),
+            "an empty canary set is an error"
+        );
+        assert_eq!(
+            select(&[CanarySelector::Percent(5.0)], &["a"], "a", &BTreeMap::new()).map(|picked| picked.len()),
+            Ok(1)
+        );
         for wrong in ["0%", "100%", "x%"] {
-            assert!(wrong.parse::<Pick>().is_err(), "{wrong}");
+            assert!(wrong.parse::<CanarySelector>().is_err(), "{wrong}");
         }
     }
 }

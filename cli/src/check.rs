@@ -7,14 +7,14 @@ use annulus::config::parse_duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::promql::{Query, QueryArgs};
 use crate::output::escape;
-use crate::promql::{Query, QueryArgs};
 
 /// Interval between runs of the check, and the timeout of each run.
-const PERIOD: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Consecutive failures that trigger a rollback. A single failure may be noise.
-const FAILURES: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
@@ -31,35 +31,35 @@ pub(crate) struct CheckArgs {
 }
 
 /// The kind of check.
-enum Hook {
+enum Probe {
     Command(String),
     Query(Box<Query>),
 }
 
 /// A check and its recent results.
 pub(crate) struct Check {
-    hook: Hook,
-    lasts: Duration,
+    probe: Probe,
+    duration: Duration,
     /// When the fleet reached the target stage.
-    arrived: Option<Instant>,
+    flipped_at: Option<Instant>,
     last: Option<Instant>,
     failures: u32,
 }
 
 impl CheckArgs {
-    pub(crate) fn begin(self) -> anyhow::Result<Option<Check>> {
-        let hook = self.query.query()?.map(Box::new).map(Hook::Query).or(self.check.map(Hook::Command));
-        Ok(hook.map(|hook| Check { hook, lasts: self.check_for, arrived: None, last: None, failures: 0 }))
+    pub(crate) fn into_check(self) -> anyhow::Result<Option<Check>> {
+        let probe = self.query.query()?.map(Box::new).map(Probe::Query).or(self.check.map(Probe::Command));
+        Ok(probe.map(|probe| Check { probe, duration: self.check_for, flipped_at: None, last: None, failures: 0 }))
     }
 }
 
-impl Hook {
-    async fn ask(&self) -> Result<(), String> {
+impl Probe {
+    async fn run_once(&self) -> Result<(), String> {
         let answer = match self {
-            Self::Command(command) => timeout(PERIOD, run(command)).await,
-            Self::Query(query) => timeout(PERIOD, query.run()).await,
+            Self::Command(command) => timeout(CHECK_INTERVAL, run(command)).await,
+            Self::Query(query) => timeout(CHECK_INTERVAL, query.run()).await,
         };
-        let answer = answer.map_err(|_| format!("timed out after {}", humantime::format_duration(PERIOD)))?;
+        let answer = answer.map_err(|_| format!("timed out after {}", humantime::format_duration(CHECK_INTERVAL)))?;
         // Truncated because the reason goes into a decision, which every node stores.
         answer.map_err(|reason| reason.chars().take(240).collect())
     }
@@ -68,32 +68,32 @@ impl Hook {
 impl Check {
     /// Runs the check once before the flip. A check that can never pass (it has a typo, or there is no shell, as in the
     /// container image) would otherwise cause a flip and an immediate rollback.
-    pub(crate) async fn try_out(&self) -> anyhow::Result<()> {
-        let tried = self.hook.ask().await;
+    pub(crate) async fn verify(&self) -> anyhow::Result<()> {
+        let tried = self.probe.run_once().await;
         tried.map_err(|reason| anyhow::anyhow!("nothing was changed: the check already fails: {}", escape(&reason)))
     }
 
     /// Runs the check if it is due.
     ///
     /// # Errors
-    /// Returns the latest failure once the check has failed `FAILURES` times in a row.
-    pub(crate) async fn look(&mut self) -> Result<(), String> {
-        if self.last.is_some_and(|last| last.elapsed() < PERIOD) {
+    /// Returns the latest failure once the check has failed `MAX_FAILURES` times in a row.
+    pub(crate) async fn poll(&mut self) -> Result<(), String> {
+        if self.last.is_some_and(|last| last.elapsed() < CHECK_INTERVAL) {
             return Ok(());
         }
-        let outcome = self.hook.ask().await;
+        let outcome = self.probe.run_once().await;
         self.last = Some(Instant::now());
         let Err(reason) = outcome else {
             self.failures = 0;
             return Ok(());
         };
         self.failures += 1;
-        if self.failures < FAILURES { Ok(()) } else { Err(reason) }
+        if self.failures < MAX_FAILURES { Ok(()) } else { Err(reason) }
     }
 
     /// Returns the remaining monitoring time. The first call starts the clock, so call it once the fleet has flipped.
-    pub(crate) fn left(&mut self) -> Duration {
-        self.lasts.saturating_sub(self.arrived.get_or_insert_with(Instant::now).elapsed())
+    pub(crate) fn remaining(&mut self) -> Duration {
+        self.duration.saturating_sub(self.flipped_at.get_or_insert_with(Instant::now).elapsed())
     }
 }
 

@@ -18,11 +18,11 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::http::{Endpoint, Failed, deepest};
+use super::http::{Endpoint, RequestError, root_cause};
 use crate::output::escape;
 
 /// Timeout for a response. Does not apply to event streams.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum line length in an event stream: enough for a 16 MiB value with every byte escaped.
 const MAX_LINE: usize = 128 << 20;
@@ -73,12 +73,12 @@ pub(crate) struct Client {
 }
 
 /// A node's response, both as raw JSON for `--output json` and parsed.
-pub(crate) struct Answer<T> {
+pub(crate) struct ApiResponse<T> {
     json: Value,
     read: T,
 }
 
-impl<T> Deref for Answer<T> {
+impl<T> Deref for ApiResponse<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -86,7 +86,7 @@ impl<T> Deref for Answer<T> {
     }
 }
 
-impl<T> Serialize for Answer<T> {
+impl<T> Serialize for ApiResponse<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.json.serialize(serializer)
     }
@@ -97,10 +97,10 @@ impl NodeArgs {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         static WARNED: std::sync::Once = std::sync::Once::new();
         if self.all {
-            WARNED.call_once(|| crate::log::complain("annulus: --all is ignored: this command queries one node"));
+            WARNED.call_once(|| crate::log::print_stderr("annulus: --all is ignored: this command queries one node"));
         }
         match self.node.as_slice() {
-            [node] => self.client_of(node),
+            [node] => self.client_for(node),
             _ => bail!("this command queries one node: give --node once"),
         }
     }
@@ -111,8 +111,8 @@ impl NodeArgs {
     }
 
     /// Returns clients for a read-only command: the nodes in `--node` and, with `--all`, their live members.
-    pub(crate) async fn asked(&self) -> anyhow::Result<Vec<Client>> {
-        let mut clients = self.named()?;
+    pub(crate) async fn read_clients(&self) -> anyhow::Result<Vec<Client>> {
+        let mut clients = self.named_clients()?;
         if !self.all {
             return Ok(clients);
         }
@@ -125,28 +125,28 @@ impl NodeArgs {
         }
         for (_, url) in urls.into_iter().filter(|(name, _)| !known.contains(name)) {
             // Any gossip member can announce any URL, so the admin token is never sent to one.
-            clients.push(Client { token: None, ..self.client_of(&url)? });
+            clients.push(Client { token: None, ..self.client_for(&url)? });
         }
         Ok(clients)
     }
 
     /// Returns clients for a command that changes nodes. Rejects `--all`.
-    pub(crate) fn clients(&self) -> anyhow::Result<Vec<Client>> {
+    pub(crate) fn write_clients(&self) -> anyhow::Result<Vec<Client>> {
         if self.all {
             bail!(
                 "--all cannot be used for changes, because the admin token is not sent to addresses that members \
                  announce; name every node with --node"
             );
         }
-        self.named()
+        self.named_clients()
     }
 
     /// Returns clients for the nodes in `--node`, without contacting them.
-    pub(crate) fn named(&self) -> anyhow::Result<Vec<Client>> {
-        self.node.iter().map(|node| self.client_of(node)).collect()
+    pub(crate) fn named_clients(&self) -> anyhow::Result<Vec<Client>> {
+        self.node.iter().map(|node| self.client_for(node)).collect()
     }
 
-    fn client_of(&self, node: &str) -> anyhow::Result<Client> {
+    fn client_for(&self, node: &str) -> anyhow::Result<Client> {
         let url = node.trim_end_matches('/');
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
         // Nodes are on this host or the local network, so proxy environment variables are ignored.
@@ -171,17 +171,17 @@ impl Client {
         &self.url
     }
 
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<Answer<T>> {
-        self.ask(Method::GET, path, None).await
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<ApiResponse<T>> {
+        self.request(Method::GET, path, None).await
     }
 
     /// Sends a request and parses the JSON response.
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         body: Option<String>,
-    ) -> anyhow::Result<Answer<T>> {
+    ) -> anyhow::Result<ApiResponse<T>> {
         let text = self.read(method, path, body).await?;
         let json: Value = serde_json::from_slice(&text)
             .with_context(|| format!("{} did not answer with JSON; is it an annulus node?", self.url))?;
@@ -189,7 +189,7 @@ impl Client {
         let read = read.with_context(|| {
             format!("unexpected response from {}; does the node run another version of annulus?", self.url)
         })?;
-        Ok(Answer { json, read })
+        Ok(ApiResponse { json, read })
     }
 
     /// Like [`get`](Self::get), but returns the body as text.
@@ -206,10 +206,10 @@ impl Client {
                 Err(error) if error.is::<LengthLimitError>() => {
                     Err(anyhow::anyhow!("the response of {} is larger than the limit of {MAX_LINE} bytes", self.url))
                 }
-                Err(error) => Err(self.explain(&Failed::Broken(deepest(&*error)))),
+                Err(error) => Err(self.explain(&RequestError::Broken(root_cause(&*error)))),
             }
         };
-        timeout(PATIENCE, answered).await.map_err(|_| self.silent())?
+        timeout(RESPONSE_TIMEOUT, answered).await.map_err(|_| self.timeout_error())?
     }
 
     /// Opens a stream of server-sent events.
@@ -233,9 +233,9 @@ impl Client {
         if status.is_success() {
             return Ok(response);
         }
-        let text = timeout(PATIENCE, Limited::new(response.into_body(), MAX_LINE).collect())
+        let text = timeout(RESPONSE_TIMEOUT, Limited::new(response.into_body(), MAX_LINE).collect())
             .await
-            .map_err(|_| self.silent())?;
+            .map_err(|_| self.timeout_error())?;
         let text = text.map(|body| body.to_bytes()).unwrap_or_default();
         match serde_json::from_slice::<Failure>(&text) {
             Ok(Failure { error }) if status == StatusCode::UNAUTHORIZED => {
@@ -246,21 +246,21 @@ impl Client {
         }
     }
 
-    fn explain(&self, failed: &Failed) -> anyhow::Error {
+    fn explain(&self, failed: &RequestError) -> anyhow::Error {
         let url = escape(&self.url);
         match failed {
-            Failed::Connect(cause) => {
+            RequestError::Connect(cause) => {
                 anyhow::anyhow!(
                     "cannot reach the node at {url}: {cause}; is it running? To use a different node, pass --node URL"
                 )
             }
-            Failed::Broken(cause) => anyhow::anyhow!("the request to the node at {url} failed: {cause}"),
+            RequestError::Broken(cause) => anyhow::anyhow!("the request to the node at {url} failed: {cause}"),
         }
     }
 
-    fn silent(&self) -> anyhow::Error {
+    fn timeout_error(&self) -> anyhow::Error {
         let url = escape(&self.url);
-        anyhow::anyhow!("the node at {url} did not answer within {}", humantime::format_duration(PATIENCE))
+        anyhow::anyhow!("the node at {url} did not answer within {}", humantime::format_duration(RESPONSE_TIMEOUT))
     }
 }
 
@@ -290,7 +290,7 @@ impl Events<'_> {
                 bail!("the node sent an event larger than 128 MiB");
             }
             let frame = self.body.frame().await.transpose();
-            let broken = |error| self.client.explain(&Failed::Broken(deepest(&error)));
+            let broken = |error| self.client.explain(&RequestError::Broken(root_cause(&error)));
             match frame.map_err(broken)? {
                 Some(frame) => self.buffer.extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new())),
                 None => bail!("the node ended the stream; it is shutting down"),
@@ -301,11 +301,11 @@ impl Events<'_> {
 
 /// Every character except the unreserved ones (RFC 3986, section 2.3). Slashes are encoded too, because `a/../b` is a
 /// key and must not be normalised as a path.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Percent-encodes a name for one segment of a path, or for a query.
 pub(crate) fn encode(name: &str) -> impl Display {
-    utf8_percent_encode(name, ENCODED)
+    utf8_percent_encode(name, ENCODE_SET)
 }
 
 /// Like [`encode`], for a name that is a whole path segment. Rejects `.` and `..`, which no encoding can protect.

@@ -10,11 +10,11 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::log::complain;
+use crate::log::print_stderr;
 use crate::output::{Format, escape};
 
 /// The agent's default HTTP address. The other commands need the API, so the agent serves it by default.
-const LISTEN: &str = "http.listen=127.0.0.1:8080";
+const DEFAULT_LISTEN: &str = "http.listen=127.0.0.1:8080";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -31,14 +31,14 @@ pub(crate) enum ConfigCommand {
     ///
     /// The output includes secrets. Comments in it explain the settings that were not converted.
     #[command(after_help = "Example:\n  annulus config convert --from mimir mimir.yaml > annulus.yaml")]
-    Convert(Theirs),
+    Convert(ConvertArgs),
 }
 
 /// The configuration to convert.
 #[derive(Debug, Args)]
-pub(crate) struct Theirs {
+pub(crate) struct ConvertArgs {
     /// The program that the configuration belongs to.
-    #[arg(long, value_name = "PROGRAM", value_parser = program)]
+    #[arg(long, value_name = "PROGRAM", value_parser = parse_program)]
     from: Program,
 
     /// The program's YAML file, or a file with its command-line arguments, one per line.
@@ -54,7 +54,7 @@ pub(crate) struct Theirs {
     flags: Vec<String>,
 }
 
-fn program(text: &str) -> Result<Program, String> {
+fn parse_program(text: &str) -> Result<Program, String> {
     text.parse().map_err(|_| format!("expected one of {}", Program::ALL.map(|one| one.to_string()).join(", ")))
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct ConfigSource {
 
 impl ConfigSource {
     pub(crate) fn load(&self) -> Result<Loaded, ConfigError> {
-        let loader = Settings::loader().preset(LISTEN).environment();
+        let loader = Settings::loader().preset(DEFAULT_LISTEN).environment();
         let loader = self.config.iter().fold(loader, |loader, file| loader.file(file));
         let loader = if self.expand_env { loader.expand_env() } else { loader };
         self.set.iter().fold(loader, |loader, assignment| loader.set(assignment)).load()
@@ -115,7 +115,7 @@ impl ConfigCommand {
     }
 }
 
-impl Theirs {
+impl ConvertArgs {
     fn convert(self) -> Result<Converted, ConfigError> {
         let converter = Converter::new(self.from).flags(self.flags);
         let converter = if self.expand_env { converter.expand_env() } else { converter };
@@ -146,10 +146,10 @@ fn check(source: &ConfigSource, output: Format) -> anyhow::Result<ExitCode> {
     if output == Format::Json {
         output.print(&report, String::new)?;
     }
-    for Refused { key, reason } in &report.problems {
+    for ReportedError { key, reason } in &report.problems {
         match key {
-            Some(key) => complain(&format!("{}: {reason}", escape(key))),
-            None => complain(reason),
+            Some(key) => print_stderr(&format!("{}: {reason}", escape(key))),
+            None => print_stderr(reason),
         }
     }
     Ok(ExitCode::FAILURE)
@@ -160,7 +160,7 @@ fn check(source: &ConfigSource, output: Format) -> anyhow::Result<ExitCode> {
 struct Report {
     file: String,
     ok: bool,
-    problems: Vec<Refused>,
+    problems: Vec<ReportedError>,
     warnings: Vec<ConfigProblem>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unchecked: Vec<ConfigProblem>,
@@ -168,15 +168,15 @@ struct Report {
 
 /// A configuration error, with the offending key if there is one.
 #[derive(Serialize)]
-struct Refused {
+struct ReportedError {
     key: Option<String>,
     reason: String,
 }
 
-fn problems(error: &ConfigError) -> Vec<Refused> {
+fn problems(error: &ConfigError) -> Vec<ReportedError> {
     let key = match error {
         ConfigError::Invalid(problems) => {
-            let refused = |ConfigProblem { key, reason, .. }: &ConfigProblem| Refused {
+            let refused = |ConfigProblem { key, reason, .. }: &ConfigProblem| ReportedError {
                 key: Some(key.clone()),
                 reason: reason.clone(),
             };
@@ -187,5 +187,5 @@ fn problems(error: &ConfigError) -> Vec<Refused> {
         | ConfigError::WrongType { key, .. } => Some(key.clone()),
         _ => None,
     };
-    vec![Refused { key, reason: error.to_string() }]
+    vec![ReportedError { key, reason: error.to_string() }]
 }

@@ -10,7 +10,7 @@ use clap::Subcommand;
 use serde_json::{Map, Value, json};
 
 use crate::client::{Client, NodeArgs};
-use crate::log::complain;
+use crate::log::print_stderr;
 use crate::output::{Format, escape};
 
 /// The paths fetched from every node. None of them exposes a secret or a stored value.
@@ -56,13 +56,13 @@ impl DebugCommand {
         let Self::Bundle { file } = self;
         let taken = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let path = file.unwrap_or_else(|| format!("annulus-debug-{}.jsonl", taken.replace(':', "")).into());
-        let clients = target.asked().await?;
+        let clients = target.read_clients().await?;
         let printed = path.as_os_str() == "-";
         let mut file: Box<dyn Write> = if printed { Box::new(std::io::stdout()) } else { Box::new(create(&path)?) };
         writeln!(file, "{}", json!({ "annulus": env!("CARGO_PKG_VERSION"), "taken": taken, "nodes": clients.len() }))?;
         let mut silent = Vec::new();
         for client in &clients {
-            let (answers, answered) = answers(client).await;
+            let (answers, answered) = fetch_all(client).await;
             if !answered {
                 silent.push(client.url().to_owned());
             }
@@ -71,7 +71,7 @@ impl DebugCommand {
         file.flush().with_context(|| format!("cannot write {}", path.display()))?;
         if printed {
             // Standard output must contain only the bundle.
-            silent.iter().for_each(|url| complain(&format!("annulus: did not answer: {}", escape(url))));
+            silent.iter().for_each(|url| print_stderr(&format!("annulus: did not answer: {}", escape(url))));
             return Ok(());
         }
         let made = json!({ "file": path.display().to_string(), "nodes": clients.len(), "silent": silent });
@@ -94,7 +94,7 @@ fn create(path: &Path) -> anyhow::Result<BufWriter<File>> {
 }
 
 /// Returns a node's response or error for each path, and whether any request succeeded.
-async fn answers(client: &Client) -> (Map<String, Value>, bool) {
+async fn fetch_all(client: &Client) -> (Map<String, Value>, bool) {
     let (mut answers, mut answered) = (Map::new(), false);
     for path in PATHS {
         let text = client.text(path).await;

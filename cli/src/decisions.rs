@@ -7,16 +7,16 @@ use std::process::ExitCode;
 use annulus::http::types::GuideLog;
 use annulus::migration::{Epoch, Stage, Step};
 
-use crate::client::{Answer, Client};
-use crate::guide::with_next_steps;
+use super::guide::with_next_steps;
+use crate::client::{ApiResponse, Client};
 use crate::output::{Format, columns, date, escape, whole_seconds};
 
 /// Minimum width of the outcome column. On a narrower terminal, the outcome goes on its own line.
-const NARROW: usize = 30;
+const MIN_OUTCOME_WIDTH: usize = 30;
 
 /// Prints the decision log.
-pub(crate) async fn log(client: &Client, verify: bool, output: Format) -> anyhow::Result<ExitCode> {
-    let log: Answer<GuideLog> = client.get("/api/v1/migration/log").await?;
+pub(crate) async fn run(client: &Client, verify: bool, output: Format) -> anyhow::Result<ExitCode> {
+    let log: ApiResponse<GuideLog> = client.get("/api/v1/migration/log").await?;
     output.print(&with_next_steps(client, &log, output).await, || text(&log, columns()))?;
     Ok(if verify && !log.breaks.is_empty() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
@@ -52,7 +52,7 @@ impl<'a> Attempt<'a> {
         Self { began, next, leaders: vec![began.issuer.as_str()], first: None, returns: false }
     }
 
-    fn goes_on(&mut self, epoch: &'a Epoch) {
+    fn record(&mut self, epoch: &'a Epoch) {
         if self.leaders.last() != Some(&epoch.issuer.as_str()) {
             self.leaders.push(&epoch.issuer);
         }
@@ -73,7 +73,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns the row of a finished attempt. `epoch` is the `Rest` decision that ended it.
-    fn ended(&self, epoch: &Epoch) -> Row {
+    fn final_row(&self, epoch: &Epoch) -> Row {
         let took = u64::try_from(epoch.unix_ms.saturating_sub(self.began.unix_ms)).unwrap_or_default();
         let called_off = if epoch.is_released() { ", migration aborted" } else { "" };
         match (epoch.stage == self.next, self.returns) {
@@ -89,7 +89,7 @@ fn rows(epochs: &[Epoch]) -> Vec<Row> {
     let (mut rows, mut running) = (Vec::new(), None::<Attempt<'_>>);
     for epoch in epochs {
         if let Some(attempt) = &mut running {
-            attempt.goes_on(epoch);
+            attempt.record(epoch);
         }
         match &epoch.step {
             Step::Prepare { next } => {
@@ -108,7 +108,7 @@ fn rows(epochs: &[Epoch]) -> Vec<Row> {
                 }
             }
             Step::Rest => match running.take() {
-                Some(attempt) => rows.push(attempt.ended(epoch)),
+                Some(attempt) => rows.push(attempt.final_row(epoch)),
                 None if epoch.is_released() => {
                     let what = format!("at {}", epoch.stage);
                     let reason = if epoch.reason.is_empty() { String::new() } else { format!(": {}", epoch.reason) };
@@ -132,14 +132,14 @@ fn rows(epochs: &[Epoch]) -> Vec<Row> {
     rows
 }
 
-const HEAD: [&str; 4] = ["TIME (UTC)", "LEADER", "STEP", "OUTCOME"];
+const HEADER: [&str; 4] = ["TIME (UTC)", "LEADER", "STEP", "OUTCOME"];
 
 /// Formats the rows as a table, wrapping the outcome column to the terminal's width.
 fn table(rows: &[Row], width: Option<usize>) -> String {
     let length = |text: &str| text.chars().count();
     let widest = |column: usize| {
         let cells = rows.iter().map(|row| length(&row[column]));
-        cells.chain([length(HEAD[column])]).max().unwrap_or_default()
+        cells.chain([length(HEADER[column])]).max().unwrap_or_default()
     };
     let widths = [widest(0), widest(1), widest(2)];
     let before = widths.iter().sum::<usize>() + 2 * widths.len();
@@ -147,23 +147,23 @@ fn table(rows: &[Row], width: Option<usize>) -> String {
         let cells = cells.iter().zip(widths);
         cells.map(|(cell, width)| format!("{cell}{}", " ".repeat(width - length(cell) + 2))).collect::<String>()
     };
-    if width.is_some_and(|width| width < before + NARROW) {
+    if width.is_some_and(|width| width < before + MIN_OUTCOME_WIDTH) {
         let width = width.unwrap_or_default();
         let rows = rows.iter().map(|[time, who, what, outcome]| {
-            format!("{time}  {who}\n  {what}\n    {}\n", folded(outcome, width.saturating_sub(4), 4))
+            format!("{time}  {who}\n  {what}\n    {}\n", wrap(outcome, width.saturating_sub(4), 4))
         });
         return rows.collect();
     }
     let room = width.map_or(usize::MAX, |width| width - before);
-    let mut text = format!("{}{}\n", padded([HEAD[0], HEAD[1], HEAD[2]]), HEAD[3]);
+    let mut text = format!("{}{}\n", padded([HEADER[0], HEADER[1], HEADER[2]]), HEADER[3]);
     for [time, who, what, outcome] in rows {
-        text += &format!("{}{}\n", padded([time, who, what]), folded(outcome, room, before));
+        text += &format!("{}{}\n", padded([time, who, what]), wrap(outcome, room, before));
     }
     text
 }
 
 /// Wraps `text` between words at `width` characters, and indents continuation lines by `indent` spaces.
-fn folded(text: &str, width: usize, indent: usize) -> String {
+fn wrap(text: &str, width: usize, indent: usize) -> String {
     let (mut folded, mut used) = (String::new(), 0);
     for word in text.split(' ') {
         let length = word.chars().count();

@@ -15,7 +15,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
 use crate::input;
-use crate::log::complain;
+use crate::log::print_stderr;
 use crate::output::{Format, escape, pretty};
 
 /// Maximum input size in bytes: enough for the longest stream as hex with spaces.
@@ -83,7 +83,7 @@ impl Decode {
         let answer = json(&seen);
         output.print(&answer, || pretty(&answer))?;
         let Some(stop) = seen.error else { return Ok(ExitCode::SUCCESS) };
-        complain(&format!("annulus: {}, byte {}: {}", stop.stage.name(), stop.offset, escape(&stop.reason)));
+        print_stderr(&format!("annulus: {}, byte {}: {}", stop.stage.name(), stop.offset, escape(&stop.reason)));
         Ok(ExitCode::FAILURE)
     }
 

@@ -27,7 +27,7 @@ const FLEET: &str = "cluster, namespace, job";
 /// The runbook URL used in the files.
 const RUNBOOKS: &str = "https://docs.rs/annulus/latest/annulus/runbooks/index.html";
 /// Metrics that Prometheus generates itself.
-const OF_PROMETHEUS: [&str; 2] = ["ALERTS", "up"];
+const BUILTIN_METRICS: [&str; 2] = ["ALERTS", "up"];
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeployCommand {
@@ -40,13 +40,13 @@ pub(crate) enum DeployCommand {
         /// The dashboard to print.
         name: Dashboard,
         #[command(flatten)]
-        names: Names,
+        names: PrefixArgs,
     },
 }
 
 /// Prefixes of the nodes' metric names.
 #[derive(Debug, Args)]
-pub(crate) struct Names {
+pub(crate) struct PrefixArgs {
     /// The nodes' `http.metrics_prefix`, for example `cortex_`.
     #[arg(long, default_value = "", value_name = "TEXT", value_parser = prefix)]
     metrics_prefix: String,
@@ -56,12 +56,12 @@ pub(crate) struct Names {
     host_prefix: String,
 }
 
-impl Names {
+impl PrefixArgs {
     /// Returns the host prefix and the metrics prefix that apply to the metric `name`. This must match `Exposition` on
     /// the node; the `alerts` tests check that nodes export the resulting names.
     fn prefixes(&self, name: &str) -> [&str; 2] {
         // Recording rules, Prometheus's own metrics and process metrics have no prefix.
-        if name.contains(':') || OF_PROMETHEUS.contains(&name) || name.starts_with("process_") {
+        if name.contains(':') || BUILTIN_METRICS.contains(&name) || name.starts_with("process_") {
             return ["", ""];
         }
         let begins = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
@@ -82,7 +82,7 @@ pub(crate) struct Rules {
     job: String,
 
     #[command(flatten)]
-    names: Names,
+    names: PrefixArgs,
 
     /// The labels that identify a fleet. Omit `job` if nodes of several jobs form one gossip cluster.
     #[arg(long, default_value = "cluster,namespace,job", value_delimiter = ',', value_name = "LABELS")]
@@ -121,7 +121,7 @@ impl DeployCommand {
                 output.print(&json!({ "rules": text }), || text.clone())?;
             }
             Self::Dashboard { name, names } => {
-                let text = named(name.json(), names);
+                let text = add_prefixes(name.json(), names);
                 output.print(&serde_json::from_str::<Value>(&text)?, || text.clone())?;
             }
         }
@@ -152,17 +152,18 @@ impl Rules {
         // Append the recording groups to the list of alert groups.
         let (about, groups) = recording.split_once("groups:\n").context("the recording rules have no groups")?;
         let text = format!("{}\n{about}{groups}", ALERTS.replace(FLEET, &self.by.join(", ")));
-        let text = named(&text, &self.names);
+        let text = add_prefixes(&text, &self.names);
         // Escape backslashes and quotes for a quoted PromQL string.
         let job = self.job.replace('\\', r"\\").replace('"', r#"\""#);
         let text = text.replace(JOB, &format!(r#"{SELECTOR}"{job}""#)).replace(RUNBOOKS, &self.runbooks);
-        let text = if (self.time_scale - 1.0).abs() < f64::EPSILON { text } else { scaled(&text, self.time_scale) };
+        let text =
+            if (self.time_scale - 1.0).abs() < f64::EPSILON { text } else { scale_durations(&text, self.time_scale) };
         Ok(if self.prometheus_rule { resource(&text) } else { text })
     }
 }
 
 /// Adds the configured prefixes to every metric name.
-fn named(text: &str, names: &Names) -> String {
+fn add_prefixes(text: &str, names: &PrefixArgs) -> String {
     let mut out = String::with_capacity(text.len() * 5 / 4);
     let mut parts = text.split(SELECTOR).peekable();
     while let Some(part) = parts.next() {
@@ -179,7 +180,7 @@ fn named(text: &str, names: &Names) -> String {
 }
 
 /// Multiplies every `for`, `interval` and range by `factor`.
-fn scaled(text: &str, factor: f64) -> String {
+fn scale_durations(text: &str, factor: f64) -> String {
     let scale = |time: &str| {
         let time = humantime::parse_duration(time).ok()?;
         Some(format!("{}ms", time.mul_f64(factor).as_millis().max(1)))

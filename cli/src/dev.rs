@@ -38,7 +38,7 @@ use self::control::{Action, Target};
 use self::old_store::{OldStore, Server};
 use self::overview::Overview;
 use crate::agent::log_filter;
-use crate::log::{Log, complain};
+use crate::log::{Log, print_stderr};
 use crate::output::Format;
 use crate::signals::{Signal, Signals};
 
@@ -112,10 +112,10 @@ impl Dev {
         let served = serve(&cluster, &mut signals, output).await;
         let cleaned = cluster.lock().await.clean_up().await;
         if let (Err(_), Err(error)) = (&served, &cleaned) {
-            complain(&format!("annulus: {error:#}"));
+            print_stderr(&format!("annulus: {error:#}"));
         }
         served.and(cleaned)?;
-        complain("Stopped the cluster and removed its data.");
+        print_stderr("Stopped the cluster and removed its data.");
         Ok(())
     }
 

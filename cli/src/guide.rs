@@ -16,27 +16,27 @@ use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 
-use crate::canary::{Pick, pick};
-use crate::check::Check;
-use crate::client::{Answer, Client, NodeArgs};
-use crate::log::complain;
-use crate::outlook::{Outlook, by_hand, reached};
-use crate::output::{Format, cell, escape, say, whole_seconds};
+use super::canary::{CanarySelector, select};
+use super::check::Check;
+use super::outlook::{MigrationPlan, current_stage, manual_steps};
+use crate::client::{ApiResponse, Client, NodeArgs};
+use crate::log::print_stderr;
+use crate::output::{Format, cell, escape, print_text, whole_seconds};
 use crate::table::Table;
 
 const PATH: &str = "/api/v1/migration/guide";
 
 /// Interval between progress requests.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval at which an unchanged progress line is printed again with the time left.
-const REPEAT: Duration = Duration::from_secs(30);
+const REPRINT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Consecutive polls without a leader after which the leader is considered gone.
-const LEADERLESS: u32 = 30;
+const MAX_LEADERLESS_POLLS: u32 = 30;
 
 /// How long to keep retrying a node that stops responding. It may be busy with its own flip and still be leading.
-const SILENT: Duration = Duration::from_secs(15);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LeadArgs {
@@ -84,7 +84,7 @@ pub(crate) struct CanaryArgs {
     /// Flip these nodes first and monitor them before the rest follow. A comma-separated list of node ids, `zone=NAME`,
     /// or a percentage such as `5%`. The fleet rolls back if a canary stays unready or its two stores diverge.
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
-    canary: Vec<Pick>,
+    canary: Vec<CanarySelector>,
     /// How long to monitor the canaries. Default: 30s.
     #[arg(long, value_name = "DURATION", requires = "canary", value_parser = parse_duration)]
     soak: Option<Duration>,
@@ -129,7 +129,7 @@ impl LeadArgs {
             "--no-wait cannot be used with --check or --check-query: the command must keep running to run the check"
         );
         if let Some(check) = check.as_ref().filter(|_| !self.dry_run) {
-            check.try_out().await?;
+            check.verify().await?;
         }
         self.lead(target, (Stage::Flipped, false), Some(canary), check, output).await
     }
@@ -145,8 +145,8 @@ impl LeadArgs {
         let client = target.client()?;
         let mut strict = false;
         if goal >= Stage::Sealed {
-            let status: Answer<Status> = client.get(PATH).await?;
-            let stage = reached(&status);
+            let status: ApiResponse<Status> = client.get(PATH).await?;
+            let stage = current_stage(&status);
             // Dry runs and nodes of earlier releases depend on this check. Other nodes repeat it when they decide.
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
             strict = status.accepts_strict;
@@ -154,18 +154,18 @@ impl LeadArgs {
                 confirm_seal(io::stdin().lock())?;
             }
         }
-        let (picks, soak_ms) = canary.map(|canary| (canary.canary, canary.soak)).unwrap_or_default();
+        let (selectors, soak_ms) = canary.map(|canary| (canary.canary, canary.soak)).unwrap_or_default();
         let mut order = GuideOrder {
             back,
             reason: self.reason,
-            canary: first(&client, &picks).await?,
+            canary: first(&client, &selectors).await?,
             soak_ms: soak_ms.map(|soak| soak.as_millis() as u64),
             overrides: self.overrides.into_iter().collect(),
             ..GuideOrder::to(goal)
         };
         if self.dry_run {
-            let checked = check.map_or(Duration::ZERO, |mut check| check.left());
-            return Outlook::ask(&client, order, checked).await?.print(output);
+            let checked = check.map_or(Duration::ZERO, |mut check| check.remaining());
+            return MigrationPlan::build(&client, order, checked).await?.print(output);
         }
         if let Some(at) = self.at {
             let wait = at
@@ -173,13 +173,13 @@ impl LeadArgs {
                 .ok()
                 .context("the time given with --at is in the past; omit --at to start now")?;
             // Validate the order now, while the operator is still at the terminal.
-            give(&client, &GuideOrder { check_only: true, ..order.clone() }, strict).await?;
-            complain(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
+            send_order(&client, &GuideOrder { check_only: true, ..order.clone() }, strict).await?;
+            print_stderr(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
             tokio::time::sleep(wait).await;
             // Membership may have changed during the wait.
-            order.canary = first(&client, &picks).await?;
+            order.canary = first(&client, &selectors).await?;
         }
-        let status = give(&client, &order, strict).await?;
+        let status = send_order(&client, &order, strict).await?;
         if self.no_wait {
             output.print(&status, || text(&status))?;
             return Ok(ExitCode::SUCCESS);
@@ -190,7 +190,7 @@ impl LeadArgs {
 
 /// Asks the operator to confirm the seal, and reads the response from `input`.
 fn confirm_seal(mut input: impl BufRead) -> anyhow::Result<()> {
-    complain("Sealing stops all writes to the old store and cannot be undone. Type `yes` to continue:");
+    print_stderr("Sealing stops all writes to the old store and cannot be undone. Type `yes` to continue:");
     let mut response = String::new();
     input.read_line(&mut response).context("cannot read the confirmation")?;
     anyhow::ensure!(
@@ -201,18 +201,18 @@ fn confirm_seal(mut input: impl BufRead) -> anyhow::Result<()> {
 }
 
 /// Resolves `--canary` to node ids.
-async fn first(client: &Client, picks: &[Pick]) -> anyhow::Result<BTreeSet<String>> {
-    if picks.is_empty() {
+async fn first(client: &Client, selectors: &[CanarySelector]) -> anyhow::Result<BTreeSet<String>> {
+    if selectors.is_empty() {
         return Ok(BTreeSet::new());
     }
-    let status: Answer<GuideStatus> = client.get(PATH).await?;
-    let rings: Answer<Rings> = client.get("/api/v1/rings").await?;
+    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+    let rings: ApiResponse<Rings> = client.get("/api/v1/rings").await?;
     let instances = rings.rings.iter().flat_map(|ring| &ring.instances);
     let zones = instances.map(|instance| (instance.id.clone(), instance.zone.clone())).collect();
     let nodes: Vec<&str> = status.fleet.nodes.keys().map(String::as_str).collect();
-    let picked = pick(picks, &nodes, &status.node, &zones).map_err(anyhow::Error::msg)?;
+    let picked = select(selectors, &nodes, &status.node, &zones).map_err(anyhow::Error::msg)?;
     if picked.contains(&status.node) && picked.len() < nodes.len() {
-        complain(&format!(
+        print_stderr(&format!(
             "annulus: {} is both the leader and a canary. If the flip crashes that node, no node will roll the \
              fleet back. Choose another leader with --node",
             escape(&status.node)
@@ -222,9 +222,9 @@ async fn first(client: &Client, picks: &[Pick]) -> anyhow::Result<BTreeSet<Strin
 }
 
 /// Sends an order. With `strict`, the node rejects it if it skips the flip or the seal.
-async fn give(client: &Client, order: &GuideOrder, strict: bool) -> anyhow::Result<Answer<GuideStatus>> {
+async fn send_order(client: &Client, order: &GuideOrder, strict: bool) -> anyhow::Result<ApiResponse<GuideStatus>> {
     let query = if strict { "?strict=true" } else { "" };
-    client.ask(Method::POST, &format!("{PATH}{query}"), Some(serde_json::to_string(order)?)).await
+    client.request(Method::POST, &format!("{PATH}{query}"), Some(serde_json::to_string(order)?)).await
 }
 
 /// A command's JSON output, extended with the suggested next commands.
@@ -260,20 +260,20 @@ async fn follow(
     let (bar, mut shown_at) = (bar(output), Instant::now());
     loop {
         let failed = match &mut check {
-            Some(check) => check.look().await.err(),
+            Some(check) => check.poll().await.err(),
             None => None,
         };
         if let Some(reason) = failed {
-            complain(&format!("annulus: the check failed, rolling back: {}", escape(&reason)));
-            let ordered = call_back(client, &reason).await;
+            print_stderr(&format!("annulus: the check failed, rolling back: {}", escape(&reason)));
+            let ordered = roll_back(client, &reason).await;
             let stage = ordered
                 .context("the rollback could not be started; run `annulus migrate rollback` against another node")?;
             (check, called_back, goal) = (None, true, Some(stage));
         }
-        let status: Answer<Status> = match client.get(PATH).await {
+        let status: ApiResponse<Status> = match client.get(PATH).await {
             // Retry, so that the check keeps running.
-            Err(_) if heard.is_some_and(|heard: Instant| heard.elapsed() < SILENT) => {
-                tokio::time::sleep(LOOK).await;
+            Err(_) if heard.is_some_and(|heard: Instant| heard.elapsed() < UNRESPONSIVE_TIMEOUT) => {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             answer => answer?,
@@ -282,10 +282,10 @@ async fn follow(
         let line = progress(&status);
         let left = status.countdown.filter(|_| !status.waits.is_empty()).map(time_left).unwrap_or_default();
         // Without a terminal there is no bar to show the countdown, so the line is repeated.
-        let repeats = bar.is_hidden() && !left.is_empty() && shown_at.elapsed() >= REPEAT;
+        let repeats = bar.is_hidden() && !left.is_empty() && shown_at.elapsed() >= REPRINT_INTERVAL;
         // JSON output has only the final status.
         if matches!(output, Format::Text) && (line != shown || repeats) {
-            bar.suspend(|| say(&format!("{}{left}", escape(&line))))?;
+            bar.suspend(|| print_text(&format!("{}{left}", escape(&line))))?;
             (shown, shown_at) = (line, Instant::now());
         }
         let is_at_goal = |epoch: &Epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal;
@@ -293,12 +293,13 @@ async fn follow(
         let leads = status.leads || status.fleet.nodes.values().flatten().any(|ack| ack.leads);
         alone = if leads { 0 } else { alone + 1 };
         anyhow::ensure!(
-            is_over || alone < LEADERLESS,
+            is_over || alone < MAX_LEADERLESS_POLLS,
             "the migration has no leader. Run the command again against any node; `annulus migrate log` shows the \
              decisions so far"
         );
         let is_there = status.epoch.as_ref().is_some_and(|epoch| goal.is_none_or(|goal| epoch.stage == goal));
-        let checked = check.as_mut().filter(|_| is_over && is_there).map(Check::left).filter(|left| !left.is_zero());
+        let checked =
+            check.as_mut().filter(|_| is_over && is_there).map(Check::remaining).filter(|left| !left.is_zero());
         let checking = checked.map(|left| format!("; the check ends in {}", whole_seconds(left.as_millis() as u64)));
         show_progress(&bar, &status, &checking.unwrap_or(left));
         if is_over && checked.is_none() {
@@ -306,29 +307,29 @@ async fn follow(
             output.print(&status, || text(&status))?;
             return Ok(if is_there && !called_back { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Orders a rollback from any point of the flip and returns the target stage. Retries, so that one lost response does
 /// not leave an unhealthy fleet on the new store.
-async fn call_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
+async fn roll_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
     let begun = Instant::now();
     loop {
-        match order_back(client, reason).await {
-            Err(_) if begun.elapsed() < SILENT => tokio::time::sleep(LOOK).await,
+        match send_rollback(client, reason).await {
+            Err(_) if begun.elapsed() < UNRESPONSIVE_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
             ordered => return ordered,
         }
     }
 }
 
-async fn order_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
-    let status: Answer<GuideStatus> = client.get(PATH).await?;
+async fn send_rollback(client: &Client, reason: &str) -> anyhow::Result<Stage> {
+    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
     // A fleet that has not reached Shadow stays at its stage. A rollback to a later stage would be rejected, and the
     // flip would continue.
     let goal = status.epoch.as_ref().map_or(Stage::Shadow, |epoch| epoch.stage.min(Stage::Shadow));
     let reason = format!("the check failed: {reason}");
-    give(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }, false).await?;
+    send_order(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }, false).await?;
     Ok(goal)
 }
 
@@ -394,7 +395,7 @@ fn text(status: &GuideStatus) -> String {
     }
     let mut text = table.into_text();
     if let Some(epoch) = &status.epoch {
-        text += &by_hand(status, (epoch.from, epoch.to), epoch.stage);
+        text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage);
         if epoch.stage != epoch.goal || !epoch.reason.is_empty() {
             text += &format!("{}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
         }
@@ -407,9 +408,9 @@ fn text(status: &GuideStatus) -> String {
 
 /// Prints the plan for reaching `goal`.
 pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
-    let status: Answer<GuideStatus> = client.get(PATH).await?;
-    let order = GuideOrder { back: goal < reached(&status), ..GuideOrder::to(goal) };
-    Outlook::ask(client, order, Duration::ZERO).await?.print(output)
+    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+    let order = GuideOrder { back: goal < current_stage(&status), ..GuideOrder::to(goal) };
+    MigrationPlan::build(client, order, Duration::ZERO).await?.print(output)
 }
 
 #[cfg(test)]

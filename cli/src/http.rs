@@ -22,11 +22,11 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::log::complain;
+use crate::log::print_stderr;
 use crate::output::escape;
 
 /// Timeout for connecting, including the TLS handshake.
-const TO_CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The address and TLS settings of an HTTP API.
 pub(crate) struct Endpoint {
@@ -38,7 +38,7 @@ pub(crate) struct Endpoint {
 }
 
 /// The reason that a request got no response.
-pub(crate) enum Failed {
+pub(crate) enum RequestError {
     /// No connection could be established.
     Connect(String),
     /// The request failed for another reason, such as a broken connection.
@@ -58,7 +58,7 @@ impl Endpoint {
             bail!("{option}: the port is not a number; a URL cannot contain a user name or password");
         }
         if base.authority().is_some_and(|authority| authority.as_str().contains('@')) {
-            complain(&format!("annulus: {option} {public}: the user name and password are ignored"));
+            print_stderr(&format!("annulus: {option} {public}: the user name and password are ignored"));
         }
         let host = base.host().with_context(shown)?.trim_matches(['[', ']']).to_owned();
         let (port, tls) = match base.scheme_str() {
@@ -74,21 +74,22 @@ impl Endpoint {
     }
 
     /// Sends a request whose path is relative to this endpoint. Returns as soon as the response headers arrive.
-    pub(crate) async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Failed> {
-        let broken = |error: &dyn std::error::Error| Failed::Broken(deepest(error));
+    pub(crate) async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, RequestError> {
+        let broken = |error: &dyn std::error::Error| RequestError::Broken(root_cause(error));
         let below = request.uri().path_and_query().map_or("/", |path| path.as_str());
         let target = format!("{}{below}", self.base.path().trim_end_matches('/'));
         *request.uri_mut() = target.parse().map_err(|error| broken(&error))?;
         let host = authority(&self.base);
         request.headers_mut().insert(HOST, host.parse().map_err(|error| broken(&error))?);
-        let late = |_| Failed::Connect(format!("no connection within {}", humantime::format_duration(TO_CONNECT)));
-        timeout(TO_CONNECT, self.connect()).await.map_err(late)??.send(request).await
+        let late =
+            |_| RequestError::Connect(format!("no connection within {}", humantime::format_duration(CONNECT_TIMEOUT)));
+        timeout(CONNECT_TIMEOUT, self.connect()).await.map_err(late)??.send(request).await
     }
 
-    async fn connect(&self) -> Result<Connection, Failed> {
+    async fn connect(&self) -> Result<Connection, RequestError> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
-        let stream = stream.map_err(|error| Failed::Connect(error.to_string()))?;
-        let Some((connector, name)) = &self.tls else { return Connection::over(TokioIo::new(stream)).await };
+        let stream = stream.map_err(|error| RequestError::Connect(error.to_string()))?;
+        let Some((connector, name)) = &self.tls else { return Connection::handshake(TokioIo::new(stream)).await };
         let stream = connector.connect(name.clone(), stream).await;
         let hint = |error: std::io::Error| match error.to_string() {
             reason if reason.contains("InvalidContentType") => "the server does not use TLS; use http://".to_owned(),
@@ -100,8 +101,8 @@ impl Endpoint {
             }
             reason => reason,
         };
-        let stream = stream.map_err(|error| Failed::Connect(hint(error)))?;
-        Connection::over(TokioIo::new(stream)).await
+        let stream = stream.map_err(|error| RequestError::Connect(hint(error)))?;
+        Connection::handshake(TokioIo::new(stream)).await
     }
 }
 
@@ -113,21 +114,21 @@ fn authority(url: &Uri) -> &str {
 struct Connection(http1::SendRequest<Full<Bytes>>);
 
 impl Connection {
-    async fn over(stream: impl Read + Write + Send + Unpin + 'static) -> Result<Self, Failed> {
+    async fn handshake(stream: impl Read + Write + Send + Unpin + 'static) -> Result<Self, RequestError> {
         let shaken = http1::handshake(stream).await;
-        let (sender, connection) = shaken.map_err(|error| Failed::Connect(deepest(&error)))?;
+        let (sender, connection) = shaken.map_err(|error| RequestError::Connect(root_cause(&error)))?;
         // Drives the connection. Its errors surface when the response is read.
         tokio::spawn(connection);
         Ok(Self(sender))
     }
 
-    async fn send(mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Failed> {
-        self.0.send_request(request).await.map_err(|error| Failed::Broken(deepest(&error)))
+    async fn send(mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, RequestError> {
+        self.0.send_request(request).await.map_err(|error| RequestError::Broken(root_cause(&error)))
     }
 }
 
 /// Returns the root cause of an error. The outer errors only say that a request failed.
-pub(crate) fn deepest(error: &dyn std::error::Error) -> String {
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(deeper) = cause.source() {
         cause = deeper;

@@ -16,7 +16,7 @@ use hyper::Method;
 use rand::TryRng;
 use serde::Serialize;
 
-use crate::client::{Answer, Client, FleetArgs, NodeArgs, segment};
+use crate::client::{ApiResponse, Client, FleetArgs, NodeArgs, segment};
 use crate::output::{Format, cell, escape};
 use crate::table::Table;
 
@@ -85,23 +85,23 @@ pub(crate) enum KeysCommand {
 /// A node and the keys it reported.
 struct Node {
     client: Client,
-    said: Answer<types::Keys>,
+    response: ApiResponse<types::Keys>,
 }
 
 impl Node {
     fn key(&self, id: &str) -> Option<&KeyStatus> {
-        self.said.keys.iter().find(|key| key.id == id)
+        self.response.keys.iter().find(|key| key.id == id)
     }
 }
 
 /// The JSON output: every node's keys, without its member list.
 #[derive(Serialize)]
-struct Shown<'a> {
-    nodes: Vec<ShownNode<'a>>,
+struct KeysOutput<'a> {
+    nodes: Vec<NodeKeys<'a>>,
 }
 
 #[derive(Serialize)]
-struct ShownNode<'a> {
+struct NodeKeys<'a> {
     node: &'a str,
     url: &'a str,
     keys: &'a [KeyStatus],
@@ -110,29 +110,29 @@ struct ShownNode<'a> {
 impl KeysCommand {
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<()> {
         let mut nodes = Vec::new();
-        let clients = if matches!(self, Self::List) { target.asked().await? } else { target.clients()? };
+        let clients = if matches!(self, Self::List) { target.read_clients().await? } else { target.write_clients()? };
         for client in clients {
-            let said = client.get("/api/v1/keys").await?;
-            nodes.push(Node { client, said });
+            let response = client.get("/api/v1/keys").await?;
+            nodes.push(Node { client, response });
         }
         match &self {
             Self::List => {}
             Self::Install { key_file, scope } => {
-                all_named(&nodes, scope)?;
+                require_all_members(&nodes, scope)?;
                 let text = crate::input::text(key_file.as_deref(), annulus_core::text::MAX_SECRET_BYTES)?;
                 Key::from_base64(&text).context("invalid key")?;
                 let body = serde_json::to_string(&InstallKey { key: text.trim().to_owned() })?;
                 change(&mut nodes, Method::POST, "/api/v1/keys", Some(&body)).await?;
             }
             Self::Use { id, scope } => {
-                all_named(&nodes, scope)?;
-                refuse_where(&nodes, |node| node.key(id).is_none(), "does not have this key; install it there first")?;
+                require_all_members(&nodes, scope)?;
+                fail_if_any(&nodes, |node| node.key(id).is_none(), "does not have this key; install it there first")?;
                 change(&mut nodes, Method::POST, &format!("/api/v1/keys/{}/use", segment(id)?), None).await?;
             }
             Self::Remove { id, scope } => {
-                all_named(&nodes, scope)?;
+                require_all_members(&nodes, scope)?;
                 let primary = |node: &Node| node.key(id).is_some_and(|key| key.primary);
-                refuse_where(&nodes, primary, "encrypts with this key; run `annulus keys use` with another key first")?;
+                fail_if_any(&nodes, primary, "encrypts with this key; run `annulus keys use` with another key first")?;
                 // Skip nodes that no longer have the key.
                 let mut with_key: Vec<Node> = Vec::new();
                 for node in nodes.extract_if(.., |node| node.key(id).is_some()) {
@@ -145,20 +145,20 @@ impl KeysCommand {
                 nodes.extend(with_key);
             }
         }
-        nodes.sort_by(|a, b| a.said.node.cmp(&b.said.node));
-        let shown = nodes.iter().map(|Node { client, said }| ShownNode {
-            node: &said.node,
+        nodes.sort_by(|a, b| a.response.node.cmp(&b.response.node));
+        let shown = nodes.iter().map(|Node { client, response }| NodeKeys {
+            node: &response.node,
             url: client.url(),
-            keys: &said.keys,
+            keys: &response.keys,
         });
-        output.print(&Shown { nodes: shown.collect() }, || text(&nodes))
+        output.print(&KeysOutput { nodes: shown.collect() }, || text(&nodes))
     }
 }
 
 /// Fails if a cluster member is missing from `--node`, unless `--partial` is set.
-fn all_named(nodes: &[Node], scope: &FleetArgs) -> anyhow::Result<()> {
-    let named: BTreeSet<&String> = nodes.iter().map(|node| &node.said.node).collect();
-    let members = nodes.iter().flat_map(|node| &node.said.members);
+fn require_all_members(nodes: &[Node], scope: &FleetArgs) -> anyhow::Result<()> {
+    let named: BTreeSet<&String> = nodes.iter().map(|node| &node.response.node).collect();
+    let members = nodes.iter().flat_map(|node| &node.response.members);
     let missing: BTreeSet<String> = members.filter(|name| !named.contains(name)).map(|name| escape(name)).collect();
     if !missing.is_empty() && !scope.partial {
         let missing: Vec<String> = missing.into_iter().collect();
@@ -174,9 +174,9 @@ fn all_named(nodes: &[Node], scope: &FleetArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn refuse_where(nodes: &[Node], refuse: impl Fn(&Node) -> bool, reason: &str) -> anyhow::Result<()> {
+fn fail_if_any(nodes: &[Node], refuse: impl Fn(&Node) -> bool, reason: &str) -> anyhow::Result<()> {
     match nodes.iter().find(|node| refuse(node)) {
-        Some(node) => bail!("nothing was changed: {} {reason}", escape(&node.said.node)),
+        Some(node) => bail!("nothing was changed: {} {reason}", escape(&node.response.node)),
         None => Ok(()),
     }
 }
@@ -185,11 +185,11 @@ fn refuse_where(nodes: &[Node], refuse: impl Fn(&Node) -> bool, reason: &str) ->
 async fn change(nodes: &mut [Node], method: Method, path: &str, body: Option<&str>) -> anyhow::Result<()> {
     let all = nodes.len();
     for (done, node) in nodes.iter_mut().enumerate() {
-        let said = node.client.ask(method.clone(), path, body.map(str::to_owned)).await;
-        node.said = said.with_context(|| {
+        let response = node.client.request(method.clone(), path, body.map(str::to_owned)).await;
+        node.response = response.with_context(|| {
             format!(
                 "{} was not changed ({done} of {all} nodes were changed); run the command again",
-                escape(&node.said.node)
+                escape(&node.response.node)
             )
         })?;
     }
@@ -198,13 +198,13 @@ async fn change(nodes: &mut [Node], method: Method, path: &str, body: Option<&st
 
 fn text(nodes: &[Node]) -> String {
     let mut table = Table::new(&["NODE", "KEY", "BITS", "ENCRYPTS", "CONFIGURED"]);
-    for Node { said, .. } in nodes {
-        if said.keys.is_empty() {
-            table.row([cell(&said.node), "none: not encrypted".to_owned()]);
+    for Node { response, .. } in nodes {
+        if response.keys.is_empty() {
+            table.row([cell(&response.node), "none: not encrypted".to_owned()]);
         }
-        for key in &said.keys {
+        for key in &response.keys {
             let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
-            table.row([cell(&said.node), cell(&key.id), cell(key.bits), yes(key.primary), yes(key.configured)]);
+            table.row([cell(&response.node), cell(&key.id), cell(key.bits), yes(key.primary), yes(key.configured)]);
         }
     }
     table.into_text()

@@ -7,9 +7,9 @@ use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use hyper::Method;
 
-use crate::client::{Answer, NodeArgs, encode, segment};
+use crate::client::{ApiResponse, NodeArgs, encode, segment};
 use crate::input;
-use crate::output::{Format, cell, escape, optional, pretty, shown};
+use crate::output::{Format, cell, compact_json, escape, optional, pretty};
 
 /// Maximum size of a value on standard input, including its indentation.
 const MAX_INPUT: u64 = 64 << 20;
@@ -67,7 +67,7 @@ impl KvCommand {
         let client = target.client()?;
         match self {
             Self::Get { key } => {
-                let entry: Answer<StoreEntry> = client.get(&path(&key)?).await?;
+                let entry: ApiResponse<StoreEntry> = client.get(&path(&key)?).await?;
                 output.print(&entry, || pretty(&entry.value))
             }
             Self::Put { key, value, if_version, confirm } => {
@@ -76,7 +76,7 @@ impl KvCommand {
                 let query: Vec<String> = version.into_iter().chain(confirm).collect();
                 let value = json_argument(value)?;
                 let path = format!("{}?{}", path(&key)?, query.join("&"));
-                let answer: Answer<Written> = client.ask(Method::PUT, &path, Some(value)).await?;
+                let answer: ApiResponse<Written> = client.request(Method::PUT, &path, Some(value)).await?;
                 output.print(&answer, || {
                     let done = if answer.written { "written" } else { "unchanged" };
                     let by = match answer.confirmed_by.is_empty() {
@@ -87,18 +87,19 @@ impl KvCommand {
                 })
             }
             Self::Delete { key } => {
-                let answer: Answer<Deleted> = client.ask(Method::DELETE, &path(&key)?, None).await?;
+                let answer: ApiResponse<Deleted> = client.request(Method::DELETE, &path(&key)?, None).await?;
                 output.print(&answer, || format!("deleted {}", escape(&key)))
             }
             Self::List { prefix } => {
-                let answer: Answer<StoreKeys> = client.get(&format!("/api/v1/kv?prefix={}", encode(&prefix))).await?;
+                let answer: ApiResponse<StoreKeys> =
+                    client.get(&format!("/api/v1/kv?prefix={}", encode(&prefix))).await?;
                 output.print(&answer, || answer.keys.iter().map(|key| cell(key) + "\n").collect())
             }
             Self::Watch { key } => {
                 let mut changes = client.stream(&format!("{}?watch=true", path(&key)?)).await?;
                 loop {
                     let change: StoreChange = changes.next().await?;
-                    output.print(&change, || shown(&change.value))?;
+                    output.print(&change, || compact_json(&change.value))?;
                 }
             }
         }

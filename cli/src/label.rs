@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::client::{Answer, Client, NodeArgs, encode};
+use crate::client::{ApiResponse, Client, NodeArgs, encode};
 use crate::output::{Format, cell, escape};
 use crate::table::Table;
 
@@ -33,7 +33,7 @@ impl LabelCommand {
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<ExitCode> {
         match self {
             Self::Status => {
-                let answer: Answer<LabelStatus> = target.client()?.get("/api/v1/label").await?;
+                let answer: ApiResponse<LabelStatus> = target.client()?.get("/api/v1/label").await?;
                 output.print(&answer, || status(&answer))?;
                 Ok(ExitCode::SUCCESS)
             }
@@ -60,7 +60,7 @@ struct FleetPlan {
 impl FleetPlan {
     async fn query(target: &NodeArgs, mut to: Option<String>) -> anyhow::Result<Self> {
         let (mut plans, mut members, mut failed) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        for (position, client) in target.asked().await?.iter().enumerate() {
+        for (position, client) in target.read_clients().await?.iter().enumerate() {
             match node_plan(client, to.as_deref()).await {
                 Ok((name, plan, peers)) => {
                     // All nodes plan for the same label, by default that of the first.
@@ -100,9 +100,9 @@ impl FleetPlan {
 /// Returns a node's member name, its plan, and the names of the other live members.
 async fn node_plan(client: &Client, to: Option<&str>) -> anyhow::Result<(String, LabelPlan, Vec<String>)> {
     let query = to.map(|to| format!("?to={}", encode(to))).unwrap_or_default();
-    let plan: Answer<LabelPlan> = client.get(&format!("/api/v1/label/plan{query}")).await?;
-    let members: Answer<MembershipStatus> = client.get("/api/v1/members").await?;
-    let status: Answer<LabelStatus> = client.get("/api/v1/label").await?;
+    let plan: ApiResponse<LabelPlan> = client.get(&format!("/api/v1/label/plan{query}")).await?;
+    let members: ApiResponse<MembershipStatus> = client.get("/api/v1/members").await?;
+    let status: ApiResponse<LabelStatus> = client.get("/api/v1/label").await?;
     // The member name can differ from the node ID. It is the only live member that the label status omits.
     let mut live = members.members.iter().filter(|member| member.state == MemberState::Alive);
     let own = live.find(|member| !status.members.contains_key(&member.name));
@@ -121,7 +121,7 @@ fn status(answer: &LabelStatus) -> String {
         row("also accepted", answer.accepted.iter().map(cell).collect::<Vec<_>>().join(", "));
     }
     for (label, count) in &answer.sent {
-        row("sent", format!("{} by {count} members", named(label)));
+        row("sent", format!("{} by {count} members", format_label(label)));
     }
     for (name, label) in &answer.members {
         match label {
@@ -133,7 +133,7 @@ fn status(answer: &LabelStatus) -> String {
         }
     }
     for (label, count) in &answer.refused {
-        row("refused", format!("{count} packets and streams with {}", named(label)));
+        row("refused", format!("{count} packets and streams with {}", format_label(label)));
     }
     if answer.refused_others > 0 {
         row("refused", format!("{} with other labels", answer.refused_others));
@@ -162,6 +162,6 @@ fn plan(FleetPlan { plan: answer, pending, not_checked }: &FleetPlan) -> String 
     table.into_text()
 }
 
-fn named(label: &str) -> String {
+fn format_label(label: &str) -> String {
     if label.is_empty() { "no label".to_owned() } else { format!("label {}", escape(label)) }
 }

@@ -19,22 +19,22 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// Capacity of the queue, in lines.
-const WAITING: usize = 8192;
+const QUEUE_CAPACITY: usize = 8192;
 
 /// How long the process waits for queued lines when it exits.
-const LAST_LINES: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to retry a write that would block.
-const FULL_FOR: Duration = Duration::from_secs(1);
+const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval between checks for lost lines.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long one write may block before it is reported.
-const STUCK: Duration = Duration::from_secs(5);
+const STALL_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// Time without lost lines after which the problem is cleared.
-const OVER_AFTER: Duration = Duration::from_secs(60);
+const CLEAR_AFTER: Duration = Duration::from_secs(60);
 
 /// The log of this process, once the agent has started it.
 static LOG: OnceLock<Log> = OnceLock::new();
@@ -43,7 +43,7 @@ static LOG: OnceLock<Log> = OnceLock::new();
 #[derive(Clone)]
 pub(crate) struct Log {
     lines: SyncSender<Line>,
-    lost: Arc<Lost>,
+    lost: Arc<LostLines>,
 }
 
 enum Line {
@@ -53,7 +53,7 @@ enum Line {
 }
 
 #[derive(Default)]
-struct Lost {
+struct LostLines {
     lines: AtomicU64,
     /// Why the last line was lost. Cleared by the next successful write.
     reason: Mutex<Option<String>>,
@@ -61,7 +61,7 @@ struct Lost {
     writing: Mutex<Option<Instant>>,
 }
 
-impl Lost {
+impl LostLines {
     fn add(&self, reason: String) {
         self.lines.fetch_add(1, Ordering::Relaxed);
         *self.reason.lock() = Some(reason);
@@ -69,7 +69,7 @@ impl Lost {
 
     /// Returns the reason that lines are being lost, or are about to be.
     fn reason(&self) -> Option<String> {
-        let stuck = self.writing.lock().map(|since| since.elapsed()).filter(|waits| *waits >= STUCK);
+        let stuck = self.writing.lock().map(|since| since.elapsed()).filter(|waits| *waits >= STALL_THRESHOLD);
         stuck
             .map(|waits| format!("a write has been blocked for {} s", waits.as_secs()))
             .or_else(|| self.reason.lock().clone())
@@ -77,9 +77,9 @@ impl Lost {
 }
 
 impl Log {
-    /// Starts the writer thread and routes [`complain`] and panic messages through it.
+    /// Starts the writer thread and routes [`print_stderr`] and panic messages through it.
     pub(crate) fn start() -> io::Result<Self> {
-        let (lines, waiting) = sync_channel(WAITING);
+        let (lines, waiting) = sync_channel(QUEUE_CAPACITY);
         let log = Self { lines, lost: Arc::default() };
         let lost = log.lost.clone();
         std::thread::Builder::new().name("annulus-log".to_owned()).spawn(move || write_all(&waiting, &lost))?;
@@ -100,7 +100,7 @@ impl Log {
         let mut seen = 0;
         let mut last_loss: Option<Instant> = None;
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let lines = self.lost.lines.load(Ordering::Relaxed);
             let reason = self.lost.reason();
             if lines > seen || reason.is_some() {
@@ -111,7 +111,7 @@ impl Log {
                      missing from the log. Free up space, or restart the agent with a writable standard error"
                 );
                 node.raise_problem("log_unwritable", "stderr", Severity::Warning, text);
-            } else if last_loss.take_if(|at| at.elapsed() >= OVER_AFTER).is_some() {
+            } else if last_loss.take_if(|at| at.elapsed() >= CLEAR_AFTER).is_some() {
                 node.clear_problem("log_unwritable", "stderr");
             }
         }
@@ -119,7 +119,7 @@ impl Log {
 }
 
 /// Writes one line to standard error. Ignores write errors, because there is nowhere to report them.
-pub(crate) fn complain(line: &str) {
+pub(crate) fn print_stderr(line: &str) {
     let line = format!("{line}\n").into_bytes();
     match LOG.get() {
         Some(log) => log.line(line),
@@ -130,7 +130,7 @@ pub(crate) fn complain(line: &str) {
 /// Waits briefly for queued lines to be written. Call it before the process exits.
 pub(crate) fn finish() {
     let Some(log) = LOG.get() else { return };
-    let end = Instant::now() + LAST_LINES;
+    let end = Instant::now() + FLUSH_TIMEOUT;
     let (done, written) = channel();
     let mut mark = Line::UpToHere(done);
     while let Err(error) = log.lines.try_send(mark) {
@@ -144,7 +144,7 @@ pub(crate) fn finish() {
     let _ = written.recv_timeout(end.saturating_duration_since(Instant::now()));
 }
 
-fn write_all(lines: &Receiver<Line>, lost: &Lost) {
+fn write_all(lines: &Receiver<Line>, lost: &LostLines) {
     while let Ok(line) = lines.recv() {
         match line {
             Line::UpToHere(done) => drop(done.send(())),
@@ -162,7 +162,7 @@ fn write_all(lines: &Receiver<Line>, lost: &Lost) {
 
 /// Like `Write::write_all`, but retries for a while if standard error is non-blocking, as a shared terminal may be.
 fn write(to: &mut impl Write, mut text: &[u8]) -> io::Result<()> {
-    let end = Instant::now() + FULL_FOR;
+    let end = Instant::now() + WRITE_RETRY_TIMEOUT;
     while !text.is_empty() {
         match to.write(text) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -183,7 +183,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     let trace = std::backtrace::Backtrace::capture();
     let trace =
         if trace.status() == std::backtrace::BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
-    complain(&format!("annulus: in {name}: {panic}{trace}"));
+    print_stderr(&format!("annulus: in {name}: {panic}{trace}"));
 }
 
 /// Formats the fields of the text log, so that no value can start a new line or send escape codes to a terminal.

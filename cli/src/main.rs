@@ -2,26 +2,12 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `agent.rs` | `annulus agent`: runs one node until it receives a signal |
-//! | `dev.rs` | `annulus dev`: runs a throwaway local cluster |
-//! | `beside.rs` | waits for the application's port before the agent's instances become active |
-//! | `log.rs` | writes the log and error messages to standard error |
+//! | `agent.rs`, `agent/` | `annulus agent`: runs one node until it receives a signal |
+//! | `commands/` | the other subcommands, by name: `annulus migrate plan` is in `commands/migrate/plan.rs` |
+//! | `client.rs`, `client/` | the HTTP client |
+//! | `input.rs` | reads files and standard input |
+//! | `output.rs`, `output/` | print text, tables, JSON and the log, and escape names that come from the network |
 //! | `signals.rs` | handles signals |
-//! | `systemd.rs` | reports the agent's state to systemd |
-//! | `members.rs`, `problems.rs`, `ring.rs`, `partitions.rs`, `kv.rs`, `migrate.rs`, `label.rs` | call a node's API |
-//! | `guide.rs`, `outlook.rs`, `decisions.rs` | run a guided migration, and show its plan and its log |
-//! | `canary.rs`, `check.rs`, `promql.rs` | choose the canaries of a flip and run its health checks |
-//! | `plan.rs` | predicts which keys a ring change would move |
-//! | `status.rs` | shows the state of all nodes |
-//! | `preflight.rs` | checks on all nodes whether a flip is safe |
-//! | `keys.rs` | generates gossip keys and rotates them on running nodes |
-//! | `decode.rs` | decodes captured gossip traffic |
-//! | `wait.rs` | waits for a condition, for scripts |
-//! | `deploy.rs` | prints alerts, recording rules and dashboards |
-//! | `debug.rs` | collects diagnostics from nodes into one file |
-//! | `config.rs` | checks, prints and converts configuration files |
-//! | `client.rs`, `http.rs` | the HTTP client |
-//! | `output.rs`, `table.rs` | print text, tables and JSON, and escape names that come from the network |
 //!
 //! Exit codes: 0 for success, 1 for a refusal or failure (with the reason on standard error), 2 for a usage error.
 
@@ -157,7 +143,7 @@ fn main() -> ExitCode {
         // The reader, such as `head`, closed the pipe. That is not a failure.
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            log::complain(&format!("annulus: {}", sentence(&error)));
+            log::print_stderr(&format!("annulus: {}", format_error(&error)));
             ExitCode::FAILURE
         }
     };
@@ -166,7 +152,7 @@ fn main() -> ExitCode {
 }
 
 /// Formats an error and its causes on one line, skipping causes that the line already contains.
-fn sentence(error: &anyhow::Error) -> String {
+fn format_error(error: &anyhow::Error) -> String {
     error.chain().map(ToString::to_string).fold(String::new(), |line, cause| match line.as_str() {
         "" => cause,
         known if known.contains(&cause) => line,
@@ -182,18 +168,18 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Config(command) => command.run(output),
         Command::Decode(decode) => decode.run(output),
         Command::Deploy(command) => command.run(output),
-        Command::Status(view) => ask_with_verdict(view.show(&target, output, status::run)),
-        Command::Members(view) => ask(view.show(&target, output, members::run)),
-        Command::Problems(view) => ask_with_verdict(view.show(&target, output, problems::run)),
-        Command::Wait(wait) => ask_with_verdict(wait.run(&target, output)),
-        Command::Ring(ring) => ask(ring.run(&target, output)),
-        Command::Partitions(partitions) => ask(partitions.run(&target, output)),
-        Command::Kv(command) => ask(command.run(&target, output)),
-        Command::Migrate(command) => ask_with_verdict(command.run(&target, output)),
-        Command::Label(command) => ask_with_verdict(command.run(&target, output)),
+        Command::Status(view) => block_on_with_code(view.show(&target, output, status::run)),
+        Command::Members(view) => block_on(view.show(&target, output, members::run)),
+        Command::Problems(view) => block_on_with_code(view.show(&target, output, problems::run)),
+        Command::Wait(wait) => block_on_with_code(wait.run(&target, output)),
+        Command::Ring(ring) => block_on(ring.run(&target, output)),
+        Command::Partitions(partitions) => block_on(partitions.run(&target, output)),
+        Command::Kv(command) => block_on(command.run(&target, output)),
+        Command::Migrate(command) => block_on_with_code(command.run(&target, output)),
+        Command::Label(command) => block_on_with_code(command.run(&target, output)),
         Command::Keygen(command) => command.run(output),
-        Command::Keys(command) => ask(command.run(&target, output)),
-        Command::Debug(command) => ask(command.run(&target, output)),
+        Command::Keys(command) => block_on(command.run(&target, output)),
+        Command::Debug(command) => block_on(command.run(&target, output)),
         Command::Version => {
             let built = serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "commit": env!("ANNULUS_REVISION") });
             output.print(&built, || concat!("annulus ", env!("ANNULUS_VERSION")).to_owned())?;
@@ -202,18 +188,18 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "annulus", &mut script);
-            output::say(&String::from_utf8_lossy(&script))?;
+            output::print_text(&String::from_utf8_lossy(&script))?;
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
 /// Runs a command that queries nodes, on a single-threaded runtime.
-fn ask(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
-    ask_with_verdict(async { command.await.map(|()| ExitCode::SUCCESS) })
+fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
+    block_on_with_code(async { command.await.map(|()| ExitCode::SUCCESS) })
 }
 
-/// Like [`ask`], for a command that chooses its own exit code.
-fn ask_with_verdict(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+/// Like [`block_on`], for a command that chooses its own exit code.
+fn block_on_with_code(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }

@@ -2,12 +2,12 @@
 
 use annulus::http::types::{MemberState, MembershipStatus, SeedStatus, ZoneStatus};
 
-use crate::client::{Answer, NodeArgs};
+use crate::client::{ApiResponse, NodeArgs};
 use crate::output::{Format, cell, escape, optional, whole_seconds};
-use crate::table::{Mark, Table, View};
+use crate::table::{Highlight, Table, View};
 
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<()> {
-    let answer: Answer<MembershipStatus> = target.client()?.get("/api/v1/members").await?;
+    let answer: ApiResponse<MembershipStatus> = target.client()?.get("/api/v1/members").await?;
     output.try_print(&answer, || text(&answer, view))
 }
 
@@ -54,11 +54,11 @@ fn text(answer: &MembershipStatus, view: &View) -> anyhow::Result<String> {
     Ok(format!("{table}\nhealth score {score} (0 is healthy), {queued} broadcasts queued\n{zones}{seeds}{unseen}"))
 }
 
-const fn mark(state: MemberState) -> Mark {
+const fn mark(state: MemberState) -> Highlight {
     match state {
-        MemberState::Alive | MemberState::Left => Mark::Fine,
-        MemberState::Suspect => Mark::Odd,
-        MemberState::Dead => Mark::Bad,
+        MemberState::Alive | MemberState::Left => Highlight::Normal,
+        MemberState::Suspect => Highlight::Warning,
+        MemberState::Dead => Highlight::Bad,
     }
 }
 

@@ -9,12 +9,12 @@ use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
 use clap::Subcommand;
 use hyper::Method;
 
-use crate::check::CheckArgs;
-use crate::client::{Answer, FleetArgs, NodeArgs};
-use crate::decisions;
-use crate::guide::{self, CanaryArgs, LeadArgs, with_next_steps};
+use super::check::CheckArgs;
+use super::decisions;
+use super::guide::{self, CanaryArgs, LeadArgs, with_next_steps};
+use super::preflight;
+use crate::client::{ApiResponse, FleetArgs, NodeArgs};
 use crate::output::{Format, cell, date, millis, rollback};
-use crate::preflight;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
@@ -108,20 +108,20 @@ impl MigrateCommand {
         match self {
             Self::Status => {
                 let client = target.client()?;
-                let answer: Answer<Migration> = client.get("/api/v1/migration").await?;
+                let answer: ApiResponse<Migration> = client.get("/api/v1/migration").await?;
                 output.print(&with_next_steps(&client, &answer, output).await, || status(&answer))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Plan { goal } => guide::plan(&target.client()?, goal, output).await,
             Self::Parity => {
                 let client = target.client()?;
-                let report: Answer<Parity> = client.get("/api/v1/migration/parity").await?;
+                let report: ApiResponse<Parity> = client.get("/api/v1/migration/parity").await?;
                 output.print(&with_next_steps(&client, &report, output).await, || parity(&report))?;
                 Ok(if report.compared.equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
             Self::Restore => {
                 let path = "/api/v1/migration/restore";
-                let answer: Answer<RestoreBegun> = target.client()?.ask(Method::POST, path, None).await?;
+                let answer: ApiResponse<RestoreBegun> = target.client()?.request(Method::POST, path, None).await?;
                 output
                     .print(&answer, || "restore started; `annulus migrate status` shows its progress\n".to_owned())?;
                 Ok(ExitCode::SUCCESS)
@@ -129,13 +129,13 @@ impl MigrateCommand {
             Self::Preflight { scope, overrides } => preflight::run(target, &scope, &overrides, output).await,
             Self::Mirror(lead) => lead.run(target, (Stage::Dual, false), output).await,
             Self::Backfill(lead) => lead.run(target, (Stage::Shadow, false), output).await,
-            Self::Flip { canary, check, lead } => lead.flip(target, canary, check.begin()?, output).await,
+            Self::Flip { canary, check, lead } => lead.flip(target, canary, check.into_check()?, output).await,
             Self::Rollback(lead) => lead.run(target, (Stage::Shadow, true), output).await,
             Self::Seal { yes, lead } => lead.seal(target, yes, output).await,
             Self::Finish(lead) => lead.run(target, (Stage::Clean, false), output).await,
             Self::Abort(lead) => lead.run(target, (Stage::Wired, true), output).await,
             Self::Watch => guide::watch(&target.client()?, output).await,
-            Self::Log { verify } => decisions::log(&target.client()?, verify, output).await,
+            Self::Log { verify } => decisions::run(&target.client()?, verify, output).await,
         }
     }
 }
@@ -143,14 +143,14 @@ impl MigrateCommand {
 fn status(answer: &Migration) -> String {
     let mut rows = match (&answer.progress, &answer.guided) {
         // After the seal the old store is expected to go stale, so its lag and parity are not shown.
-        (Progress::Multi(_), Some(guided)) if guided.over => over(guided),
+        (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided),
         (Progress::Multi(status), _) => {
             let stage =
                 answer.stage.map_or_else(|| status.phase.as_str().to_owned(), |at| format!("{at}: {}", at.about()));
             let mut rows = Rows::new("stage", &stage);
             rows.add("store", answer.store);
             rows.add("primary", status.primary);
-            two_stores(&mut rows, status, answer);
+            add_store_rows(&mut rows, status, answer);
             rows
         }
         (Progress::Solo { primary, .. }, _) => {
@@ -173,7 +173,7 @@ fn status(answer: &Migration) -> String {
 }
 
 /// Returns the status of a sealed or finished migration: since when, and the remaining steps.
-fn over(guided: &GuidedMove) -> Rows {
+fn completed_rows(guided: &GuidedMove) -> Rows {
     let means = match guided.stage {
         Stage::Clean => "the migration is over",
         _ => "rollback is no longer possible, and one step remains",
@@ -185,7 +185,7 @@ fn over(guided: &GuidedMove) -> Rows {
     rows
 }
 
-fn two_stores(rows: &mut Rows, status: &MigrationStatus, answer: &Migration) {
+fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &Migration) {
     rows.add("secondary", status.secondary);
     rows.add("mirror", if status.mirror_enabled { "on" } else { "off" });
     rows.add("mirror lag", millis(status.mirror_lag_ms));
@@ -193,7 +193,7 @@ fn two_stores(rows: &mut Rows, status: &MigrationStatus, answer: &Migration) {
     rows.add("backfill", backfill(&status.backfill));
     rows.add("flips", status.flips_total);
     rows.add("rollback", rollback(status.rollback));
-    rows.add("parity", parity_in_short(status));
+    rows.add("parity", parity_summary(status));
     for gate in status.gates.iter().filter(|gate| !gate.open) {
         rows.add(format!("{} gate", gate.state()), format!("{}: {}", gate.name, gate.reason));
     }
@@ -246,7 +246,7 @@ fn backfill(backfill: &BackfillStatus) -> String {
     }
 }
 
-fn parity_in_short(status: &MigrationStatus) -> String {
+fn parity_summary(status: &MigrationStatus) -> String {
     let error = status.parity_error.as_ref().map(|error| format!("; the last attempt failed: {error}"));
     let state = match &status.parity {
         None => "not compared yet".to_owned(),
@@ -296,7 +296,7 @@ fn parity(Parity { compared: report, not_compared, not_compared_error }: &Parity
     rows.add("secondary", report.secondary);
     let (owners, replicas) = (percent(report.ownership_delta), percent(report.replica_set_delta));
     rows.add("a flip moves", format!("{owners} of the ring, replica sets {replicas}"));
-    rows.add("keys", both(report.keys));
+    rows.add("keys", format_sides(report.keys));
     rows.add("keys missing in secondary", ids(&report.only_primary));
     rows.add("keys missing in primary", ids(&report.only_secondary));
     rows.add("keys that cannot be read", ids(&report.unreadable));
@@ -317,7 +317,7 @@ fn parity(Parity { compared: report, not_compared, not_compared_error }: &Parity
 
 fn ring_parity(rows: &mut Rows, key: &str, ring: &RingParity) {
     let mut add = |name: &str, value: String| rows.add(format!("{key}: {name}"), value);
-    add("instances", both(ring.instances));
+    add("instances", format_sides(ring.instances));
     add("only in primary", ids(&ring.only_primary));
     add("only in secondary", ids(&ring.only_secondary));
     add("differing", ids(&ring.differing));
@@ -336,12 +336,12 @@ fn ring_parity(rows: &mut Rows, key: &str, ring: &RingParity) {
         add("fields", fields.join(", "));
     }
     add("in flight", ring.in_flight.to_string());
-    add("tombstones", both(ring.tombstones));
+    add("tombstones", format_sides(ring.tombstones));
     let Heartbeats { p50, p99, max } = ring.heartbeats;
     add("heartbeat difference", format!("p50 {p50} s, p99 {p99} s, max {max} s"));
 }
 
-fn both(sides: Sides<usize>) -> String {
+fn format_sides(sides: Sides<usize>) -> String {
     let equal = if sides.primary == sides.secondary { "=" } else { "≠" };
     format!("{} {equal} {}", sides.primary, sides.secondary)
 }

@@ -9,7 +9,7 @@ use annulus::http::types::{GuideOrder, GuideStatus, Migration, Progress, Rings, 
 use annulus::migration::{Ack, Objection, Stage};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Answer, Client};
+use crate::client::{ApiResponse, Client};
 use crate::output::{Format, escape};
 
 /// Encoded size of a token, as a varint.
@@ -19,14 +19,14 @@ const TOKEN_BYTES: u64 = 5;
 const INSTANCE_BYTES: u64 = 80;
 
 /// Estimated duration of a step: three decisions, each acknowledged by every node.
-const STEP: Duration = Duration::from_secs(3);
+const STEP_DURATION: Duration = Duration::from_secs(3);
 
 /// How long the stores must be equal before the new store counts as complete.
-const COMPARISON: Duration = Duration::from_secs(10);
+const PARITY_DURATION: Duration = Duration::from_secs(10);
 
 /// The expected course of an order.
 #[derive(Debug, Serialize)]
-pub(crate) struct Outlook {
+pub(crate) struct MigrationPlan {
     /// The stages from the current one to the goal.
     way: Vec<Stage>,
     /// Whether the goal can be reached from the current stage.
@@ -67,7 +67,7 @@ pub(crate) struct Outlook {
 }
 
 /// Returns the fleet's current stage. Before the first decision and after an abort, the runtime file determines it.
-pub(crate) fn reached(status: &GuideStatus) -> Stage {
+pub(crate) fn current_stage(status: &GuideStatus) -> Stage {
     let own = status.fleet.nodes.get(&status.node).and_then(Option::as_ref);
     match (&status.epoch, own) {
         (Some(epoch), Some(own)) if epoch.is_released() => {
@@ -83,7 +83,7 @@ pub(crate) fn reached(status: &GuideStatus) -> Stage {
 }
 
 /// Returns instructions for updating the members that do not follow decisions.
-pub(crate) fn by_hand(status: &GuideStatus, (from, to): (StoreKind, StoreKind), stage: Stage) -> String {
+pub(crate) fn manual_steps(status: &GuideStatus, (from, to): (StoreKind, StoreKind), stage: Stage) -> String {
     if status.fleet.others.is_empty() {
         return String::new();
     }
@@ -98,7 +98,7 @@ pub(crate) fn by_hand(status: &GuideStatus, (from, to): (StoreKind, StoreKind), 
 }
 
 /// Returns a node's blockers for the first step of an order.
-fn objections(ack: &Ack, order: &GuideOrder) -> BTreeMap<String, Objection> {
+fn blockers(ack: &Ack, order: &GuideOrder) -> BTreeMap<String, Objection> {
     let mut closed = match (order.back, ack.no_way_back) {
         (false, _) => ack.closed.clone(),
         (true, true) => [("rollback".to_owned(), Objection::NoWayBack { age_ms: None })].into(),
@@ -111,27 +111,27 @@ fn objections(ack: &Ack, order: &GuideOrder) -> BTreeMap<String, Objection> {
 /// Estimates how long the steps take if no gate blocks them.
 fn duration(steps: &[Stage], order: &GuideOrder) -> Duration {
     let waits = |stage: &Stage| match stage {
-        Stage::Shadow if !order.back => COMPARISON,
+        Stage::Shadow if !order.back => PARITY_DURATION,
         Stage::Flipped if !order.canary.is_empty() => {
             Duration::from_millis(order.soak_ms.unwrap_or(GuideOrder::SOAK_MS))
         }
         _ => Duration::ZERO,
     };
-    steps.iter().map(|stage| STEP + waits(stage)).sum()
+    steps.iter().map(|stage| STEP_DURATION + waits(stage)).sum()
 }
 
 /// Returns a warning that `cas` is not a lock in gossip, unless the node's store is known to have no application keys.
 async fn cas_warning(client: &Client) -> Option<String> {
     /// The plan must not wait long for a store that is down.
     const TIMEOUT: Duration = Duration::from_secs(3);
-    const MOST_NAMED: usize = 5;
+    const MAX_LISTED_KEYS: usize = 5;
     let listed = tokio::time::timeout(TIMEOUT, client.get::<StoreKeys>("/api/v1/kv?application=true")).await;
     let finding = match listed {
         Ok(Ok(listed)) if listed.keys.is_empty() => return None,
         Ok(Ok(listed)) => {
-            let mut names: Vec<String> = listed.keys.iter().take(MOST_NAMED).cloned().collect();
-            if listed.keys.len() > MOST_NAMED {
-                names.push(format!("and {} more", listed.keys.len() - MOST_NAMED));
+            let mut names: Vec<String> = listed.keys.iter().take(MAX_LISTED_KEYS).cloned().collect();
+            if listed.keys.len() > MAX_LISTED_KEYS {
+                names.push(format!("and {} more", listed.keys.len() - MAX_LISTED_KEYS));
             }
             format!("the fleet has application keys ({})", names.join(", "))
         }
@@ -167,24 +167,24 @@ struct RingSettings {
 }
 
 impl RingSettings {
-    fn draws_anew(&self) -> bool {
+    fn regenerates_tokens(&self) -> bool {
         let are_kept = !self.tokens_file_path.is_empty() || !self.unregister_on_shutdown;
         self.join && !are_kept && self.token_generation_strategy != TokenStrategy::SpreadMinimizing
     }
 }
 
-impl Outlook {
+impl MigrationPlan {
     /// Builds the plan from a node's state. `checked` is how long a check would keep running after the last step.
-    pub(crate) async fn ask(client: &Client, order: GuideOrder, checked: Duration) -> anyhow::Result<Self> {
+    pub(crate) async fn build(client: &Client, order: GuideOrder, checked: Duration) -> anyhow::Result<Self> {
         let goal = order.goal;
-        let guide: Answer<GuideStatus> = client.get("/api/v1/migration/guide").await?;
+        let guide: ApiResponse<GuideStatus> = client.get("/api/v1/migration/guide").await?;
         if let Some(reason) = guide.fleet.misnamed(&order.canary, &order.overrides) {
             anyhow::bail!("{}", escape(&reason));
         }
-        let migration: Answer<Migration> = client.get("/api/v1/migration").await?;
-        let rings: Answer<Rings> = client.get("/api/v1/rings").await?;
-        let settings: Answer<Settings> = client.get("/config").await?;
-        let mut at = reached(&guide);
+        let migration: ApiResponse<Migration> = client.get("/api/v1/migration").await?;
+        let rings: ApiResponse<Rings> = client.get("/api/v1/rings").await?;
+        let settings: ApiResponse<Settings> = client.get("/config").await?;
+        let mut at = current_stage(&guide);
         let mut way = vec![at];
         while let Some(next) = at.toward(goal).filter(|next| order.back == (*next < at)) {
             way.push(next);
@@ -204,9 +204,9 @@ impl Outlook {
             Stage::Wired | Stage::Dual | Stage::Shadow => (status.primary, status.secondary),
             _ => (status.secondary, status.primary),
         }));
-        let by_hand = stores.map(|stores| by_hand(&guide, stores, at)).filter(|text| !text.is_empty());
+        let by_hand = stores.map(|stores| manual_steps(&guide, stores, at)).filter(|text| !text.is_empty());
         let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key("steady");
-        let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.draws_anew());
+        let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.regenerates_tokens());
         let to_gossip = !order.back && stores.is_some_and(|(_, to)| to == StoreKind::Memberlist);
         Ok(Self {
             cas_warning: if to_gossip { cas_warning(client).await } else { None },
@@ -221,7 +221,7 @@ impl Outlook {
                 .fleet
                 .nodes
                 .iter()
-                .filter_map(|(node, ack)| Some((node.clone(), objections(ack.as_ref()?, &order))))
+                .filter_map(|(node, ack)| Some((node.clone(), blockers(ack.as_ref()?, &order))))
                 .filter(|(_, closed)| way.len() > 1 && !closed.is_empty())
                 .collect(),
             silent: guide.fleet.nodes.iter().filter(|(_, ack)| ack.is_none()).map(|(node, _)| node.clone()).collect(),
@@ -250,7 +250,7 @@ impl Outlook {
             text += "the target stage cannot be reached from the current stage\n";
         }
         for stage in self.way.iter().skip(1) {
-            text += &format!("  {stage:<8} {}\n", self.does(*stage));
+            text += &format!("  {stage:<8} {}\n", self.describe_stage(*stage));
         }
         if !self.canary.is_empty() {
             let first = self.canary.iter().cloned().collect::<Vec<_>>().join(", ");
@@ -299,7 +299,7 @@ impl Outlook {
     }
 
     /// Describes what happens at a stage.
-    fn does(&self, stage: Stage) -> String {
+    fn describe_stage(&self, stage: Stage) -> String {
         let comes_from_ahead = self.way.first().is_some_and(|first| *first > stage);
         match stage {
             Stage::Wired => stage.about().to_owned(),

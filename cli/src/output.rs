@@ -33,15 +33,15 @@ impl Format {
         text: impl FnOnce() -> anyhow::Result<String>,
     ) -> anyhow::Result<()> {
         match self {
-            Self::Text => say(&text()?),
-            Self::Json => say(&serde_json::to_string(json)?),
+            Self::Text => print_text(&text()?),
+            Self::Json => print_text(&serde_json::to_string(json)?),
         }
     }
 }
 
 /// Prints `text`, adding a final newline unless the text is empty or has one. Colours are kept only on a terminal, and
 /// only if `NO_COLOR` is not set.
-pub(crate) fn say(text: &str) -> anyhow::Result<()> {
+pub(crate) fn print_text(text: &str) -> anyhow::Result<()> {
     let mut stdout = anstream::stdout().lock();
     stdout.write_all(text.as_bytes())?;
     if !text.is_empty() && !text.ends_with('\n') {
@@ -54,8 +54,8 @@ pub(crate) fn say(text: &str) -> anyhow::Result<()> {
 pub(crate) fn clear_screen(output: Format) -> anyhow::Result<()> {
     match output {
         Format::Json => Ok(()),
-        Format::Text if io::stdout().is_terminal() => say("\u{1b}[2J\u{1b}[H"),
-        Format::Text => say("\n"),
+        Format::Text if io::stdout().is_terminal() => print_text("\u{1b}[2J\u{1b}[H"),
+        Format::Text => print_text("\n"),
     }
 }
 
@@ -70,17 +70,17 @@ pub(crate) fn escape(text: &str) -> String {
 }
 
 /// Formats JSON on one line, safe for a terminal. JSON itself escapes only the control characters below 0x20.
-pub(crate) fn shown(value: &Value) -> String {
-    unescaped_controls(&value.to_string())
+pub(crate) fn compact_json(value: &Value) -> String {
+    escape_controls(&value.to_string())
 }
 
 /// Formats indented JSON, safe for a terminal.
 pub(crate) fn pretty(value: &Value) -> String {
-    unescaped_controls(&serde_json::to_string_pretty(value).unwrap_or_default())
+    escape_controls(&serde_json::to_string_pretty(value).unwrap_or_default())
 }
 
 /// Escapes the control characters that JSON allows but a terminal would interpret.
-fn unescaped_controls(json: &str) -> String {
+fn escape_controls(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for symbol in json.chars() {
         match symbol {
@@ -126,11 +126,11 @@ pub(crate) fn stage(node: &Preflight) -> &'static str {
 }
 
 /// The last Unix timestamp with a four-digit year.
-const LAST: u64 = 253_402_300_799;
+const MAX_TIMESTAMP: u64 = 253_402_300_799;
 
 /// Formats milliseconds since the Unix epoch as a UTC time, such as `2027-01-31 02:00:00`.
 pub(crate) fn date(unix_ms: i64) -> String {
-    let since = Duration::from_secs((u64::try_from(unix_ms).unwrap_or_default() / 1000).min(LAST));
+    let since = Duration::from_secs((u64::try_from(unix_ms).unwrap_or_default() / 1000).min(MAX_TIMESTAMP));
     let date = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + since).to_string();
     date.replace('T', " ").replace('Z', "")
 }

@@ -8,9 +8,9 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde::Deserialize;
 
-use crate::client::{Answer, Client, NodeArgs, segment};
+use crate::client::{ApiResponse, Client, NodeArgs, segment};
 use crate::output::{Format, cell, escape};
-use crate::table::{Mark, Table};
+use crate::table::{Highlight, Table};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -78,7 +78,7 @@ impl Partitions {
         let client = target.client()?;
         let ring = match (self.command, self.name) {
             (None, None) => {
-                let answer: Answer<PartitionRings> = client.get("/api/v1/partition-rings").await?;
+                let answer: ApiResponse<PartitionRings> = client.get("/api/v1/partition-rings").await?;
                 return output.print(&answer, || all(&answer.partition_rings));
             }
             (None, Some(name)) => client.get(&path(&name)?).await?,
@@ -105,13 +105,13 @@ async fn put(
     name: &str,
     partition: u32,
     change: &ChangePartition,
-) -> anyhow::Result<Answer<PartitionRingStatus>> {
-    client.ask(Method::PUT, &format!("{}/{partition}", path(name)?), Some(serde_json::to_string(change)?)).await
+) -> anyhow::Result<ApiResponse<PartitionRingStatus>> {
+    client.request(Method::PUT, &format!("{}/{partition}", path(name)?), Some(serde_json::to_string(change)?)).await
 }
 
 async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow::Result<()> {
     let path = format!("{}/forget/{}", path(name)?, segment(id)?);
-    let answer: Answer<Forgotten> = client.ask(Method::POST, &path, None).await?;
+    let answer: ApiResponse<Forgotten> = client.request(Method::POST, &path, None).await?;
     anyhow::ensure!(answer.forgotten, "there is no owner {} in partition ring {}", escape(id), escape(name));
     output.print(&answer, || format!("forgot {} in partition ring {}", escape(id), escape(name)))
 }
@@ -130,9 +130,9 @@ fn partitions(ring: &PartitionRingStatus) -> String {
         let health = |id: &String| ring.owner_health.get(id).copied().unwrap_or(OwnerHealth::Unknown);
         let health: Vec<OwnerHealth> = one.owners.iter().map(health).collect();
         let mark = match health.iter().filter(|health| health.is_down()).count() {
-            down if down == health.len() && one.state == PartitionState::Active => Mark::Bad,
-            0 => Mark::Fine,
-            _ => Mark::Odd,
+            down if down == health.len() && one.state == PartitionState::Active => Highlight::Bad,
+            0 => Highlight::Normal,
+            _ => Highlight::Warning,
         };
         table.marked(
             mark,

@@ -11,16 +11,16 @@ use clap::Args;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::client::{Answer, Client, segment};
+use crate::client::{ApiResponse, Client, segment};
 use crate::input;
 use crate::output::{Format, cell, escape};
 use crate::table::Table;
 
 /// Maximum number of instances in text output. JSON output has all of them.
-const SHOWN: usize = 20;
+const MAX_ROWS: usize = 20;
 
 /// Maximum token count per instance that `--tokens` accepts.
-const MOST_TOKENS: usize = 1 << 16;
+const MAX_TOKENS: usize = 1 << 16;
 
 /// Maximum size of `--file`, enough for the largest stored ring as indented JSON.
 const MAX_FILE: u64 = 128 << 20;
@@ -43,15 +43,15 @@ pub(crate) struct PlanArgs {
 
     /// Add an instance with as many random tokens as the others have. May be repeated.
     #[arg(long, value_name = "ID[=ZONE]")]
-    add: Vec<Named>,
+    add: Vec<Assignment>,
 
     /// Move an instance to another zone. May be repeated.
     #[arg(long, value_name = "ID=ZONE")]
-    zone: Vec<Named>,
+    zone: Vec<Assignment>,
 
     /// Set the number of tokens of every instance, or of one instance.
     #[arg(long, value_name = "[ID=]COUNT")]
-    tokens: Vec<Named>,
+    tokens: Vec<Assignment>,
 
     /// Set the replication factor.
     #[arg(long, value_name = "COUNT", value_parser = factor)]
@@ -77,12 +77,12 @@ fn factor(text: &str) -> Result<usize, String> {
 
 /// An argument of the form `a=b` or `a`.
 #[derive(Clone, Debug)]
-struct Named {
+struct Assignment {
     first: String,
     second: Option<String>,
 }
 
-impl FromStr for Named {
+impl FromStr for Assignment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -108,8 +108,8 @@ impl PlanArgs {
             }
             (None, name) => {
                 let name = segment(name.as_deref().unwrap_or_default())?;
-                let status: Answer<RingStatus> = client.get(&format!("/api/v1/rings/{name}?tokens")).await?;
-                ours(&status)?
+                let status: ApiResponse<RingStatus> = client.get(&format!("/api/v1/rings/{name}?tokens")).await?;
+                from_status(&status)?
             }
         };
         options.replication_factor = self.factor_now.unwrap_or(options.replication_factor);
@@ -126,17 +126,17 @@ impl PlanArgs {
             zone: one.second.unwrap_or_default(),
             tokens: None,
         }));
-        for Named { first, second } in &self.zone {
+        for Assignment { first, second } in &self.zone {
             let zone = second.clone().with_context(|| format!("--zone {}: expected ID=ZONE", escape(first)))?;
             changes.push(PlannedChange::Zone { id: first.clone(), zone });
         }
-        for Named { first, second } in &self.tokens {
+        for Assignment { first, second } in &self.tokens {
             let (id, count) = match second {
                 Some(count) => (Some(first.clone()), count),
                 None => (None, first),
             };
-            let count = count.parse().ok().filter(|count| *count <= MOST_TOKENS);
-            let count = count.with_context(|| format!("--tokens: expected a number up to {MOST_TOKENS}"))?;
+            let count = count.parse().ok().filter(|count| *count <= MAX_TOKENS);
+            let count = count.with_context(|| format!("--tokens: expected a number up to {MAX_TOKENS}"))?;
             changes.push(PlannedChange::Tokens { id, count });
         }
         changes.extend(self.factor.map(PlannedChange::ReplicationFactor));
@@ -169,7 +169,7 @@ struct Shard {
 fn read(text: &str) -> anyhow::Result<(Desc, RingOptions)> {
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(text).context("invalid JSON")?;
     if !fields.contains_key("shards") {
-        return ours(&serde_json::from_str(text)?);
+        return from_status(&serde_json::from_str(text)?);
     }
     let instances = serde_json::from_str::<Page>(text)?.shards.into_iter().map(|one| {
         // The page shows UNHEALTHY instead of the state if an instance's heartbeat is late.
@@ -180,7 +180,7 @@ fn read(text: &str) -> anyhow::Result<(Desc, RingOptions)> {
 }
 
 /// Converts a ring from Annulus's API format.
-fn ours(status: &RingStatus) -> anyhow::Result<(Desc, RingOptions)> {
+fn from_status(status: &RingStatus) -> anyhow::Result<(Desc, RingOptions)> {
     if let Some(one) = status.instances.iter().find(|one| one.tokens > 0 && one.token_list.is_none()) {
         bail!("the tokens of {} are missing: save the ring with --tokens", escape(&one.id));
     }
@@ -222,15 +222,15 @@ fn show(plan: &Plan) -> String {
     let untouched = plan.instances.len() - touched.len();
     touched.sort_by_key(|one| std::cmp::Reverse(one.gained.max(one.lost)));
     let mut table = Table::new(&["INSTANCE", "ZONE", "KEYS BEFORE", "KEYS AFTER", "GAINS", "LOSES"]);
-    for one in touched.iter().take(SHOWN) {
+    for one in touched.iter().take(MAX_ROWS) {
         let [now, then, gains, loses] = [one.keys_before, one.keys_after, one.gained, one.lost].map(of_circle);
         table.row([cell(&one.id), cell(&one.zone), now, then, gains, loses]);
     }
     if !touched.is_empty() {
         text += &format!("\n{}", table.into_text());
     }
-    if touched.len() > SHOWN {
-        text += &format!("and {} more with smaller changes\n", touched.len() - SHOWN);
+    if touched.len() > MAX_ROWS {
+        text += &format!("and {} more with smaller changes\n", touched.len() - MAX_ROWS);
     }
     text + &format!(
         "\n{untouched} instances are unaffected. Tokens are random, so the actual figures will differ slightly.\n"

@@ -7,24 +7,24 @@ use annulus::migration::{Blocker, FlipVerdict, GateState};
 use anyhow::Context as _;
 use serde::Serialize;
 
-use crate::client::{Answer, FleetArgs, NodeArgs};
-use crate::guide::with_next_steps;
+use super::guide::with_next_steps;
+use crate::client::{ApiResponse, FleetArgs, NodeArgs};
 use crate::output::{Format, cell, escape, rollback, stage};
 use crate::table::Table;
 
 /// The gate that is unknown while some members were not checked.
-const OTHERS: &str = "others";
+const OTHERS_GATE: &str = "others";
 
 /// The output: the verdict and each node's response.
 #[derive(Serialize)]
-struct Fleet {
+struct FleetReport {
     safe: bool,
     /// Every blocker as one message.
     in_the_way: Vec<String>,
     warnings: Vec<String>,
     #[serde(flatten)]
     verdict: FlipVerdict,
-    nodes: Vec<Answer<Preflight>>,
+    nodes: Vec<ApiResponse<Preflight>>,
 }
 
 /// Parses an override, and rejects a name that is not a gate.
@@ -42,9 +42,9 @@ pub(crate) async fn run(
     overrides: &[(String, String)],
     output: Format,
 ) -> anyhow::Result<ExitCode> {
-    let mut nodes: Vec<Answer<Preflight>> = Vec::new();
+    let mut nodes: Vec<ApiResponse<Preflight>> = Vec::new();
     let mut silent = Vec::new();
-    let clients = target.asked().await?;
+    let clients = target.read_clients().await?;
     let alone = clients.len() == 1;
     let mut answered = None;
     for client in &clients {
@@ -60,20 +60,20 @@ pub(crate) async fn run(
     }
     let said: Vec<&Preflight> = nodes.iter().map(|node| &**node).collect();
     let overridden: Vec<&str> =
-        overrides.iter().map(|(gate, _)| &**gate).chain(scope.partial.then_some(OTHERS)).collect();
+        overrides.iter().map(|(gate, _)| &**gate).chain(scope.partial.then_some(OTHERS_GATE)).collect();
     let mut verdict = Preflight::verdict(&said, &overridden);
     verdict.blockers.extend(silent.into_iter().map(|error| Blocker::of_fleet("response", GateState::Unknown, error)));
     let mut warnings = warnings(&said);
     warnings.extend(verdict.overridden.iter().map(ToString::to_string));
     let in_the_way = verdict.blockers.iter().map(message).collect();
-    let fleet = Fleet { safe: verdict.is_safe(), in_the_way, warnings, verdict, nodes };
+    let fleet = FleetReport { safe: verdict.is_safe(), in_the_way, warnings, verdict, nodes };
     let first = answered.or(clients.first()).context("no node was named")?;
     output.print(&with_next_steps(first, &fleet, output).await, || text(&fleet))?;
     Ok(if fleet.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn message(blocker: &Blocker) -> String {
-    if blocker.gate != OTHERS {
+    if blocker.gate != OTHERS_GATE {
         return blocker.to_string();
     }
     format!("{blocker}; use --all or name every node with --node, or use --partial if you check them separately")
@@ -85,7 +85,7 @@ fn warnings(nodes: &[&Preflight]) -> Vec<String> {
     gates.filter_map(|(name, gate)| Some(format!("{name}: {}", gate.warning.as_ref()?))).collect()
 }
 
-fn text(fleet: &Fleet) -> String {
+fn text(fleet: &FleetReport) -> String {
     let mut table = Table::new(&["NODE", "STAGE", "PRIMARY", "WOULD FLIP TO", "GATES", "ROLLBACK"]);
     for node in &fleet.nodes {
         let open = node.gates.iter().filter(|gate| gate.open).count();

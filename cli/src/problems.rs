@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use annulus::Severity;
 use annulus::http::types::{Problem, Problems};
 
-use crate::client::{Answer, NodeArgs};
+use crate::client::{ApiResponse, NodeArgs};
 use crate::output::{Format, cell, escape, whole_seconds};
-use crate::table::{Mark, Table, View};
+use crate::table::{Highlight, Table, View};
 
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<ExitCode> {
-    let answer: Answer<Problems> = target.client()?.get("/api/v1/problems").await?;
+    let answer: ApiResponse<Problems> = target.client()?.get("/api/v1/problems").await?;
     output.try_print(&answer, || text(&answer.problems, view))?;
     Ok(if answer.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -22,7 +22,7 @@ fn text(problems: &[Problem], view: &View) -> anyhow::Result<String> {
     }
     let mut table = Table::new(&["CODE", "SUBJECT", "SEVERITY", "FOR", "WHAT"]);
     for problem in problems {
-        let mark = if problem.severity == Severity::NotReady { Mark::Bad } else { Mark::Odd };
+        let mark = if problem.severity == Severity::NotReady { Highlight::Bad } else { Highlight::Warning };
         table.marked(
             mark,
             [

@@ -11,10 +11,10 @@ use hyper::{HeaderMap, Request, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use crate::http::{Endpoint, Failed};
+use crate::http::{Endpoint, RequestError};
 
 /// Maximum response size in bytes. A passing check returns no series.
-const LARGEST: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct QueryArgs {
@@ -77,9 +77,10 @@ impl Query {
     pub(crate) async fn run(&self) -> Result<(), String> {
         let mut request = Request::get(&self.target).body(Full::default()).map_err(|error| error.to_string())?;
         request.headers_mut().clone_from(&self.headers);
-        let silent = |(Failed::Connect(why) | Failed::Broken(why))| format!("cannot reach Prometheus: {why}");
+        let silent =
+            |(RequestError::Connect(why) | RequestError::Broken(why))| format!("cannot reach Prometheus: {why}");
         let (head, body) = self.server.send(request).await.map_err(silent)?.into_parts();
-        let body = Limited::new(body, LARGEST).collect().await;
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|error| format!("cannot read the response from Prometheus: {error}"))?.to_bytes();
         verdict(head.status, &body)
     }

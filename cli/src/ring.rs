@@ -11,10 +11,10 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Answer, Client, NodeArgs, encode, segment};
+use super::plan::PlanArgs;
+use crate::client::{ApiResponse, Client, NodeArgs, encode, segment};
 use crate::output::{Format, cell, escape};
-use crate::plan::PlanArgs;
-use crate::table::{Mark, Table, View};
+use crate::table::{Highlight, Table, View};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -119,11 +119,11 @@ impl Ring {
 /// Shows the named ring, or all rings.
 async fn show(client: &Client, output: Format, name: Option<&str>, tokens: bool, view: &View) -> anyhow::Result<()> {
     let Some(name) = name else {
-        let answer: Answer<Rings> = client.get("/api/v1/rings").await?;
+        let answer: ApiResponse<Rings> = client.get("/api/v1/rings").await?;
         return output.try_print(&answer, || all(&answer.rings, view));
     };
     let tokens = if tokens { "?tokens" } else { "" };
-    let ring: Answer<RingStatus> = client.get(&format!("{}{tokens}", path(name)?)).await?;
+    let ring: ApiResponse<RingStatus> = client.get(&format!("{}{tokens}", path(name)?)).await?;
     output.try_print(&ring, || instances(&ring, view))
 }
 
@@ -135,12 +135,13 @@ impl RingCommand {
                 let lookback = lookback.map(|it| format!("&lookback={}", format_duration(it))).unwrap_or_default();
                 let size = size.map(|size| format!("&size={size}")).unwrap_or_default();
                 let path = format!("{}/shard?tenant={}{size}{lookback}", path(&name)?, encode(&tenant));
-                let answer: Answer<TenantShard> = client.get(&path).await?;
+                let answer: ApiResponse<TenantShard> = client.get(&path).await?;
                 output.print(&answer, || owners("INSTANCE", &answer.instances))
             }
             Self::ReadOnly { name, off } => {
                 let method = if off { Method::DELETE } else { Method::PUT };
-                let answer: Answer<ReadOnly> = client.ask(method, &format!("{}/read-only", path(&name)?), None).await?;
+                let answer: ApiResponse<ReadOnly> =
+                    client.request(method, &format!("{}/read-only", path(&name)?), None).await?;
                 warn(answer.warning.as_deref());
                 let takes = if answer.read_only { "reads only" } else { "reads and writes" };
                 output.print(&answer, || format!("the node's instance in ring {} accepts {takes}", escape(&name)))
@@ -184,7 +185,7 @@ fn table<'a>(instances: impl IntoIterator<Item = &'a InstanceStatus>) -> Table {
     ]);
     for instance in instances {
         table.marked(
-            Mark::bad_if(!instance.healthy),
+            Highlight::bad_if(!instance.healthy),
             [
                 cell(&instance.id),
                 cell(instance.state),
@@ -212,7 +213,8 @@ fn heartbeat(age_s: i64, dated_ahead: bool) -> String {
 }
 
 async fn lookup(client: &Client, output: Format, name: &str, key: &str, op: Operation) -> anyhow::Result<()> {
-    let answer: Answer<Lookup> = client.get(&format!("{}/lookup?key={}&op={op}", path(name)?, encode(key))).await?;
+    let answer: ApiResponse<Lookup> =
+        client.get(&format!("{}/lookup?key={}&op={op}", path(name)?, encode(key))).await?;
     output.print(&answer, || {
         let (hash, errors) = (answer.hash, answer.max_errors);
         format!(
@@ -252,8 +254,8 @@ fn warn(warning: Option<&str>) {
 }
 
 /// Removes an instance from the ring. The response reports whether the instance existed.
-async fn remove(client: &Client, name: &str, id: &str) -> anyhow::Result<Answer<Forgotten>> {
-    client.ask(Method::POST, &format!("{}/forget/{}", path(name)?, segment(id)?), None).await
+async fn remove(client: &Client, name: &str, id: &str) -> anyhow::Result<ApiResponse<Forgotten>> {
+    client.request(Method::POST, &format!("{}/forget/{}", path(name)?, segment(id)?), None).await
 }
 
 async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow::Result<()> {
@@ -265,7 +267,7 @@ async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow
 
 /// The output of `ring forget --unhealthy`.
 #[derive(Serialize)]
-struct Cleared {
+struct ForgetReport {
     /// Whether the instances were removed. False for a dry run.
     forgotten: bool,
     instances: Vec<String>,
@@ -282,7 +284,7 @@ async fn forget_unhealthy(
     dry_run: bool,
     force: bool,
 ) -> anyhow::Result<()> {
-    let ring: Answer<RingStatus> = client.get(&path(name)?).await?;
+    let ring: ApiResponse<RingStatus> = client.get(&path(name)?).await?;
     let unhealthy = || ring.instances.iter().filter(|instance| !instance.healthy);
     let (dead, all) = (unhealthy().count(), ring.instances.len());
     let plan = || format!("{}\n{dead} of {all} instances of ring {}", table(unhealthy()).into_text(), escape(name));
@@ -290,7 +292,7 @@ async fn forget_unhealthy(
     let is_allowed = force || dead * 2 <= all;
     if dry_run {
         let condition = if is_allowed { "" } else { " with --force" };
-        return output.print(&Cleared { forgotten: false, instances, warning: None }, || {
+        return output.print(&ForgetReport { forgotten: false, instances, warning: None }, || {
             format!("{} would be forgotten{condition}\n", plan())
         });
     }
@@ -309,21 +311,21 @@ async fn forget_unhealthy(
             warn(warning.as_deref());
         }
     }
-    output.print(&Cleared { forgotten: true, instances, warning }, || format!("{text} were forgotten\n"))
+    output.print(&ForgetReport { forgotten: true, instances, warning }, || format!("{text} were forgotten\n"))
 }
 
 async fn watch(client: &Client, output: Format, name: &str) -> anyhow::Result<()> {
     // Open the stream before reading the ring, so that no change is missed.
     let mut events = client.stream("/api/v1/events").await?;
     let path = path(name)?;
-    let mut ring: Answer<RingStatus> = client.get(&path).await?;
+    let mut ring: ApiResponse<RingStatus> = client.get(&path).await?;
     output.try_print(&ring, || instances(&ring, &View::default()))?;
     loop {
         match events.next().await? {
             RingEvent::RingChanged { ring } if ring == name => {}
             _ => continue,
         }
-        let after: Answer<RingStatus> = client.get(&path).await?;
+        let after: ApiResponse<RingStatus> = client.get(&path).await?;
         output.print(&after, || {
             let time = humantime::format_rfc3339_seconds(SystemTime::now());
             changes(&ring, &after).iter().map(|line| format!("{time}  {line}\n")).collect()

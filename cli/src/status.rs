@@ -4,12 +4,12 @@ use std::process::ExitCode;
 
 use annulus::http::types::Fleet;
 
-use crate::client::{Answer, NodeArgs};
+use crate::client::{ApiResponse, NodeArgs};
 use crate::output::{Format, cell, escape, stage};
-use crate::table::{Mark, Table, View};
+use crate::table::{Highlight, Table, View};
 
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<ExitCode> {
-    let fleet: Answer<Fleet> = target.client()?.get("/api/v1/fleet").await?;
+    let fleet: ApiResponse<Fleet> = target.client()?.get("/api/v1/fleet").await?;
     output.try_print(&fleet, || text(&fleet, view))?;
     let said = || fleet.nodes.iter().filter_map(|node| node.summary.as_ref());
     let fine = fleet.wrong.is_empty() && said().all(|node| node.state == "ready" && node.problems.is_empty());
@@ -22,15 +22,15 @@ fn text(fleet: &Fleet, view: &View) -> anyhow::Result<String> {
         let Some(said) = &node.summary else {
             let unknown = if node.api.is_some() { "silent" } else { "another program" };
             let cells = [cell(&node.name), cell(unknown), cell("-"), cell("-"), cell("-"), cell("-")];
-            table.marked(if node.api.is_some() { Mark::Bad } else { Mark::Fine }, cells);
+            table.marked(if node.api.is_some() { Highlight::Bad } else { Highlight::Normal }, cells);
             continue;
         };
         let rings = said.rings.iter().map(|ring| format!("{} {}/{}", ring.name, ring.healthy, ring.instances));
         let stage = said.preflight.as_ref().map_or(String::new(), |preflight| format!(" ({})", stage(preflight)));
         let mark = match said.problems.is_empty() {
-            _ if said.state != "ready" => Mark::Bad,
-            true => Mark::Fine,
-            false => Mark::Odd,
+            _ if said.state != "ready" => Highlight::Bad,
+            true => Highlight::Normal,
+            false => Highlight::Warning,
         };
         table.marked(
             mark,

@@ -14,14 +14,14 @@ use tokio::time::{sleep, timeout};
 use crate::output::escape;
 
 /// Interval between status checks, and the time after which an unresponsive node thread counts as stalled.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout extension requested at every check during startup and shutdown, whose duration depends on other nodes. A
 /// stalled node requests no extension.
-const MORE_TIME: Duration = Duration::from_secs(30);
+const TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Timeout for sending a datagram.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The connection to the service manager, if there is one.
 pub(crate) struct Systemd(Option<Arc<Manager>>);
@@ -31,7 +31,7 @@ struct Manager {
     /// The watchdog timeout, if the watchdog is enabled.
     watchdog: Option<Duration>,
     /// Whether `READY=1` has been sent.
-    knows_ready: AtomicBool,
+    ready_sent: AtomicBool,
 }
 
 impl Systemd {
@@ -41,13 +41,13 @@ impl Systemd {
             Ok(Some(socket)) => socket,
             Ok(None) => return Self(None),
             Err(error) => {
-                tracing::warn!(%error, "cannot connect to NOTIFY_SOCKET; systemd will get no status updates");
+                tracing::warn!(target: "annulus::systemd", %error, "cannot connect to NOTIFY_SOCKET; systemd will get no status updates");
                 return Self(None);
             }
         };
         let variable = |name| std::env::var(name).ok();
         let watchdog = watchdog(variable("WATCHDOG_USEC"), variable("WATCHDOG_PID"), std::process::id());
-        let manager = Arc::new(Manager { socket, watchdog, knows_ready: AtomicBool::new(false) });
+        let manager = Arc::new(Manager { socket, watchdog, ready_sent: AtomicBool::new(false) });
         tokio::spawn(manager.clone().watch(node.clone()));
         Self(Some(manager))
     }
@@ -56,16 +56,16 @@ impl Systemd {
     pub(crate) fn reload(&self, node: &Node) {
         node.reload();
         // During startup, systemd would mistake the `READY=1` that ends a reload for the end of startup.
-        let Some(manager) = self.0.clone().filter(|manager| manager.knows_ready.load(Ordering::Relaxed)) else {
+        let Some(manager) = self.0.clone().filter(|manager| manager.ready_sent.load(Ordering::Relaxed)) else {
             return;
         };
         let node = node.clone();
         tokio::spawn(async move {
-            manager.tell(&format!("RELOADING=1\nMONOTONIC_USEC={}", monotonic_micros())).await;
+            manager.notify(&format!("RELOADING=1\nMONOTONIC_USEC={}", monotonic_micros())).await;
             node.reload_runtime_config().await;
-            if !manager.tell("READY=1").await {
+            if !manager.notify("READY=1").await {
                 // The next status check resends it.
-                manager.knows_ready.store(false, Ordering::Relaxed);
+                manager.ready_sent.store(false, Ordering::Relaxed);
             }
         });
     }
@@ -73,29 +73,29 @@ impl Systemd {
     /// Reports that the node is shutting down.
     pub(crate) async fn leaving(&self) {
         if let Some(manager) = &self.0 {
-            manager.tell("STOPPING=1").await;
+            manager.notify("STOPPING=1").await;
         }
     }
 }
 
 impl Manager {
     async fn watch(self: Arc<Self>, node: Node) {
-        let period = self.watchdog.map_or(LOOK, |watchdog| LOOK.min(watchdog / 4));
+        let period = self.watchdog.map_or(POLL_INTERVAL, |watchdog| POLL_INTERVAL.min(watchdog / 4));
         let mut told = String::new();
         loop {
-            let turned = match timeout(period, node.pulse()).await {
+            let responsive = match timeout(period, node.pulse()).await {
                 Ok(Ok(())) => true,
                 Ok(Err(_)) => return,
                 Err(_) => false,
             };
-            let seen = Seen::of(&node, turned);
-            let knows_ready = self.knows_ready.load(Ordering::Relaxed);
-            let mut lines = seen.lines(knows_ready, self.watchdog.is_some());
+            let seen = Snapshot::of(&node, responsive);
+            let ready_sent = self.ready_sent.load(Ordering::Relaxed);
+            let mut lines = seen.lines(ready_sent, self.watchdog.is_some());
             if seen.status != told {
                 lines.push(format!("STATUS={}", seen.status));
             }
-            if !lines.is_empty() && self.tell(&lines.join("\n")).await {
-                self.knows_ready.store(knows_ready || seen.ready, Ordering::Relaxed);
+            if !lines.is_empty() && self.notify(&lines.join("\n")).await {
+                self.ready_sent.store(ready_sent || seen.ready, Ordering::Relaxed);
                 told = seen.status;
             }
             sleep(period).await;
@@ -103,26 +103,26 @@ impl Manager {
     }
 
     /// Sends a notification and returns whether that succeeded.
-    async fn tell(&self, lines: &str) -> bool {
-        matches!(timeout(PATIENCE, self.socket.send(lines.as_bytes())).await, Ok(Ok(_)))
+    async fn notify(&self, lines: &str) -> bool {
+        matches!(timeout(SEND_TIMEOUT, self.socket.send(lines.as_bytes())).await, Ok(Ok(_)))
     }
 }
 
 /// A snapshot of the node's status.
-struct Seen {
+struct Snapshot {
     /// Whether the node's thread responded in time.
-    turned: bool,
+    responsive: bool,
     ready: bool,
     leaving: bool,
     status: String,
 }
 
-impl Seen {
-    fn of(node: &Node, turned: bool) -> Self {
+impl Snapshot {
+    fn of(node: &Node, responsive: bool) -> Self {
         let reasons = node.ready().err();
         // The status contains names from the network. Escape them, because a line break would start a new message.
         let status = match &reasons {
-            _ if !turned => "the node's thread is stalled; peers will consider this node dead".to_owned(),
+            _ if !responsive => "the node's thread is stalled; peers will consider this node dead".to_owned(),
             None => {
                 let mut wrong: Vec<_> = node.problems().iter().map(|problem| problem.code.to_string()).collect();
                 wrong.dedup();
@@ -132,20 +132,20 @@ impl Seen {
             }
             Some(reasons) => reasons.iter().map(|reason| escape(&reason.to_string())).collect::<Vec<_>>().join("; "),
         };
-        Self { turned, ready: turned && reasons.is_none(), leaving: node.is_leaving(), status }
+        Self { responsive, ready: responsive && reasons.is_none(), leaving: node.is_leaving(), status }
     }
 
     /// Returns the notification lines for one check, other than `STATUS`.
-    fn lines(&self, knows_ready: bool, watchdog: bool) -> Vec<String> {
+    fn lines(&self, ready_sent: bool, watchdog: bool) -> Vec<String> {
         let mut lines = Vec::new();
-        if self.ready && !knows_ready {
+        if self.ready && !ready_sent {
             lines.push("READY=1".to_owned());
         }
-        if self.turned && watchdog {
+        if self.responsive && watchdog {
             lines.push("WATCHDOG=1".to_owned());
         }
-        if self.turned && (self.leaving || !(knows_ready || self.ready)) {
-            lines.push(format!("EXTEND_TIMEOUT_USEC={}", MORE_TIME.as_micros()));
+        if self.responsive && (self.leaving || !(ready_sent || self.ready)) {
+            lines.push(format!("EXTEND_TIMEOUT_USEC={}", TIMEOUT_EXTENSION.as_micros()));
         }
         lines
     }
@@ -213,8 +213,8 @@ fn monotonic_micros() -> i64 {
 mod tests {
     use super::*;
 
-    fn seen(turned: bool, ready: bool, leaving: bool) -> Seen {
-        Seen { turned, ready, leaving, status: String::new() }
+    fn seen(responsive: bool, ready: bool, leaving: bool) -> Snapshot {
+        Snapshot { responsive, ready, leaving, status: String::new() }
     }
 
     #[test]
@@ -225,8 +225,8 @@ mod tests {
         assert_eq!(seen(true, true, false).lines(true, true), ["WATCHDOG=1"]);
         assert!(seen(true, false, false).lines(true, false).is_empty(), "a node that is no longer ready");
         assert_eq!(seen(true, false, true).lines(true, false), [more]);
-        for (leaving, knows_ready) in [(false, false), (false, true), (true, true)] {
-            assert!(seen(false, false, leaving).lines(knows_ready, true).is_empty(), "a hung node sends nothing");
+        for (leaving, ready_sent) in [(false, false), (false, true), (true, true)] {
+            assert!(seen(false, false, leaving).lines(ready_sent, true).is_empty(), "a hung node sends nothing");
         }
     }
 

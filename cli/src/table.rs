@@ -7,43 +7,43 @@ use annulus::config::parse_duration;
 use anstyle::{AnsiColor, Style};
 
 use crate::client::NodeArgs;
-use crate::log::complain;
+use crate::log::print_stderr;
 use crate::output::{Format, clear_screen};
 
 /// Default refresh interval of `--watch`.
-const EVERY: &str = "2s";
+const DEFAULT_WATCH_INTERVAL: &str = "2s";
 
 /// Maximum cell length in characters. Some cells hold text from peers, and the widest cell pads every row.
-const WIDEST: usize = 4000;
+const MAX_CELL_CHARS: usize = 4000;
 
 /// A table whose columns are separated only by spaces, so that scripts can split it.
 pub(crate) struct Table {
     head: Vec<String>,
-    rows: Vec<(Vec<String>, Mark)>,
+    rows: Vec<(Vec<String>, Highlight)>,
 }
 
 /// The highlighting of a row on a terminal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Mark {
+pub(crate) enum Highlight {
     /// Normal: no colour.
     #[default]
-    Fine,
+    Normal,
     /// Warning: yellow.
-    Odd,
+    Warning,
     /// Error: bold red.
     Bad,
 }
 
-impl Mark {
-    /// Returns `Bad` if `wrong` is true, otherwise `Fine`.
+impl Highlight {
+    /// Returns `Bad` if `wrong` is true, otherwise `Normal`.
     pub(crate) const fn bad_if(wrong: bool) -> Self {
-        if wrong { Self::Bad } else { Self::Fine }
+        if wrong { Self::Bad } else { Self::Normal }
     }
 
     const fn style(self) -> Style {
         match self {
-            Self::Fine => Style::new(),
-            Self::Odd => AnsiColor::Yellow.on_default(),
+            Self::Normal => Style::new(),
+            Self::Warning => AnsiColor::Yellow.on_default(),
             Self::Bad => AnsiColor::Red.on_default().bold(),
         }
     }
@@ -61,7 +61,7 @@ pub(crate) struct View {
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     sort: Option<String>,
     /// Refresh the output until interrupted: every 2 seconds, or at the given interval (`--watch=10s`).
-    #[arg(long, value_name = "EVERY", num_args = 0..=1, default_missing_value = EVERY, require_equals = true,
+    #[arg(long, value_name = "EVERY", num_args = 0..=1, default_missing_value = DEFAULT_WATCH_INTERVAL, require_equals = true,
         value_parser = parse_duration)]
     watch: Option<Duration>,
 }
@@ -70,13 +70,13 @@ pub(crate) struct View {
 struct Condition {
     column: String,
     text: String,
-    is_not: bool,
+    negated: bool,
 }
 
 fn condition(text: &str) -> Result<Condition, String> {
     let (column, text) = text.split_once('=').ok_or("expected COLUMN=TEXT")?;
-    let (is_not, text) = text.strip_prefix('!').map_or((false, text), |text| (true, text));
-    Ok(Condition { column: column.to_owned(), text: text.to_lowercase(), is_not })
+    let (negated, text) = text.strip_prefix('!').map_or((false, text), |text| (true, text));
+    Ok(Condition { column: column.to_owned(), text: text.to_lowercase(), negated })
 }
 
 impl View {
@@ -96,7 +96,7 @@ impl View {
             match command(target, output, self).await {
                 Ok(_) => {}
                 Err(error) if crate::output::is_broken_pipe(&error) => return Err(error),
-                Err(error) => complain(&format!("annulus: {error:#}")),
+                Err(error) => print_stderr(&format!("annulus: {error:#}")),
             }
         }
     }
@@ -109,12 +109,12 @@ impl Table {
     }
 
     pub(crate) fn row(&mut self, cells: impl Into<Vec<String>>) {
-        self.marked(Mark::Fine, cells);
+        self.marked(Highlight::Normal, cells);
     }
 
-    pub(crate) fn marked(&mut self, mark: Mark, cells: impl Into<Vec<String>>) {
+    pub(crate) fn marked(&mut self, mark: Highlight, cells: impl Into<Vec<String>>) {
         let cells: Vec<String> = cells.into();
-        self.rows.push((cells.into_iter().map(bounded).collect(), mark));
+        self.rows.push((cells.into_iter().map(truncate_cell).collect(), mark));
     }
 
     /// Applies `--where` and `--sort`.
@@ -122,16 +122,16 @@ impl Table {
     /// # Errors
     /// Fails if either option names an unknown column.
     pub(crate) fn arranged(mut self, view: &View) -> anyhow::Result<Self> {
-        for Condition { column, text, is_not } in &view.only {
+        for Condition { column, text, negated } in &view.only {
             let at = self.column(column)?;
             let has = |row: &[String]| row.get(at).is_some_and(|cell| cell.to_lowercase().contains(text));
-            self.rows.retain(|(row, _)| has(row) != *is_not);
+            self.rows.retain(|(row, _)| has(row) != *negated);
         }
         if let Some(column) = &view.sort {
             let (name, is_reversed) = column.strip_prefix('-').map_or((&**column, false), |name| (name, true));
             let at = self.column(name)?;
             self.rows.sort_by(|(one, _), (other, _)| {
-                let order = by_number(&one[at], &other[at]);
+                let order = compare_numeric(&one[at], &other[at]);
                 if is_reversed { order.reverse() } else { order }
             });
         }
@@ -151,33 +151,33 @@ impl Table {
     pub(crate) fn into_text(self) -> String {
         let mut table = comfy_table::Table::new();
         table.load_style(comfy_table::presets::NOTHING).add_row(self.head);
-        let marks: Vec<Mark> = self.rows.iter().map(|(_, mark)| *mark).collect();
+        let marks: Vec<Highlight> = self.rows.iter().map(|(_, mark)| *mark).collect();
         self.rows.into_iter().for_each(|(row, _)| _ = table.add_row(row));
         table.discover_columns();
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));
         }
-        let marks = std::iter::once(Mark::Fine).chain(marks);
+        let marks = std::iter::once(Highlight::Normal).chain(marks);
         // Each row is exactly one line, because cells are escaped and never wrapped.
         let lines = table.trim_fmt().lines().zip(marks).map(paint).collect::<Vec<_>>();
         lines.join("\n") + "\n"
     }
 }
 
-fn bounded(cell: String) -> String {
-    match cell.char_indices().nth(WIDEST) {
+fn truncate_cell(cell: String) -> String {
+    match cell.char_indices().nth(MAX_CELL_CHARS) {
         None => cell,
         Some((end, _)) => format!("{}…", &cell[..end]),
     }
 }
 
-fn paint((line, mark): (&str, Mark)) -> String {
+fn paint((line, mark): (&str, Highlight)) -> String {
     let style = mark.style();
     if style.is_plain() { line.to_owned() } else { format!("{style}{line}{style:#}") }
 }
 
 /// Compares cells by their leading number, so `9s ago` sorts before `10s ago`. Numbers sort before text.
-fn by_number(one: &str, other: &str) -> Ordering {
+fn compare_numeric(one: &str, other: &str) -> Ordering {
     let number = |text: &str| {
         let end = text.find(|symbol: char| !symbol.is_ascii_digit() && symbol != '.').unwrap_or(text.len());
         text[..end].parse::<f64>().ok()
@@ -198,7 +198,7 @@ mod tests {
     fn table() -> Table {
         let mut table = Table::new(&["NAME", "REACHED BY", "SINCE"]);
         for (name, by, since) in [("zürich", "tcp", "10"), ("bern", "udp", "9"), ("b2", "-", "-")] {
-            table.marked(Mark::bad_if(by == "tcp"), [name.to_owned(), by.to_owned(), since.to_owned()]);
+            table.marked(Highlight::bad_if(by == "tcp"), [name.to_owned(), by.to_owned(), since.to_owned()]);
         }
         table
     }
@@ -222,7 +222,7 @@ mod tests {
         let mut table = Table::new(&["NAME", "STATE"]);
         table.row(["ü".repeat(1_000_000), "alive".to_owned()]);
         (0..100).for_each(|_| table.row(["b".to_owned(), "alive".to_owned()]));
-        assert!(table.into_text().chars().count() < 200 * WIDEST);
+        assert!(table.into_text().chars().count() < 200 * MAX_CELL_CHARS);
     }
 
     #[test]

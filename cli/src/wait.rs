@@ -10,11 +10,11 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::client::{Client, NodeArgs};
-use crate::log::complain;
+use crate::log::print_stderr;
 use crate::output::{Format, escape};
 
 /// Interval between polls.
-const AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  annulus wait --for ready,instances=ingester:3 --timeout 2m")]
@@ -101,10 +101,10 @@ impl Wait {
     /// Waits, and exits with 1 on a timeout. Prints unmet conditions to standard error when they change.
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<ExitCode> {
         // Fail at once on invalid options. Unreachable nodes are retried below.
-        target.named()?;
+        target.named_clients()?;
         let (began, mut told) = (Instant::now(), Vec::new());
         loop {
-            let missing = match target.asked().await {
+            let missing = match target.read_clients().await {
                 Ok(clients) => self.missing(&clients).await,
                 Err(error) => vec![format!("{error:#}")],
             };
@@ -115,10 +115,10 @@ impl Wait {
                 return Ok(if met { ExitCode::SUCCESS } else { ExitCode::FAILURE });
             }
             if missing != told {
-                missing.iter().for_each(|line| complain(&format!("annulus: waiting: {}", escape(line))));
+                missing.iter().for_each(|line| print_stderr(&format!("annulus: waiting: {}", escape(line))));
                 told = missing;
             }
-            tokio::time::sleep(AGAIN.min(self.timeout - waited)).await;
+            tokio::time::sleep(POLL_INTERVAL.min(self.timeout - waited)).await;
         }
     }
 

@@ -12,7 +12,7 @@ use std::hash::BuildHasher;
 use rand::{Rng, RngExt};
 use siphasher::sip::SipHasher13;
 
-/// A hash map with explicit hash keys. Create it with `Map::with_hasher(HashKeys::draw(rng))`.
+/// A hash map with explicit hash keys. Create it with `Map::with_hasher(HashKeys::random(rng))`.
 pub(crate) type Map<K, V> = HashMap<K, V, HashKeys>;
 
 /// The SipHash keys of one map.
@@ -20,12 +20,12 @@ pub(crate) type Map<K, V> = HashMap<K, V, HashKeys>;
 pub(crate) struct HashKeys(u64, u64);
 
 impl HashKeys {
-    pub(crate) fn draw(rng: &mut impl Rng) -> Self {
+    pub(crate) fn random(rng: &mut impl Rng) -> Self {
         Self(rng.random(), rng.random())
     }
 
     /// Creates keys from a secret, for callers without a random generator.
-    pub(crate) const fn of(secret: u128) -> Self {
+    pub(crate) const fn from_secret(secret: u128) -> Self {
         Self((secret >> 64) as u64, secret as u64)
     }
 }

@@ -29,12 +29,12 @@ pub use self::cursor::{Cursor, Iter};
 use crate::prefetch::prefetch;
 
 /// Maximum number of entries or children in a node.
-const MOST: usize = 16;
+const MAX_WIDTH: usize = 16;
 
 /// Returns the maximum number of entries in a leaf. Cloning a leaf touches every reference count in its entries, so
 /// leaves are smaller when entries are large enough to hold shared pointers.
-const fn most_entries<K, V>() -> usize {
-    if size_of::<(K, V)>() > 16 { MOST / 2 } else { MOST }
+const fn max_entries<K, V>() -> usize {
+    if size_of::<(K, V)>() > 16 { MAX_WIDTH / 2 } else { MAX_WIDTH }
 }
 
 /// An ordered map with cheap clones and structural sharing. See the [module documentation](self).
@@ -77,10 +77,10 @@ impl<K, V> Node<K, V> {
         }
     }
 
-    fn most(&self) -> usize {
+    fn capacity(&self) -> usize {
         match self {
-            Self::Leaf(_) => most_entries::<K, V>(),
-            Self::Inner(..) => MOST,
+            Self::Leaf(_) => max_entries::<K, V>(),
+            Self::Inner(..) => MAX_WIDTH,
         }
     }
 
@@ -204,8 +204,12 @@ impl<K, V> SharedMap<K, V> {
         self.get_entry_among(key, |_| ())
     }
 
-    /// Like `get_entry`, but first calls `look` with the entries of the leaf, which a change of this key would copy.
-    pub(crate) fn get_entry_among<Q: Ord + ?Sized>(&self, key: &Q, look: impl FnOnce(&[(K, V)])) -> Option<(&K, &V)>
+    /// Like `get_entry`, but first calls `inspect_leaf` with the entries of the leaf, which a change of this key would copy.
+    pub(crate) fn get_entry_among<Q: Ord + ?Sized>(
+        &self,
+        key: &Q,
+        inspect_leaf: impl FnOnce(&[(K, V)]),
+    ) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
     {
@@ -213,7 +217,7 @@ impl<K, V> SharedMap<K, V> {
         loop {
             match node {
                 Node::Leaf(entries) => {
-                    look(entries);
+                    inspect_leaf(entries);
                     let (key, value) = &entries[find(entries, key).ok()?];
                     return Some((key, value));
                 }

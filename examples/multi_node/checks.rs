@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use crate::fleet::Slot;
 use crate::peer::{differing, peer};
 use crate::screen::{Screen, mark};
-use crate::story::PATIENCE;
+use crate::story::WAIT_TIMEOUT;
 
 /// The comparison of both stores on the node where they differ most.
 #[derive(Clone, Debug)]
@@ -48,14 +48,14 @@ impl Comparison {
 
 /// The precondition for the next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needed {
+pub enum Precondition {
     /// The nodes see each other. The stores are still expected to differ.
     Members,
     /// All gates are open and nothing differs.
     All,
 }
 
-impl Needed {
+impl Precondition {
     fn met(self, node: &Preflight) -> bool {
         node.gates.iter().all(|gate| gate.open || self == Self::Members && gate.name != "members")
     }
@@ -63,36 +63,36 @@ impl Needed {
 
 /// Compares the stores on every node, and prints the result and the gates. Waits for the precondition, but continues
 /// after a timeout: a machine too busy to keep the mirror lag low can still show that nothing is lost.
-pub async fn look(slots: &[Arc<Slot>], screen: &Screen, needed: Needed) -> anyhow::Result<Comparison> {
-    let deadline = Instant::now() + PATIENCE;
+pub async fn check_fleet(slots: &[Arc<Slot>], screen: &Screen, needed: Precondition) -> anyhow::Result<Comparison> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let compared = try_join_all(slots.iter().map(|slot| compare(slot, needed, deadline))).await?;
     let ownership_delta = compared.iter().map(|one| one.ownership_delta).fold(0.0, f64::max);
     let worst = compared.into_iter().max_by_key(|one| one.differing.len()).context("there are no nodes")?;
     let worst = Comparison { ownership_delta, ..worst };
-    screen.tell(&format!("parity  {}", worst.text()));
-    let mut said = ask(slots).await?;
-    while !said.iter().all(|one| needed.met(one)) && Instant::now() < deadline {
+    screen.log(&format!("parity  {}", worst.text()));
+    let mut reports = preflights(slots).await?;
+    while !reports.iter().all(|one| needed.met(one)) && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(50)).await;
         // Request a comparison instead of waiting a few seconds for the periodic one.
-        let waiting = slots.iter().zip(&said).filter(|(_, said)| !needed.met(said));
-        try_join_all(waiting.map(|(slot, _)| compare(slot, Needed::Members, deadline))).await?;
-        said = ask(slots).await?;
+        let waiting = slots.iter().zip(&reports).filter(|(_, reports)| !needed.met(reports));
+        try_join_all(waiting.map(|(slot, _)| compare(slot, Precondition::Members, deadline))).await?;
+        reports = preflights(slots).await?;
     }
-    screen.tell(&format!("gates   {}", gates(&said)));
+    screen.log(&format!("gates   {}", gates(&reports)));
     Ok(worst)
 }
 
 /// Returns whether all of these nodes report that a rollback is safe.
-pub async fn may_go_back(slots: &[Arc<Slot>]) -> anyhow::Result<bool> {
-    Ok(ask(slots).await?.iter().all(|one| one.rollback == Rollback::Safe))
+pub async fn can_roll_back(slots: &[Arc<Slot>]) -> anyhow::Result<bool> {
+    Ok(preflights(slots).await?.iter().all(|one| one.rollback == Rollback::Safe))
 }
 
-async fn ask(slots: &[Arc<Slot>]) -> anyhow::Result<Vec<Preflight>> {
+async fn preflights(slots: &[Arc<Slot>]) -> anyhow::Result<Vec<Preflight>> {
     try_join_all(slots.iter().map(|slot| async { peer(slot)?.preflight().await })).await
 }
 
 /// Compares the stores, retrying while they differ unexpectedly or a store fails to respond.
-async fn compare(slot: &Slot, needed: Needed, deadline: Instant) -> anyhow::Result<Comparison> {
+async fn compare(slot: &Slot, needed: Precondition, deadline: Instant) -> anyhow::Result<Comparison> {
     let node = peer(slot)?;
     loop {
         let report = match node.parity().await {
@@ -101,7 +101,7 @@ async fn compare(slot: &Slot, needed: Needed, deadline: Instant) -> anyhow::Resu
         };
         let compared = Comparison { ownership_delta: report.ownership_delta, differing: differing(&report), report };
         let same = compared.equal() && compared.ownership_delta == 0.0;
-        if same || needed == Needed::Members || Instant::now() > deadline {
+        if same || needed == Precondition::Members || Instant::now() > deadline {
             return Ok(compared);
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -109,17 +109,17 @@ async fn compare(slot: &Slot, needed: Needed, deadline: Instant) -> anyhow::Resu
 }
 
 /// Formats the gates as `mirror ✓  backfill ✓  parity ✗ on 2 of 5: …`, ending with the first closed gate's reason.
-fn gates(said: &[Preflight]) -> String {
-    let names = said.first().map(|one| one.gates.iter().map(|gate| &gate.name)).into_iter().flatten();
+fn gates(reports: &[Preflight]) -> String {
+    let names = reports.first().map(|one| one.gates.iter().map(|gate| &gate.name)).into_iter().flatten();
     let texts = names.map(|name| {
-        let open = said.iter().filter(|one| one.gates.iter().any(|gate| gate.name == *name && gate.open)).count();
-        let part = match said.len() - open {
+        let open = reports.iter().filter(|one| one.gates.iter().any(|gate| gate.name == *name && gate.open)).count();
+        let part = match reports.len() - open {
             closed if closed == 0 || open == 0 => String::new(),
-            closed => format!(" on {closed} of {}", said.len()),
+            closed => format!(" on {closed} of {}", reports.len()),
         };
-        format!("{name} {}{part}", mark(open == said.len()))
+        format!("{name} {}{part}", mark(open == reports.len()))
     });
-    let closed = said.iter().flat_map(|one| &one.gates).find(|gate| !gate.open);
+    let closed = reports.iter().flat_map(|one| &one.gates).find(|gate| !gate.open);
     let why = closed.map(|gate| format!(": {}", gate.reason)).unwrap_or_default();
     texts.collect::<Vec<_>>().join("  ") + &why
 }

@@ -176,7 +176,7 @@ impl Fleet {
     }
 
     /// Returns the nodes that were not killed.
-    pub fn living(&self) -> Vec<Arc<Slot>> {
+    pub fn live_slots(&self) -> Vec<Arc<Slot>> {
         self.slots.iter().filter(|slot| !slot.killed.load(Ordering::Acquire)).cloned().collect()
     }
 
@@ -196,7 +196,7 @@ impl Fleet {
             match &self.old {
                 OldStore::Memory => return Ok(()),
                 OldStore::Consul(host) => {
-                    http::ask(Method::DELETE, &format!("http://{host}/v1/kv/{prefix}?recurse"), None).await?;
+                    http::request(Method::DELETE, &format!("http://{host}/v1/kv/{prefix}?recurse"), None).await?;
                 }
                 OldStore::Etcd(host) => {
                     // Delete the prefix's key range through etcd's JSON gateway. The range ends at the incremented
@@ -206,7 +206,7 @@ impl Fleet {
                         *last += 1;
                     }
                     let range = serde_json::json!({ "key": BASE64.encode(&prefix), "range_end": BASE64.encode(&end) });
-                    http::ask(Method::POST, &format!("http://{host}/v3/kv/deleterange"), Some(&range)).await?;
+                    http::request(Method::POST, &format!("http://{host}/v3/kv/deleterange"), Some(&range)).await?;
                 }
             }
         }
@@ -216,7 +216,7 @@ impl Fleet {
     /// Starts the node of a slot.
     pub async fn start(&self, slot: &Slot, wiring: Wiring) -> anyhow::Result<()> {
         let path = self.directory.path().join(format!("{}.yaml", slot.id));
-        std::fs::write(&path, self.config_of(slot, wiring))?;
+        std::fs::write(&path, self.config_for(slot, wiring))?;
         let peer = if self.processes {
             let binary = self.binary.get_or_try_init(agent_binary).await?;
             let log = self.directory.path().join(format!("{}.log", slot.id));
@@ -236,7 +236,7 @@ impl Fleet {
     }
 
     /// Returns a node's static configuration, which uses the setting names of Mimir and Loki.
-    fn config_of(&self, slot: &Slot, wiring: Wiring) -> String {
+    fn config_for(&self, slot: &Slot, wiring: Wiring) -> String {
         let millis = |duration: Duration| format!("{}ms", duration.as_millis());
         let t = &self.timings;
         let join: Vec<_> = self.slots.iter().map(|slot| format!("127.0.0.1:{}", slot.gossip_port)).collect();

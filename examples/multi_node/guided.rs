@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use annulus::http::types::{GuideOrder, GuideStatus};
 use annulus::migration::{Stage, Step};
 
-use crate::checks::{self, Needed};
+use crate::checks::{self, Precondition};
 use crate::fleet::{Fleet, Slot, Wiring};
 use crate::peer::peer;
 use crate::screen::{Screen, Summary};
-use crate::story::{complete_ring, until};
+use crate::story::{wait_for_ring, wait_until};
 use crate::swap::owners;
 
 /// How long the canary is observed before the other nodes flip.
@@ -18,11 +18,11 @@ const SOAK: Duration = Duration::from_secs(5);
 
 pub async fn lead(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
     let [first, canary, other, ..] = &*fleet.slots else { anyhow::bail!("--guided needs at least three nodes") };
-    screen.chapter(&format!("steps 2 and 3: {} leads the migration (no restarts or file edits)", first.id));
+    screen.heading(&format!("steps 2 and 3: {} leads the migration (no restarts or file edits)", first.id));
     order(screen, first, GuideOrder::to(Stage::Shadow)).await?;
-    arrive(fleet, first, Stage::Shadow).await?;
-    screen.tell("writes go to both stores, gossip has every key, and every node reports that a flip is safe");
-    let compared = checks::look(&fleet.slots, screen, Needed::All).await?;
+    wait_for_stage(fleet, first, Stage::Shadow).await?;
+    screen.log("writes go to both stores, gossip has every key, and every node reports that a flip is safe");
+    let compared = checks::check_fleet(&fleet.slots, screen, Precondition::All).await?;
     (summary.parity_before_flip, summary.ownership_delta) = (compared.equal(), compared.ownership_delta);
 
     let before = owners(&fleet.slots).await?;
@@ -30,47 +30,47 @@ pub async fn lead(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyh
     order(screen, first, GuideOrder { canary: [canary.id.clone()].into(), ..flip() }).await?;
     let reads_gossip =
         || async { Ok(peer(canary)?.migration().await?.is_some_and(|status| status.primary.as_str() == "memberlist")) };
-    until(reads_gossip, "the canary reads gossip").await?;
-    screen.tell(&format!("the canary {} reads gossip; killing the leader, {}", canary.id, first.id));
+    wait_until(reads_gossip, "the canary reads gossip").await?;
+    screen.log(&format!("the canary {} reads gossip; killing the leader, {}", canary.id, first.id));
     crash(fleet, first).await?;
-    screen.tell(&format!("{} restarted and follows the recorded decision; any node can take over", first.id));
+    screen.log(&format!("{} restarted and follows the recorded decision; any node can take over", first.id));
     let began = Instant::now();
     order(screen, other, flip()).await?;
-    arrive(fleet, other, Stage::Flipped).await?;
+    wait_for_stage(fleet, other, Stage::Flipped).await?;
     summary.flip_ms_max = began.elapsed().as_millis() as u64;
     let moved = summary.moved(&before, &owners(&fleet.slots).await?);
-    screen.tell(&format!("all nodes read gossip; owners changed by the flip: {moved}"));
+    screen.log(&format!("all nodes read gossip; owners changed by the flip: {moved}"));
 
     let began = Instant::now();
     order(screen, other, GuideOrder { back: true, ..GuideOrder::to(Stage::Shadow) }).await?;
-    arrive(fleet, other, Stage::Shadow).await?;
+    wait_for_stage(fleet, other, Stage::Shadow).await?;
     summary.rollback_ms = began.elapsed().as_millis() as u64;
     let (old, took) = (fleet.old.name(), summary.rollback_ms);
-    screen.tell(&format!("rolled back: all nodes read {old} again after {took} ms; now migrating forward again"));
+    screen.log(&format!("rolled back: all nodes read {old} again after {took} ms; now migrating forward again"));
     order(screen, other, GuideOrder::to(Stage::Clean)).await?;
-    arrive(fleet, other, Stage::Clean).await?;
+    wait_for_stage(fleet, other, Stage::Clean).await?;
     summary.moved(&before, &owners(&fleet.slots).await?);
-    screen.tell(&format!("no node reads or writes {} any more", fleet.old.name()));
+    screen.log(&format!("no node reads or writes {} any more", fleet.old.name()));
     Ok(())
 }
 
 async fn order(screen: &Screen, leader: &Slot, order: GuideOrder) -> anyhow::Result<()> {
     let canary = order.canary.iter().cloned().collect::<Vec<_>>().join(", ");
     let first = if canary.is_empty() { canary } else { format!(", with {canary} as the canary") };
-    screen.tell(&format!("{} leads the fleet to the stage {}{first}", leader.id, order.goal));
+    screen.log(&format!("{} leads the fleet to the stage {}{first}", leader.id, order.goal));
     peer(leader)?.guide(order).await
 }
 
 /// Waits until every node has settled at a stage.
-async fn arrive(fleet: &Fleet, asked: &Slot, stage: Stage) -> anyhow::Result<()> {
+async fn wait_for_stage(fleet: &Fleet, observer: &Slot, stage: Stage) -> anyhow::Result<()> {
     let is_there = |status: &GuideStatus| {
         let nodes = &status.fleet.nodes;
         status.epoch.as_ref().is_some_and(|epoch| epoch.step == Step::Rest && epoch.stage == stage)
             && nodes.len() == fleet.slots.len()
             && nodes.values().all(|ack| ack.as_ref().is_some_and(|ack| ack.stage == stage))
     };
-    let arrived = || async { Ok(is_there(&peer(asked)?.guide_status().await?)) };
-    until(arrived, &format!("all nodes are at {stage}")).await
+    let arrived = || async { Ok(is_there(&peer(observer)?.guide_status().await?)) };
+    wait_until(arrived, &format!("all nodes are at {stage}")).await
 }
 
 /// Kills a node and starts it again.
@@ -82,7 +82,7 @@ async fn crash(fleet: &Fleet, slot: &Slot) -> anyhow::Result<()> {
         peer(slot)?.kill().await;
         fleet.start(slot, Wiring::Both).await?;
     }
-    complete_ring(slot, fleet.slots.len()).await?;
+    wait_for_ring(slot, fleet.slots.len()).await?;
     slot.settled.store(true, Ordering::Release);
     Ok(())
 }

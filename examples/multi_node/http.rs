@@ -11,17 +11,18 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 
 /// The request timeout.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a request and returns the response body. A status other than 2xx is an error that includes the body.
-pub async fn ask(method: Method, url: &str, json: Option<&Value>) -> anyhow::Result<Bytes> {
+pub async fn request(method: Method, url: &str, json: Option<&Value>) -> anyhow::Result<Bytes> {
     let body = json.map(Value::to_string).unwrap_or_default();
     let request = Request::builder()
         .method(method)
         .uri(url)
         .header("content-type", "application/json")
         .body(Full::new(Bytes::from(body)))?;
-    let (status, body) = tokio::time::timeout(PATIENCE, exchange(request)).await.context("the request timed out")??;
+    let (status, body) =
+        tokio::time::timeout(REQUEST_TIMEOUT, exchange(request)).await.context("the request timed out")??;
     anyhow::ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
     Ok(body)
 }

@@ -125,12 +125,12 @@ fn main() -> ExitCode {
     show_panics_briefly();
     let result = runtime.block_on(async {
         let fleet = Fleet::prepare(&options)?;
-        story::tell(fleet, screen.clone(), options.serve).await
+        story::run(fleet, screen.clone(), options.serve).await
     });
     match result {
         Ok(summary) => {
             screen.summary(&summary);
-            if summary.all_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            if summary.succeeded() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             eprintln!("the demonstration failed: {error:#}");

@@ -154,7 +154,7 @@ impl Peer {
             Self::Local(node) => Ok(node.guide(order).await?),
             Self::Agent(agent) => {
                 let order = serde_json::to_value(order)?;
-                agent.ask(Method::POST, "/api/v1/migration/guide", Some(&order)).await.map(drop)
+                agent.request(Method::POST, "/api/v1/migration/guide", Some(&order)).await.map(drop)
             }
         }
     }
@@ -250,19 +250,19 @@ impl Agent {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        Ok(serde_json::from_slice(&self.ask(Method::GET, path, None).await?)?)
+        Ok(serde_json::from_slice(&self.request(Method::GET, path, None).await?)?)
     }
 
     async fn put(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.ask(Method::PUT, path, Some(body)).await.map(drop)
+        self.request(Method::PUT, path, Some(body)).await.map(drop)
     }
 
     async fn post(&self, path: &str) -> anyhow::Result<()> {
-        self.ask(Method::POST, path, None).await.map(drop)
+        self.request(Method::POST, path, None).await.map(drop)
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Bytes> {
-        http::ask(method, &format!("{}{path}", self.url), body).await
+    async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> anyhow::Result<Bytes> {
+        http::request(method, &format!("{}{path}", self.url), body).await
     }
 
     /// Sends SIGTERM and waits for the agent to leave gracefully.

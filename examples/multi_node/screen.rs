@@ -33,7 +33,7 @@ pub struct Summary {
 
 impl Summary {
     /// Returns whether the migration finished with no failures or losses.
-    pub fn all_well(&self) -> bool {
+    pub fn succeeded(&self) -> bool {
         let zeros =
             [self.lookups_failed, self.cas_failed, self.owners_changed_by_flip, self.instances_lost, self.lost_writes];
         let same = self.parity_before_flip && self.ownership_delta == 0.0;
@@ -41,7 +41,7 @@ impl Summary {
     }
 }
 
-/// Returns a check mark or a cross. `Screen::tell` colours them on a terminal.
+/// Returns a check mark or a cross. `Screen::log` colours them on a terminal.
 pub const fn mark(good: bool) -> &'static str {
     if good { "✓" } else { "✗" }
 }
@@ -66,7 +66,7 @@ impl Screen {
     }
 
     /// Prints a heading.
-    pub fn chapter(&self, title: &str) {
+    pub fn heading(&self, title: &str) {
         self.line(|inner| {
             if inner.tty {
                 format!("\n\x1b[1;36m── {title} ──\x1b[0m")
@@ -77,7 +77,7 @@ impl Screen {
     }
 
     /// Prints a line with the elapsed time.
-    pub fn tell(&self, text: &str) {
+    pub fn log(&self, text: &str) {
         self.line(|inner| {
             let line = format!("{:6.1}s  {text}", inner.started.elapsed().as_secs_f64());
             if inner.tty {
@@ -111,7 +111,7 @@ impl Screen {
             println!("{}", serde_json::to_string(summary).unwrap_or_default());
             return;
         }
-        self.chapter("summary");
+        self.heading("summary");
         let must_be_zero = |count: u64| if count == 0 { "0".to_owned() } else { format!("{count}  ← must be 0") };
         let rows = [
             ("nodes", summary.nodes.to_string()),
@@ -135,7 +135,7 @@ impl Screen {
         }
         println!(
             "\n{}",
-            if summary.all_well() { "Success: nothing was lost." } else { "FAILED: see the counts above." }
+            if summary.succeeded() { "Success: nothing was lost." } else { "FAILED: see the counts above." }
         );
     }
 

@@ -10,7 +10,7 @@ use annulus::ring::{Plan, PlannedChange, Snapshot};
 use anyhow::Context;
 use futures_util::StreamExt;
 
-use crate::checks::{self, Needed};
+use crate::checks::{self, Precondition};
 use crate::fleet::{Fleet, Slot, Wiring};
 use crate::guided;
 use crate::peer::{Peer, peer};
@@ -19,55 +19,56 @@ use crate::swap;
 use crate::workload::{Workload, sample_owners};
 
 /// The timeout for any single condition.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<Summary> {
+pub async fn run(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<Summary> {
     let fleet = Arc::new(fleet);
     let mut summary = Summary { nodes: fleet.slots.len(), phase: "starting".to_owned(), ..Summary::default() };
 
     let store = fleet.old.name();
-    screen.chapter(&format!("step 0: {} nodes, three zones, replication factor 3, ring in {store}", summary.nodes));
+    screen.heading(&format!("step 0: {} nodes, three zones, replication factor 3, ring in {store}", summary.nodes));
     for slot in &fleet.slots {
         fleet.start(slot, Wiring::Old).await?;
     }
     for slot in &fleet.slots {
-        complete_ring(slot, fleet.slots.len()).await?;
+        wait_for_ring(slot, fleet.slots.len()).await?;
         slot.settled.store(true, Ordering::Release);
     }
-    screen.tell(&format!("each node serves live status pages; {} is at {}", fleet.slots[0].id, fleet.slots[0].page()));
-    screen.tell("every node sees the whole ring; lookups and writes now run until the end");
+    screen.log(&format!("each node serves live status pages; {} is at {}", fleet.slots[0].id, fleet.slots[0].page()));
+    screen.log("every node sees the whole ring; lookups and writes now run until the end");
     let mut workload = Workload::start(&fleet.slots);
     let ticker = tokio::spawn(show_status(fleet.clone(), workload.counts.clone(), screen.clone()));
     pause(&fleet).await;
 
-    screen.chapter("step 1: configure both stores (a rolling restart with `store: multi`)");
+    screen.heading("step 1: configure both stores (a rolling restart with `store: multi`)");
     rollout(&fleet, Wiring::Both, &screen).await?;
     for slot in &fleet.slots {
         let members = fleet.slots.len();
-        until(|| async { Ok(living_members(&*peer(slot)?).await? == members) }, "all members see each other").await?;
+        wait_until(|| async { Ok(live_members(&*peer(slot)?).await? == members) }, "all members see each other")
+            .await?;
     }
-    screen.tell("gossip is running but holds no ring yet; all reads and writes still use the old store");
-    checks::look(&fleet.slots, &screen, Needed::Members).await?;
+    screen.log("gossip is running but holds no ring yet; all reads and writes still use the old store");
+    checks::check_fleet(&fleet.slots, &screen, Precondition::Members).await?;
     pause(&fleet).await;
 
     if fleet.guided {
         guided::lead(&fleet, &screen, &mut summary).await?;
     } else {
-        by_file(&fleet, &workload, &screen, &mut summary).await?;
+        migrate_by_runtime_file(&fleet, &workload, &screen, &mut summary).await?;
     }
 
-    screen.chapter("step 4: remove the old store (a rolling restart with `store: memberlist`)");
+    screen.heading("step 4: remove the old store (a rolling restart with `store: memberlist`)");
     // Keep `multi_kv_config` until every node uses only gossip. A node that crashes and restarts with its old static
     // configuration needs it to know which store to read. Gossip-only nodes ignore it.
     rollout(&fleet, Wiring::Gossip { teardown: true }, &screen).await?;
     for slot in &fleet.slots {
         anyhow::ensure!(migration(slot).await?.is_none(), "{} still has two stores", slot.id);
     }
-    screen.tell(&format!("no node uses {} any more, so multi_kv_config can be removed", fleet.old.name()));
+    screen.log(&format!("no node uses {} any more, so multi_kv_config can be removed", fleet.old.name()));
     rewrite(&fleet, &screen, &fleet.slots, "# multi_kv_config was removed\n")?;
     tokio::time::sleep(fleet.timings.reload * 2).await;
 
-    screen.chapter("step 5: clean up (a rolling restart without the teardown flag; any later rollout will do)");
+    screen.heading("step 5: clean up (a rolling restart without the teardown flag; any later rollout will do)");
     rollout(&fleet, Wiring::Gossip { teardown: false }, &screen).await?;
     pause(&fleet).await;
 
@@ -78,9 +79,9 @@ pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<S
 
     workload.stop().await;
     ticker.abort();
-    screen.chapter("checking that every acknowledged write is still there");
-    summary.lost_writes = workload.lost_writes(&fleet.living(), Duration::from_secs(20)).await?;
-    for slot in fleet.living() {
+    screen.heading("checking that every acknowledged write is still there");
+    summary.lost_writes = workload.lost_writes(&fleet.live_slots(), Duration::from_secs(20)).await?;
+    for slot in fleet.live_slots() {
         summary.actor_restarts += peer(&slot)?.restarts().await?;
     }
     let counts = &workload.counts;
@@ -98,12 +99,12 @@ pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<S
     }
     summary.outbox_max = counts.outbox_max.load(Ordering::Relaxed);
     summary.phase = "done".to_owned();
-    screen.tell(&format!("{} writes were acknowledged, {} are missing", summary.cas, summary.lost_writes));
+    screen.log(&format!("{} writes were acknowledged, {} are missing", summary.cas, summary.lost_writes));
     if serve {
-        screen.tell(&format!("the nodes keep running until Ctrl-C; open {}", fleet.slots[0].page()));
+        screen.log(&format!("the nodes keep running until Ctrl-C; open {}", fleet.slots[0].page()));
         tokio::signal::ctrl_c().await?;
     }
-    for slot in fleet.living() {
+    for slot in fleet.live_slots() {
         if let Some(peer) = slot.peer.swap(None) {
             peer.kill().await;
         }
@@ -113,34 +114,40 @@ pub async fn tell(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<S
 }
 
 /// Runs steps 2 and 3 by editing the runtime files, as an operator would.
-async fn by_file(fleet: &Fleet, workload: &Workload, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
-    screen.chapter("step 2: mirror writes to gossip (no restart)");
+async fn migrate_by_runtime_file(
+    fleet: &Fleet,
+    workload: &Workload,
+    screen: &Screen,
+    summary: &mut Summary,
+) -> anyhow::Result<()> {
+    screen.heading("step 2: mirror writes to gossip (no restart)");
     rewrite(fleet, screen, &fleet.slots, "multi_kv_config: { mirror_enabled: true }\n")?;
     for slot in &fleet.slots {
         let mirrored = |view: &MigrationStatus| view.mirror_enabled && view.backfill.verified && view.outbox_len == 0;
-        until(|| async { Ok(migration(slot).await?.as_ref().is_some_and(mirrored)) }, "the mirror is complete").await?;
+        wait_until(|| async { Ok(migration(slot).await?.as_ref().is_some_and(mirrored)) }, "the mirror is complete")
+            .await?;
     }
-    screen.tell("all keys were copied to gossip and verified; every write now goes to both stores");
-    let compared = checks::look(&fleet.slots, screen, Needed::All).await?;
+    screen.log("all keys were copied to gossip and verified; every write now goes to both stores");
+    let compared = checks::check_fleet(&fleet.slots, screen, Precondition::All).await?;
     (summary.parity_before_flip, summary.ownership_delta) = (compared.equal(), compared.ownership_delta);
 
-    screen.chapter("step 3, rehearsal: flip half of the nodes to read gossip, then roll back (no restart)");
-    swap::half_and_back(fleet, &workload.counts, screen, summary).await?;
-    let compared = checks::look(&fleet.slots, screen, Needed::All).await?;
+    screen.heading("step 3, rehearsal: flip half of the nodes to read gossip, then roll back (no restart)");
+    swap::flip_half_and_roll_back(fleet, &workload.counts, screen, summary).await?;
+    let compared = checks::check_fleet(&fleet.slots, screen, Precondition::All).await?;
     summary.parity_before_flip &= compared.equal();
     summary.ownership_delta = summary.ownership_delta.max(compared.ownership_delta);
 
-    screen.chapter("step 3: flip all nodes to read gossip (no restart)");
+    screen.heading("step 3: flip all nodes to read gossip (no restart)");
     swap::all(fleet, screen, summary).await?;
     pause(fleet).await;
-    checks::look(&fleet.slots, screen, Needed::All).await?;
+    checks::check_fleet(&fleet.slots, screen, Precondition::All).await?;
     Ok(())
 }
 
 /// Kills a node without a graceful leave.
 async fn kill(fleet: &Fleet, workload: &Workload, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
     let victim = fleet.slots.last().context("no node to kill")?.clone();
-    screen.chapter(&format!("{} is killed", victim.id));
+    screen.heading(&format!("{} is killed", victim.id));
     let witness = peer(&fleet.slots[0])?;
     let owned_before = owned_by(&witness, &victim.id).await?;
     let ring_before = witness.handle().map(|ring| ring.snapshot());
@@ -151,27 +158,27 @@ async fn kill(fleet: &Fleet, workload: &Workload, screen: &Screen, summary: &mut
     let dying = peer(&victim)?;
     let killed = Instant::now();
     dying.kill().await;
-    for slot in fleet.living() {
+    for slot in fleet.live_slots() {
         let gone = || async {
             Ok(peer(&slot)?.members().await?.get(&victim.id).is_none_or(|state| *state == MemberState::Dead))
         };
-        until(gone, "the dead member is detected").await?;
+        wait_until(gone, "the dead member is detected").await?;
     }
     summary.detect_ms = killed.elapsed().as_millis() as u64;
-    screen.tell(&format!("all other nodes detected the failure after {} ms", summary.detect_ms));
+    screen.log(&format!("all other nodes detected the failure after {} ms", summary.detect_ms));
     // Lookups skip an instance as soon as gossip declares its member dead.
-    until(|| async { Ok(owned_by(&witness, &victim.id).await? == 0) }, "its keys have other owners").await?;
+    wait_until(|| async { Ok(owned_by(&witness, &victim.id).await? == 0) }, "its keys have other owners").await?;
     anyhow::ensure!(owned_before > 0, "the killed node owned none of the sampled keys");
-    screen.tell(&format!(
+    screen.log(&format!(
         "its keys have new owners after {} ms ({owned_before} of the sampled keys moved)",
         killed.elapsed().as_millis()
     ));
-    for slot in fleet.living() {
+    for slot in fleet.live_slots() {
         let forgotten = || async { Ok(!peer(&slot)?.ring().await?.iter().any(|instance| instance.id == victim.id)) };
-        until(forgotten, "the dead instance is taken out of the ring").await?;
+        wait_until(forgotten, "the dead instance is taken out of the ring").await?;
     }
     match ring_before {
-        Some(before) => ranges(&fleet.living(), &before, &victim.id, screen).await,
+        Some(before) => ranges(&fleet.live_slots(), &before, &victim.id, screen).await,
         None => Ok(()),
     }
 }
@@ -186,12 +193,12 @@ async fn ranges(living: &[Arc<Slot>], before: &Arc<Snapshot>, gone: &str, screen
         let expected = plan.instances.iter().any(|one| *one.id == *slot.id && (one.gained > 0 || one.lost > 0));
         if expected {
             let mut changes = ring.ranges_since(before.clone(), Operation::WriteNoExtend);
-            let change = tokio::time::timeout(PATIENCE, changes.next()).await?.context("the node has ended")?;
+            let change = tokio::time::timeout(WAIT_TIMEOUT, changes.next()).await?.context("the node has ended")?;
             ranges += change.gained().count();
             keys += change.gained().map(|moved| moved.range.keys()).sum::<u64>();
         }
     }
-    screen.tell(&format!(
+    screen.log(&format!(
         "the survivors must copy {ranges} key ranges, {:.1} % of all data; `annulus ring plan` predicted {:.1} %",
         100.0 * plan.share_to_copy * keys as f64 / plan.keys_to_copy as f64,
         100.0 * plan.share_to_copy
@@ -207,13 +214,13 @@ async fn owned_by(peer: &Peer, id: &str) -> anyhow::Result<usize> {
 /// Makes an actor panic under load.
 async fn panic(fleet: &Fleet, workload: &Workload, screen: &Screen) -> anyhow::Result<()> {
     let slot = &fleet.slots[1];
-    screen.chapter(&format!("the gossip store actor of {} panics", slot.id));
+    screen.heading(&format!("the gossip store actor of {} panics", slot.id));
     let before = peer(slot)?.restarts().await?;
     let writes = workload.counts.cas.load(Ordering::Relaxed);
     peer(slot)?.panic("gossip").await?;
-    until(|| async { Ok(peer(slot)?.restarts().await? > before) }, "the actor has restarted").await?;
-    until(|| async { Ok(workload.counts.cas.load(Ordering::Relaxed) > writes + 20) }, "writes continue").await?;
-    screen.tell("the actor restarted with its state intact; writes and lookups continued");
+    wait_until(|| async { Ok(peer(slot)?.restarts().await? > before) }, "the actor has restarted").await?;
+    wait_until(|| async { Ok(workload.counts.cas.load(Ordering::Relaxed) > writes + 20) }, "writes continue").await?;
+    screen.log("the actor restarted with its state intact; writes and lookups continued");
     Ok(())
 }
 
@@ -224,7 +231,7 @@ pub fn names(slots: &[Arc<Slot>]) -> String {
 
 /// Restarts the nodes one at a time with a new static configuration.
 async fn rollout(fleet: &Fleet, wiring: Wiring, screen: &Screen) -> anyhow::Result<()> {
-    for slot in fleet.living() {
+    for slot in fleet.live_slots() {
         slot.settled.store(false, Ordering::Release);
         {
             // Drain the node as a load balancer would: send no new work, and wait for operations in flight.
@@ -232,32 +239,32 @@ async fn rollout(fleet: &Fleet, wiring: Wiring, screen: &Screen) -> anyhow::Resu
             peer(&slot)?.leave().await.with_context(|| format!("{} did not leave cleanly", slot.id))?;
             fleet.start(&slot, wiring).await?;
         }
-        complete_ring(&slot, fleet.living().len()).await?;
+        wait_for_ring(&slot, fleet.live_slots().len()).await?;
         slot.settled.store(true, Ordering::Release);
-        for other in fleet.living() {
+        for other in fleet.live_slots() {
             let back = || async {
                 let ring = peer(&other)?.ring().await?;
                 Ok(ring.iter().any(|instance| instance.id == slot.id && serves(instance)))
             };
-            until(back, "the restarted instance is ACTIVE everywhere").await?;
+            wait_until(back, "the restarted instance is ACTIVE everywhere").await?;
         }
-        screen.tell(&format!("{} restarted", slot.id));
+        screen.log(&format!("{} restarted", slot.id));
     }
     Ok(())
 }
 
 /// Waits until a node sees at least this many healthy ACTIVE instances.
-pub async fn complete_ring(slot: &Slot, instances: usize) -> anyhow::Result<()> {
+pub async fn wait_for_ring(slot: &Slot, instances: usize) -> anyhow::Result<()> {
     let complete = || async {
         let ring = peer(slot)?.ring().await?;
         Ok(ring.iter().filter(|instance| serves(instance)).count() >= instances)
     };
-    until(complete, "the ring is complete").await.with_context(|| slot.id.clone())
+    wait_until(complete, "the ring is complete").await.with_context(|| slot.id.clone())
 }
 
 pub fn rewrite(fleet: &Fleet, screen: &Screen, slots: &[Arc<Slot>], text: &str) -> anyhow::Result<()> {
     let of = if slots.len() == fleet.slots.len() { String::new() } else { format!(" of {}", names(slots)) };
-    screen.tell(&format!("runtime.yaml{of} is now: {}", text.trim_end()));
+    screen.log(&format!("runtime.yaml{of} is now: {}", text.trim_end()));
     fleet.write_runtime(slots, text)
 }
 
@@ -269,18 +276,18 @@ async fn migration(slot: &Slot) -> anyhow::Result<Option<MigrationStatus>> {
     peer(slot)?.migration().await
 }
 
-async fn living_members(peer: &Peer) -> anyhow::Result<usize> {
+async fn live_members(peer: &Peer) -> anyhow::Result<usize> {
     Ok(peer.members().await?.values().filter(|state| **state == MemberState::Alive).count())
 }
 
 /// Waits for a condition, with a deadline.
-pub async fn until<F>(condition: impl Fn() -> F, what: &str) -> anyhow::Result<()>
+pub async fn wait_until<F>(condition: impl Fn() -> F, what: &str) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<bool>>,
 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition().await? {
-        anyhow::ensure!(Instant::now() < deadline, "timed out after {PATIENCE:?} waiting until {what}");
+        anyhow::ensure!(Instant::now() < deadline, "timed out after {WAIT_TIMEOUT:?} waiting until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(())
@@ -297,7 +304,7 @@ async fn show_status(fleet: Arc<Fleet>, counts: Arc<crate::workload::Counts>, sc
     loop {
         ticks.tick().await;
         let (mut phases, mut members, mut active, mut lag) = (Vec::new(), Vec::new(), Vec::new(), 0);
-        for slot in fleet.living() {
+        for slot in fleet.live_slots() {
             let Some(peer) = slot.peer.load_full() else { continue };
             match peer.migration().await {
                 Ok(Some(view)) => {
@@ -307,7 +314,7 @@ async fn show_status(fleet: Arc<Fleet>, counts: Arc<crate::workload::Counts>, sc
                 Ok(None) => phases.push("single"),
                 Err(_) => phases.push("away"),
             }
-            members.push(living_members(&peer).await.unwrap_or(0));
+            members.push(live_members(&peer).await.unwrap_or(0));
             let ring = peer.ring().await.unwrap_or_default();
             active.push(ring.iter().filter(|instance| serves(instance)).count());
         }

@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use futures_util::future::try_join_all;
 
-use crate::checks::{self, Needed};
+use crate::checks::{self, Precondition};
 use crate::fleet::{Fleet, Slot};
 use crate::peer::peer;
 use crate::screen::{Screen, Summary, mark};
-use crate::story::{PATIENCE, names, pause, rewrite};
+use crate::story::{WAIT_TIMEOUT, names, pause, rewrite};
 use crate::workload::{Counts, sample_owners};
 
 const GOSSIP: &str = "memberlist";
 
 /// Flips half of the nodes, then rolls them back.
-pub async fn half_and_back(
+pub async fn flip_half_and_roll_back(
     fleet: &Fleet,
     counts: &Counts,
     screen: &Screen,
@@ -29,20 +29,20 @@ pub async fn half_and_back(
     let lookups = counts.lookups.load(Ordering::Relaxed);
     let took = swap(fleet, screen, half, GOSSIP).await?;
     summary.flipped(&took);
-    screen.tell(&format!("{} read gossip, {} still read {old}; all write to both", names(half), names(rest)));
+    screen.log(&format!("{} read gossip, {} still read {old}; all write to both", names(half), names(rest)));
     summary.moved(&before, &owners(&fleet.slots).await?);
     pause(fleet).await;
-    checks::look(half, screen, Needed::All).await?;
-    let safe = checks::may_go_back(half).await?;
-    screen.tell(&format!("rollback {} {old} is {}", mark(safe), if safe { "up to date" } else { "stale" }));
+    checks::check_fleet(half, screen, Precondition::All).await?;
+    let safe = checks::can_roll_back(half).await?;
+    screen.log(&format!("rollback {} {old} is {}", mark(safe), if safe { "up to date" } else { "stale" }));
 
     let took = swap(fleet, screen, half, old).await?;
     summary.rollback_ms = slowest(&took);
     let moved = summary.moved(&before, &owners(&fleet.slots).await?);
-    screen.tell(&format!("rolled back: all nodes read {old} again after {} ms", summary.rollback_ms));
+    screen.log(&format!("rolled back: all nodes read {old} again after {} ms", summary.rollback_ms));
     let (lookups, failed) =
         (counts.lookups.load(Ordering::Relaxed) - lookups, counts.lookups_failed.load(Ordering::Relaxed));
-    screen.tell(&format!("owners changed by flip and rollback: {moved}; {failed} of {lookups} lookups failed"));
+    screen.log(&format!("owners changed by flip and rollback: {moved}; {failed} of {lookups} lookups failed"));
     Ok(())
 }
 
@@ -52,9 +52,9 @@ pub async fn all(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyho
     let took = swap(fleet, screen, &fleet.slots, GOSSIP).await?;
     summary.flipped(&took);
     let each: Vec<_> = took.iter().map(|took| took.as_millis().to_string()).collect();
-    screen.tell(&format!("all nodes read gossip, {} ms after the file changed", each.join(", ")));
+    screen.log(&format!("all nodes read gossip, {} ms after the file changed", each.join(", ")));
     let moved = summary.moved(&before, &owners(&fleet.slots).await?);
-    screen.tell(&format!("owners changed by the flip: {moved}"));
+    screen.log(&format!("owners changed by the flip: {moved}"));
     Ok(())
 }
 
@@ -65,7 +65,7 @@ async fn swap(fleet: &Fleet, screen: &Screen, slots: &[Arc<Slot>], store: &str) 
     let swaps = slots.iter().map(|slot| async move {
         let peer = peer(slot)?;
         while peer.migration().await?.is_none_or(|view| view.primary.as_str() != store) {
-            if changed.elapsed() > PATIENCE {
+            if changed.elapsed() > WAIT_TIMEOUT {
                 bail!("timed out waiting for {} to read from {store}", slot.id);
             }
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -91,9 +91,9 @@ impl Workload {
 
     /// Waits until every node has every acknowledged write, or until the timeout. Returns the highest number of writes
     /// missing on any node.
-    pub async fn lost_writes(&self, slots: &[Arc<Slot>], patience: Duration) -> anyhow::Result<u64> {
+    pub async fn lost_writes(&self, slots: &[Arc<Slot>], timeout: Duration) -> anyhow::Result<u64> {
         let acknowledged = self.acknowledged.lock().map(|acknowledged| acknowledged.clone()).unwrap_or_default();
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let mut worst = 0;
         for slot in slots {
             let Some(peer) = slot.peer.load_full() else { continue };

@@ -14,7 +14,7 @@ use crate::task;
 
 /// The reason why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unanswered {
+pub(crate) enum AskError {
     /// The actor crashed on every attempt. The request may or may not have taken effect.
     Died,
     /// The actor has stopped permanently because the node has ended.
@@ -22,13 +22,13 @@ pub(crate) enum Unanswered {
 }
 
 /// Sends a request without retrying.
-pub(crate) async fn ask_once<M>(to: impl Into<Recipient<M>>, question: M) -> Result<M::Result, Unanswered>
+pub(crate) async fn ask_once<M>(to: impl Into<Recipient<M>>, request: M) -> Result<M::Result, AskError>
 where
     M: Message + Send + 'static,
     M::Result: Send,
 {
     let to = to.into();
-    to.send(question).await.map_err(|_| if to.connected() { Unanswered::Died } else { Unanswered::Closed })
+    to.send(request).await.map_err(|_| if to.connected() { AskError::Died } else { AskError::Closed })
 }
 
 /// Sends a request up to `attempts` times, retrying if the actor crashes. The request must be safe to repeat. A retry
@@ -36,55 +36,55 @@ where
 pub(crate) async fn ask<M>(
     to: impl Into<Recipient<M>>,
     attempts: u32,
-    question: impl Fn() -> M,
-) -> Result<M::Result, Unanswered>
+    request: impl Fn() -> M,
+) -> Result<M::Result, AskError>
 where
     M: Message + Send + 'static,
     M::Result: Send,
 {
     let to = to.into();
     for _ in 0..attempts {
-        match ask_once(to.clone(), question()).await {
-            Err(Unanswered::Died) => {}
+        match ask_once(to.clone(), request()).await {
+            Err(AskError::Died) => {}
             answered => return answered,
         }
     }
-    Err(Unanswered::Died)
+    Err(AskError::Died)
 }
 
-/// A deferred response, which the actor completes through the sender returned by [`later`].
+/// A deferred response, which the actor completes through the sender returned by [`deferred`].
 ///
 /// If the actor crashes first, the caller gets the same error as for a crash in the handler. If the caller stops
 /// waiting, the sender is closed.
-pub(crate) struct Later<T>(oneshot::Receiver<T>);
+pub(crate) struct Deferred<T>(oneshot::Receiver<T>);
 
 /// Creates a deferred response and the sender that completes it.
-pub(crate) fn later<T>() -> (oneshot::Sender<T>, Later<T>) {
+pub(crate) fn deferred<T>() -> (oneshot::Sender<T>, Deferred<T>) {
     let (sender, receiver) = oneshot::channel();
-    (sender, Later(receiver))
+    (sender, Deferred(receiver))
 }
 
-impl<T> Later<T> {
+impl<T> Deferred<T> {
     /// Creates a response that is already complete.
     pub(crate) fn ready(answer: T) -> Self {
-        let (sender, later) = later();
+        let (sender, deferred) = deferred();
         let _ = sender.send(answer);
-        later
+        deferred
     }
 }
 
-impl<A: Actor, M: Message> MessageResponse<A, M> for Later<M::Result> {
-    fn handle(self, _: &mut A::Context, asker: Option<OneshotSender<M::Result>>) {
-        let (Self(mut answer), Some(mut asker)) = (self, asker) else { return };
+impl<A: Actor, M: Message> MessageResponse<A, M> for Deferred<M::Result> {
+    fn handle(self, _: &mut A::Context, caller: Option<OneshotSender<M::Result>>) {
+        let (Self(mut answer), Some(mut caller)) = (self, caller) else { return };
         match answer.try_recv() {
-            Ok(answer) => drop(asker.send(answer)),
+            Ok(answer) => drop(caller.send(answer)),
             Err(TryRecvError::Closed) => {}
             Err(TryRecvError::Empty) => drop(task::spawn_local(async move {
                 tokio::select! {
                     biased;
-                    // If the sender was dropped without a response, dropping `asker` fails the request.
-                    answer = answer => drop(answer.map(|answer| asker.send(answer))),
-                    () = asker.closed() => {}
+                    // If the sender was dropped without a response, dropping `caller` fails the request.
+                    answer = answer => drop(answer.map(|answer| caller.send(answer))),
+                    () = caller.closed() => {}
                 }
             })),
         }
@@ -92,30 +92,30 @@ impl<A: Actor, M: Message> MessageResponse<A, M> for Later<M::Result> {
 }
 
 /// Callers waiting for a core's responses, keyed by the request id given to the core.
-pub(crate) struct Askers<T> {
+pub(crate) struct PendingReplies<T> {
     next: u64,
     waiting: HashMap<u64, oneshot::Sender<T>>,
 }
 
-impl<T> Default for Askers<T> {
+impl<T> Default for PendingReplies<T> {
     fn default() -> Self {
         Self { next: 0, waiting: HashMap::new() }
     }
 }
 
-impl<T> Askers<T> {
+impl<T> PendingReplies<T> {
     /// Registers a request and returns its id and its deferred response.
-    pub(crate) fn enter(&mut self) -> (u64, Later<T>) {
-        let (id, (answer, later)) = (self.next, later());
+    pub(crate) fn register(&mut self) -> (u64, Deferred<T>) {
+        let (id, (answer, deferred)) = (self.next, deferred());
         self.next += 1;
         self.waiting.insert(id, answer);
-        (id, later)
+        (id, deferred)
     }
 
     /// Completes the request `id`. Does nothing if the id is unknown.
-    pub(crate) fn answer(&mut self, id: u64, answer: T) {
-        if let Some(asker) = self.waiting.remove(&id) {
-            let _ = asker.send(answer);
+    pub(crate) fn complete(&mut self, id: u64, answer: T) {
+        if let Some(caller) = self.waiting.remove(&id) {
+            let _ = caller.send(answer);
         }
     }
 
@@ -125,8 +125,8 @@ impl<T> Askers<T> {
     }
 
     /// Removes the requests whose callers have stopped waiting.
-    pub(crate) fn forget_gone(&mut self) {
-        self.waiting.retain(|_, asker| !asker.is_closed());
+    pub(crate) fn remove_abandoned(&mut self) {
+        self.waiting.retain(|_, caller| !caller.is_closed());
     }
 }
 
@@ -153,17 +153,17 @@ mod tests {
     }
 
     impl Handler<Question> for Slow {
-        type Result = Later<u32>;
+        type Result = Deferred<u32>;
 
-        fn handle(&mut self, _: Question, _: &mut Self::Context) -> Later<u32> {
-            let (answer, later) = later();
+        fn handle(&mut self, _: Question, _: &mut Self::Context) -> Deferred<u32> {
+            let (answer, deferred) = deferred();
             self.0.retain(|waiting| !waiting.is_closed());
             self.0.push(answer);
             if self.0.len() == 3 {
                 self.0.remove(0).send(7).unwrap();
                 self.0.clear();
             }
-            later
+            deferred
         }
     }
 
@@ -182,7 +182,7 @@ mod tests {
             tokio::task::yield_now().await;
             let ask = || ask_once(slow.clone(), Question);
             let (first, second, third) = futures_util::join!(ask(), ask(), ask());
-            assert_eq!((first, second, third), (Ok(7), Err(Unanswered::Died), Err(Unanswered::Died)));
+            assert_eq!((first, second, third), (Ok(7), Err(AskError::Died), Err(AskError::Died)));
         });
     }
 }

@@ -23,22 +23,22 @@ use super::problems::Severity;
 use crate::config::{
     ConfigProblem, ConfigReport, ConsulConfig, EtcdConfig, HttpConfig, MemberlistConfig, format_duration,
 };
-use crate::env::{Env, Reread};
+use crate::env::{BlockingReader, Env};
 use crate::tls::{Reload, Span};
 
 /// Interval between reloads of the files.
-const LOOK: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Consecutive failed reloads before a problem is raised. The certificate and key are rarely replaced at the same
 /// instant.
-const PATIENCE: u32 = 2;
+const MAX_RELOAD_FAILURES: u32 = 2;
 
 /// Interval at which TLS sessions are discarded, so that peers are verified again.
-const SESSION: Duration = Duration::from_secs(3600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Upper bound on how early expiry is reported. The warning starts when a tenth of the validity period is left;
 /// automated renewal happens when a third is left.
-const EARLY: Duration = Duration::from_secs(14 * 24 * 3600);
+const MAX_EXPIRY_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The expiry time of each certificate in use, in Unix seconds, by the metric's `certificate` label.
 pub(crate) type Expiries = Arc<Mutex<BTreeMap<&'static str, u64>>>;
@@ -83,7 +83,7 @@ impl Certificate {
     /// Returns a warning if the certificate has expired or will soon.
     fn warning(&self, span: Option<Span>, now: Duration) -> Option<String> {
         let Self { path, effect, .. } = self;
-        let Span { until, .. } = span.filter(|span| is_late(*span, now))?;
+        let Span { until, .. } = span.filter(|span| is_renewal_overdue(*span, now))?;
         let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + until);
         let when = match until.checked_sub(now) {
             // Round up to whole hours, so that the text does not change on every check.
@@ -160,19 +160,19 @@ impl Monitor {
     pub(crate) async fn run(self, events: EventHub, expiries: Expiries, mut exit: watch::Receiver<Option<Exit>>) {
         let env = events.env();
         let work = async {
-            let (mut failed, mut verified, reading) = (0, env.instant(), Reread::default());
+            let (mut failed, mut verified, reading) = (0, env.instant(), BlockingReader::default());
             loop {
                 let validity = self.tls.validity();
                 self.own.report(validity.own, &events, &expiries);
                 if let Some(authority) = &self.authority {
                     authority.report(validity.authority, &events, &expiries);
                 }
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(RELOAD_INTERVAL).await;
                 let tls = self.tls.clone();
                 // A network file system may hang. Expiry must still be reported then.
                 let read = reading.run(move || tls.renew()).await.unwrap_or_else(Err);
                 self.report_files(&mut failed, read, &events);
-                if env.instant().saturating_duration_since(verified) >= SESSION {
+                if env.instant().saturating_duration_since(verified) >= SESSION_LIFETIME {
                     self.tls.forget_sessions();
                     verified = env.instant();
                 }
@@ -191,7 +191,7 @@ impl Monitor {
             return events.clear("certificate_not_used", &self.subject);
         };
         *failed += 1;
-        if *failed >= PATIENCE {
+        if *failed >= MAX_RELOAD_FAILURES {
             let text = format!(
                 "cannot reload {}: {reason}. The previous certificates stay in use, but a restart would fail. Fix the \
                  files; they are reloaded automatically",
@@ -203,9 +203,9 @@ impl Monitor {
 }
 
 /// Returns whether the certificate is overdue for renewal.
-fn is_late(span: Span, now: Duration) -> bool {
+fn is_renewal_overdue(span: Span, now: Duration) -> bool {
     let tenth = span.until.saturating_sub(span.from) / 10;
-    now + tenth.min(EARLY) >= span.until
+    now + tenth.min(MAX_EXPIRY_NOTICE) >= span.until
 }
 
 #[cfg(test)]
@@ -215,7 +215,9 @@ mod tests {
     #[test]
     fn expiry_warning_starts_at_a_tenth_of_the_lifetime_capped_at_two_weeks() {
         let day = Duration::from_secs(24 * 3600);
-        let late = |days: u32, left: u32| is_late(Span { from: day, until: day * (1 + days) }, day * (1 + days - left));
+        let late = |days: u32, left: u32| {
+            is_renewal_overdue(Span { from: day, until: day * (1 + days) }, day * (1 + days - left))
+        };
         assert!(!late(90, 10) && late(90, 9));
         assert!(!late(3650, 15) && late(3650, 14));
         assert!(late(1, 0));

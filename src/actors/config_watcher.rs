@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::events::{EventHub, NodeEvent};
 use super::problems::Severity;
-use super::protocol::{ReadNow, Runtime, drillable};
+use super::protocol::{ReloadConfig, Runtime, drillable};
 use crate::config::runtime::{
     CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary, load_last_good,
     save_last_good,
@@ -76,14 +76,14 @@ impl ConfigWatcher {
     }
 
     fn read(&mut self, ctx: &mut Context<Self>) {
-        ctx.spawn(look(self.shared.clone()).into_actor(self).map(|reading, this, ctx| {
+        ctx.spawn(poll_files(self.shared.clone()).into_actor(self).map(|reading, this, ctx| {
             this.apply(reading);
             ctx.run_later(this.shared.period, Self::read);
         }));
     }
 
-    fn apply(&mut self, reading: Option<ConfigReading>) {
-        let Some(ConfigReading { number, poll, good, hash, kept, named, misnamed }) =
+    fn apply(&mut self, reading: Option<PollResult>) {
+        let Some(PollResult { number, poll, good, hash, cached_config, named, misnamed }) =
             reading.filter(|reading| reading.number > self.applied)
         else {
             return;
@@ -117,7 +117,7 @@ impl ConfigWatcher {
                 view.healthy = false;
                 view.last_error = Some(reason);
                 if view.hash.is_empty()
-                    && let Some(config) = kept.and_then(|kept| self.cached(kept))
+                    && let Some(config) = cached_config.and_then(|cached_config| self.cached(cached_config))
                 {
                     view.config = config;
                     view.hash = "cached".to_owned();
@@ -179,9 +179,9 @@ impl ConfigWatcher {
 
     /// Returns the configuration cached by an earlier run, and raises a problem. This lets a node that starts with an
     /// unreadable file during a migration continue with its last known settings.
-    fn cached(&self, kept: Result<Kept, CacheError>) -> Option<RuntimeConfig> {
-        let (config, text) = match kept {
-            Ok(Kept { config, written }) => {
+    fn cached(&self, cached_config: Result<CachedConfig, CacheError>) -> Option<RuntimeConfig> {
+        let (config, text) = match cached_config {
+            Ok(CachedConfig { config, written }) => {
                 let age = written.and_then(|at| self.shared.env.now().unix.checked_sub(at));
                 let age = age.map(|age| Duration::from_secs(age.as_secs()));
                 let age = age.map_or(String::new(), |age| format!(", {} old", humantime::format_duration(age)));
@@ -216,14 +216,14 @@ impl ConfigWatcher {
 }
 
 /// The result of one poll of the files.
-struct ConfigReading {
+struct PollResult {
     number: u64,
     poll: Poll,
     /// The last good configuration, from this poll or an earlier one. `hash` is the hash of its sources.
     good: Option<RuntimeConfig>,
     hash: String,
     /// The copy cached by an earlier run. Loaded only if the files are unusable and no configuration is in effect yet.
-    kept: Option<Result<Kept, CacheError>>,
+    cached_config: Option<Result<CachedConfig, CacheError>>,
     /// The last named primary, as cached before this poll.
     named: Option<StoreKind>,
     /// The warning about ignored keys that look as if they were meant for this node.
@@ -231,13 +231,13 @@ struct ConfigReading {
 }
 
 /// The last good configuration of an earlier run.
-struct Kept {
+struct CachedConfig {
     config: RuntimeConfig,
     /// Modification time, since the Unix epoch.
     written: Option<Duration>,
 }
 
-impl Kept {
+impl CachedConfig {
     fn load(directory: &Path) -> Option<Result<Self, CacheError>> {
         let config = load_last_good(directory).transpose()?;
         Some(config.map(|config| {
@@ -249,13 +249,13 @@ impl Kept {
 
 /// Reads the files on a blocking thread, so that a hanging network file system cannot stop heartbeats. Returns `None`
 /// if the node is shutting down.
-async fn look(shared: Arc<ConfigShared>) -> Option<ConfigReading> {
+async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
     let env = shared.env.clone();
     let reading = env.spawn_blocking(move || {
         let mut loader = shared.loader.lock();
         let poll = loader.poll();
         let cache = shared.cache.as_deref().filter(|_| shared.view.load().hash.is_empty());
-        let kept = cache.filter(|_| matches!(poll, Poll::Failed(_))).and_then(Kept::load);
+        let cached_config = cache.filter(|_| matches!(poll, Poll::Failed(_))).and_then(CachedConfig::load);
         // Read this after the cached copy, or it could miss the primary that the copy names. A corrupt copy is ignored
         // here and reported by the code that needs it.
         let named = cache.and_then(|directory| last_named_primary(directory).ok().flatten());
@@ -265,7 +265,7 @@ async fn look(shared: Arc<ConfigShared>) -> Option<ConfigReading> {
         }
         let number = shared.readings.fetch_add(1, Ordering::Relaxed) + 1;
         let (good, misnamed) = (loader.last_good().cloned(), loader.misnamed_warning());
-        ConfigReading { number, poll, good, hash: loader.hash(), kept, named, misnamed }
+        PollResult { number, poll, good, hash: loader.hash(), cached_config, named, misnamed }
     });
     reading.await.ok()
 }
@@ -311,10 +311,10 @@ impl Supervised for ConfigWatcher {
 
 drillable!(ConfigWatcher);
 
-impl Handler<ReadNow> for ConfigWatcher {
+impl Handler<ReloadConfig> for ConfigWatcher {
     type Result = ResponseActFuture<Self, ()>;
 
-    fn handle(&mut self, _: ReadNow, _: &mut Self::Context) -> Self::Result {
-        Box::pin(look(self.shared.clone()).into_actor(self).map(|reading, this, _| this.apply(reading)))
+    fn handle(&mut self, _: ReloadConfig, _: &mut Self::Context) -> Self::Result {
+        Box::pin(poll_files(self.shared.clone()).into_actor(self).map(|reading, this, _| this.apply(reading)))
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::broadcast;
 
 use super::exit::Exit;
 use super::guard::Death;
-use super::problems::{Noted, Problem, ProblemBoard, Severity};
+use super::problems::{Problem, ProblemRegistry, RaiseOutcome, Severity};
 use crate::env::Env;
 
 /// An event on a node.
@@ -166,11 +166,11 @@ struct Hub {
     env: Env,
     readers: OnceLock<broadcast::Sender<NodeEvent>>,
     limits: Mutex<LogLimits>,
-    problems: ProblemBoard,
+    problems: ProblemRegistry,
 }
 
 /// Number of events buffered for a subscriber.
-const WAITING: usize = 1024;
+const EVENT_BUFFER: usize = 1024;
 
 impl EventHub {
     pub(crate) fn new(env: Env) -> Self {
@@ -186,7 +186,7 @@ impl EventHub {
     /// the problem is logged when it begins and then once a minute. `code` is used by alerts and listed in
     /// `docs/operations.md`. `text` states what is wrong, why it matters and what to do.
     pub(crate) fn raise(&self, code: &'static str, subject: &str, severity: Severity, text: impl Into<String>) {
-        self.note(code, subject, severity, text.into(), None);
+        self.record(code, subject, severity, text.into(), None);
     }
 
     /// Like [`EventHub::raise`], for conditions whose end cannot be observed. The problem expires if it is not raised
@@ -199,19 +199,19 @@ impl EventHub {
         severity: Severity,
         text: impl Into<String>,
     ) {
-        self.note(code, subject, severity, text.into(), Some(lasts));
+        self.record(code, subject, severity, text.into(), Some(lasts));
     }
 
-    fn note(&self, code: &'static str, subject: &str, severity: Severity, text: String, lasts: Option<Duration>) {
+    fn record(&self, code: &'static str, subject: &str, severity: Severity, text: String, lasts: Option<Duration>) {
         let now = self.0.env.instant();
         self.expire(now);
-        match self.0.problems.note(now, (code, subject), text.clone(), severity, lasts) {
-            Noted::Begun => {
+        match self.0.problems.record(now, (code, subject), text.clone(), severity, lasts) {
+            RaiseOutcome::New => {
                 tracing::warn!(problem = code, subject, "{}", printable(&text));
-                self.pass_on(NodeEvent::ProblemBegan { code, subject: subject.to_owned(), text });
+                self.publish_unlogged(NodeEvent::ProblemBegan { code, subject: subject.to_owned(), text });
             }
-            Noted::Lasts => tracing::warn!(problem = code, subject, "still: {}", printable(&text)),
-            Noted::Nothing => {}
+            RaiseOutcome::LogAgain => tracing::warn!(problem = code, subject, "still: {}", printable(&text)),
+            RaiseOutcome::Suppressed => {}
         }
     }
 
@@ -223,7 +223,7 @@ impl EventHub {
     }
 
     /// Returns the problem board, after removing expired problems.
-    pub(crate) fn problems(&self) -> &ProblemBoard {
+    pub(crate) fn problems(&self) -> &ProblemRegistry {
         self.expire(self.0.env.instant());
         &self.0.problems
     }
@@ -241,7 +241,7 @@ impl EventHub {
 
     fn ended(&self, code: &'static str, subject: String) {
         tracing::info!(problem = code, subject, "problem resolved");
-        self.pass_on(NodeEvent::ProblemEnded { code, subject });
+        self.publish_unlogged(NodeEvent::ProblemEnded { code, subject });
     }
 
     pub(crate) fn publish(&self, event: NodeEvent) {
@@ -254,11 +254,11 @@ impl EventHub {
             }
             None => {}
         }
-        self.pass_on(event);
+        self.publish_unlogged(event);
     }
 
     /// Publishes an event without logging it, for callers that have logged it already.
-    pub(crate) fn pass_on(&self, event: NodeEvent) {
+    pub(crate) fn publish_unlogged(&self, event: NodeEvent) {
         if let Some(readers) = self.0.readers.get() {
             // Sending fails only if there are no subscribers.
             let _ = readers.send(event);
@@ -266,7 +266,7 @@ impl EventHub {
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<NodeEvent> {
-        self.0.readers.get_or_init(|| broadcast::Sender::new(WAITING)).subscribe()
+        self.0.readers.get_or_init(|| broadcast::Sender::new(EVENT_BUFFER)).subscribe()
     }
 }
 
@@ -275,15 +275,15 @@ impl EventHub {
 #[derive(Debug)]
 struct LogLimits {
     /// Joins, failures and leaves. The burst is large enough to log the start or partition of a large cluster in full.
-    coming: LogLimit,
+    join_leave: LogLimit,
     /// All other member events.
     other: LogLimit,
 }
 
 impl Default for LogLimits {
     fn default() -> Self {
-        let (coming, other) = (Rate { per_second: 100.0, burst: 10_000 }, Rate { per_second: 10.0, burst: 100 });
-        Self { coming: LogLimit::new(coming), other: LogLimit::new(other) }
+        let (join_leave, other) = (Rate { per_second: 100.0, burst: 10_000 }, Rate { per_second: 10.0, burst: 100 });
+        Self { join_leave: LogLimit::new(join_leave), other: LogLimit::new(other) }
     }
 }
 
@@ -292,7 +292,7 @@ impl LogLimits {
     fn of(&mut self, event: &NodeEvent) -> Option<&mut LogLimit> {
         match event {
             NodeEvent::MemberJoined { .. } | NodeEvent::MemberFailed { .. } | NodeEvent::MemberLeft { .. } => {
-                Some(&mut self.coming)
+                Some(&mut self.join_leave)
             }
             NodeEvent::MemberSuspected { .. }
             | NodeEvent::MemberRecovered { .. }

@@ -16,12 +16,12 @@ use bytes::Bytes;
 
 use self::shared::GossipShared;
 use self::work::{Backlog, Job};
-use super::ask::{Later, later};
+use super::ask::{Deferred, deferred};
 use super::protocol::{EncodeState, RebroadcastOwn, RemoteState, UpToHere, UserMessages, drillable};
 use super::timer::CoreTimer;
 
 /// Batches of updates that may wait in the mailbox before new ones are dropped (and repaired by push/pull).
-const MAILBOX: usize = 1024;
+const MAILBOX_CAPACITY: usize = 1024;
 
 /// Merges data from other members and expires old entries. Local writes bypass the actor; see [`GossipShared`].
 pub(crate) struct Gossip {
@@ -50,7 +50,7 @@ impl Gossip {
             this.timer.fired();
             let now = this.shared.now();
             this.shared.store().handle(now, Input::Tick);
-            if let Some(room) = this.shared.left_out.to_look_at(now.mono) {
+            if let Some(room) = this.shared.left_out.recheck_due(now.mono) {
                 let (answer, _) = tokio::sync::oneshot::channel();
                 this.backlog.extend([Job::LocalState { room, ours: true, encoded: None, answer }]);
             }
@@ -60,9 +60,9 @@ impl Gossip {
 
     /// Processes the backlog for one time slice, then yields to other tasks before continuing.
     fn work(&mut self, ctx: &mut Context<Self>) {
-        let goes_on = self.backlog.work(&self.shared);
+        let has_more = self.backlog.work(&self.shared);
         self.pump(ctx);
-        if goes_on {
+        if has_more {
             let turn = tokio::task::yield_now().into_actor(self);
             // `wait` blocks the mailbox in the meantime, which preserves message order.
             ctx.wait(turn.map(|(), this, ctx| this.work(ctx)));
@@ -74,7 +74,7 @@ impl Actor for Gossip {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.set_mailbox_capacity(MAILBOX);
+        ctx.set_mailbox_capacity(MAILBOX_CAPACITY);
         if let Some(interval) = self.shared.hub.interval() {
             ctx.run_interval(interval, |this, _| this.shared.hub.flush());
         }
@@ -111,13 +111,13 @@ impl Handler<RemoteState> for Gossip {
 }
 
 impl Handler<EncodeState> for Gossip {
-    type Result = Later<Bytes>;
+    type Result = Deferred<Bytes>;
 
     fn handle(&mut self, EncodeState { room, ours }: EncodeState, ctx: &mut Self::Context) -> Self::Result {
-        let (answer, later) = later();
+        let (answer, deferred) = deferred();
         self.backlog.extend([Job::LocalState { room, ours, encoded: None, answer }]);
         self.work(ctx);
-        later
+        deferred
     }
 }
 

@@ -24,9 +24,9 @@ use crate::transport::{BoxFuture, Stream};
 const HANDSHAKE: u8 = 22;
 
 /// Adds TLS to the transport's connections.
-pub(crate) struct GossipTls(Arc<Rules>);
+pub(crate) struct GossipTls(Arc<TlsPolicy>);
 
-struct Rules {
+struct TlsPolicy {
     tls: Arc<MemberTls>,
     mode: TlsMode,
     /// A description of the trusted CAs, for error messages.
@@ -44,26 +44,26 @@ impl GossipTls {
         name: Option<String>,
         handshakes: Arc<Handshakes>,
     ) -> Self {
-        Self(Arc::new(Rules { tls, mode, authorities, name, handshakes }))
+        Self(Arc::new(TlsPolicy { tls, mode, authorities, name, handshakes }))
     }
 }
 
 impl Secure for GossipTls {
     fn dialed(&self, to: SocketAddr, stream: Box<dyn Stream>, deadline: Instant) -> BoxFuture<'_, io::Result<Dialed>> {
         Box::pin(async move {
-            let rules = &self.0;
-            if rules.mode == TlsMode::Allow {
-                rules.handshakes.done(Direction::Out, "plain");
+            let policy = &self.0;
+            if policy.mode == TlsMode::Allow {
+                policy.handshakes.done(Direction::Out, "plain");
                 return Ok(Dialed { stream, settled: true });
             }
-            let stream = rules.by(deadline, Direction::Out, to, rules.tls.connect(to, stream)).await?;
+            let stream = policy.run_handshake(deadline, Direction::Out, to, policy.tls.connect(to, stream)).await?;
             let (_, session) = stream.get_ref();
-            rules.handshakes.done(Direction::Out, kind(session.handshake_kind()));
+            policy.handshakes.done(Direction::Out, kind(session.handshake_kind()));
             // Before TLS 1.3, a completed handshake means that the server accepted the client. With TLS 1.3, only a
             // session ticket shows that.
             let settled =
                 session.protocol_version() != Some(ProtocolVersion::TLSv1_3) || session.tls13_tickets_received() > 0;
-            let stream = Heeded { stream, with: to, direction: Direction::Out, rules: rules.clone() };
+            let stream = MonitoredStream { stream, with: to, direction: Direction::Out, policy: policy.clone() };
             Ok(Dialed { stream: Box::new(stream), settled })
         })
     }
@@ -76,17 +76,17 @@ impl Secure for GossipTls {
         deadline: Instant,
     ) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let rules = &self.0;
+            let policy = &self.0;
             if first != HANDSHAKE {
-                if rules.mode == TlsMode::Require {
-                    return Err(rules.without_tls(from, first));
+                if policy.mode == TlsMode::Require {
+                    return Err(policy.without_tls(from, first));
                 }
-                rules.handshakes.done(Direction::In, "plain");
+                policy.handshakes.done(Direction::In, "plain");
                 return Ok(stream);
             }
-            let stream = rules.by(deadline, Direction::In, from, rules.tls.accept(stream)).await?;
-            rules.handshakes.done(Direction::In, kind(stream.get_ref().1.handshake_kind()));
-            Ok(Box::new(Heeded { stream, with: from, direction: Direction::In, rules: rules.clone() })
+            let stream = policy.run_handshake(deadline, Direction::In, from, policy.tls.accept(stream)).await?;
+            policy.handshakes.done(Direction::In, kind(stream.get_ref().1.handshake_kind()));
+            Ok(Box::new(MonitoredStream { stream, with: from, direction: Direction::In, policy: policy.clone() })
                 as Box<dyn Stream>)
         })
     }
@@ -96,9 +96,9 @@ fn kind(kind: Option<HandshakeKind>) -> &'static str {
     if kind == Some(HandshakeKind::Resumed) { "resumed" } else { "full" }
 }
 
-impl Rules {
+impl TlsPolicy {
     /// Runs a handshake with a deadline.
-    async fn by<T>(
+    async fn run_handshake<T>(
         &self,
         deadline: Instant,
         direction: Direction,
@@ -140,7 +140,7 @@ impl Rules {
                  Compare memberlist.tls_enabled on both nodes, and memberlist.tls_mode if the cluster is switching to \
                  TLS"
             );
-            return Refusal(text).without_a_word();
+            return Refusal(text).silent_close();
         };
         let (reason, text) = self.explain(with, &fault);
         match fault {
@@ -158,19 +158,19 @@ impl Rules {
                 let address = with.ip().to_canonical().to_string();
                 let what = bad.explain(&self.authorities, self.name.as_deref().unwrap_or(&address));
                 let (reason, advice) = match bad {
-                    BadCertificate::Untrusted | BadCertificate::AnotherOfThatName => {
+                    BadCertificate::Untrusted | BadCertificate::WrongIssuerKey => {
                         ("untrusted", "; check that memberlist.tls_ca_path on this node contains the CA that signed it")
                     }
-                    BadCertificate::Misnamed(_) if self.name.is_some() => (
+                    BadCertificate::NameMismatch(_) if self.name.is_some() => (
                         "wrong_name",
                         "; check that memberlist.tls_server_name on this node matches a name in the certificate",
                     ),
-                    BadCertificate::Misnamed(_) => (
+                    BadCertificate::NameMismatch(_) => (
                         "wrong_name",
                         "; add that address to the certificate, or set memberlist.tls_server_name on every node to a \
                          name that all certificates contain",
                     ),
-                    BadCertificate::NotNow(_) => ("expired", ""),
+                    BadCertificate::OutsideValidity(_) => ("expired", ""),
                     BadCertificate::Other(_) => ("bad_certificate", ""),
                 };
                 (reason, format!("the peer's certificate {what}{advice}"))
@@ -202,7 +202,7 @@ impl Rules {
             Fault::NoTls => {
                 ("no_tls", "the peer's response is not TLS; compare memberlist.tls_enabled on both nodes".into())
             }
-            Fault::NothingInCommon(error) => (
+            Fault::Incompatible(error) => (
                 "nothing_in_common",
                 format!("{error}; compare memberlist.tls_min_version and tls_cipher_suites on both nodes"),
             ),
@@ -212,25 +212,25 @@ impl Rules {
 }
 
 /// A TLS stream whose errors are counted and explained.
-struct Heeded<S> {
+struct MonitoredStream<S> {
     stream: S,
     with: SocketAddr,
     direction: Direction,
-    rules: Arc<Rules>,
+    policy: Arc<TlsPolicy>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Heeded<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MonitoredStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(match ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
             // Closed without `close_notify`. This is safe: gossip messages are self-delimiting or carry a digest.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
-            Err(error) if Fault::of(&error).is_some() => Err(self.rules.failed(self.direction, self.with, error)),
+            Err(error) if Fault::of(&error).is_some() => Err(self.policy.failed(self.direction, self.with, error)),
             read => read,
         })
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Heeded<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         Refusal::poll_cause(self, cx, written)

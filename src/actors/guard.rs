@@ -51,7 +51,7 @@ impl RestartPolicy {
     /// Returns the backoff after `deaths` deaths in the window, with up to 25 % jitter.
     fn pause(&self, deaths: usize, env: &Env) -> Duration {
         let deaths = u32::try_from(deaths).unwrap_or(u32::MAX);
-        self.backoff.pause_after(deaths).mul_f64(env.rng().random_range(1.0..1.25))
+        self.backoff.delay_after(deaths).mul_f64(env.rng().random_range(1.0..1.25))
     }
 }
 
@@ -214,7 +214,7 @@ where
 }
 
 /// Upper bound on the number of futures that any actor spawns at startup.
-const FIRST_NUMBERS: usize = 64;
+const MAX_STARTUP_FUTURES: usize = 64;
 
 struct Guard<A: Actor<Context = Context<A>> + Supervised> {
     future: ContextFut<A, Context<A>>,
@@ -238,7 +238,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
                 death = run_until_death(&mut self.future) => death,
             };
             self.status.record(self.env.instant(), &death);
-            unharmed(|| match &death {
+            ignore_panic(|| match &death {
                 Death::Panic(message) => tracing::error!(actor = %self.status.name, %message, "actor panicked"),
                 Death::Stop => tracing::warn!(actor = %self.status.name, "actor stopped"),
                 Death::Sibling => {
@@ -266,7 +266,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
         }
         if self.deaths.len() > self.policy.max_restarts {
             self.status.set_state(ActorState::Escalated);
-            if self.ask_parent(death).await == Decision::GiveUp {
+            if self.escalate(death).await == Decision::GiveUp {
                 return false;
             }
             self.deaths.clear();
@@ -280,7 +280,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
         }
     }
 
-    async fn ask_parent(&self, death: &Death) -> Decision {
+    async fn escalate(&self, death: &Death) -> Decision {
         loop {
             let (decision, decided) = oneshot::channel();
             let question = ChildEvent::Escalated { status: self.status.clone(), death: death.clone(), decision };
@@ -301,7 +301,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
         let connected = catch_unwind(AssertUnwindSafe(|| future.restart())).unwrap_or(true);
         // After a restart, actix numbers spawn handles from 1 again but still applies the cancellations pending from
         // before the crash. These could cancel one of the new instance's first timers, so skip the old handle numbers.
-        if spawned <= FIRST_NUMBERS {
+        if spawned <= MAX_STARTUP_FUTURES {
             for _ in 0..spawned {
                 self.future.ctx().spawn(actix::fut::ready(()));
             }
@@ -337,7 +337,7 @@ where
 
 /// Runs a logging call and ignores any panic. The application chooses the log subscriber, which may panic (on a full
 /// disk, for example), and that must not take down a guard or the supervisor.
-pub(super) fn unharmed(log: impl FnOnce()) {
+pub(super) fn ignore_panic(log: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(log));
 }
 

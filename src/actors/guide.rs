@@ -20,16 +20,16 @@ use annulus_core::guide::{Adopted, Chain};
 use annulus_core::kv::KeyChange;
 
 use self::shared::GuideShared;
-use self::sight::PERIOD;
-use super::ask::{Later, later};
+use self::sight::CHECK_INTERVAL;
+use super::ask::{Deferred, deferred};
 use super::problems::Severity;
-use super::protocol::{Aim, Guided, Runtime, drillable};
+use super::protocol::{GuidedSettings, Runtime, SetGoal, drillable};
 
 /// Interval between cleanups of acknowledgements left by nodes that are gone.
-const TIDY: Duration = Duration::from_secs(60);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Timeout for reading the decisions from the stores at startup. A dead seed can delay the first join this long.
-const FIRST_LOOK: Duration = Duration::from_secs(15);
+const INITIAL_READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Guide {
     shared: Arc<GuideShared>,
@@ -43,9 +43,9 @@ impl Guide {
     }
 
     /// Handles a chain of decisions received from either store.
-    fn see(&mut self, chain: &Chain, ctx: &mut Context<Self>) {
-        let adopted = self.shared.state.lock().see(chain, self.shared.env.now());
-        let Some(Adopted { memory, last_settings }) = adopted else { return };
+    fn handle_chain(&mut self, chain: &Chain, ctx: &mut Context<Self>) {
+        let adopted = self.shared.state.lock().adopt(chain, self.shared.env.now());
+        let Some(Adopted { persisted: memory, last_settings }) = adopted else { return };
         let (id, epoch) = (&memory.id, &memory.epoch);
         tracing::info!(target: "annulus::migration", epoch = id.number, stage = %epoch.stage, goal = %epoch.goal,
             issuer = epoch.issuer.as_str(), reason = epoch.reason.as_str(), "new migration decision");
@@ -54,10 +54,10 @@ impl Guide {
         let saved = self.shared.env.spawn_blocking(move || shared.save(&memory));
         ctx.wait(saved.into_actor(self).map(move |_, this, ctx| {
             if let Some(settings) = last_settings {
-                this.shared.mirror_actor.do_send(Guided(settings));
+                this.shared.mirror_actor.do_send(GuidedSettings(settings));
             }
             this.apply();
-            this.turn(ctx);
+            this.tick(ctx);
         }));
     }
 
@@ -67,14 +67,15 @@ impl Guide {
         let state = self.shared.state.lock();
         let settings = state.settings();
         if let Some(propagation) = self.shared.mirror.propagation.get() {
-            let is_migrating = settings.is_some_and(|settings| settings.guided && !settings.given_up);
+            let is_migrating = settings.is_some_and(|settings| settings.guided && !settings.retired);
             let wanted = is_migrating.then_some(self.shared.beacon_interval);
             let members = self.shared.members.load();
-            propagation.hurry(wanted, members.list.iter().any(|one| one.is_live() && !one.reads_own_types()));
+            propagation
+                .set_migration_interval(wanted, members.list.iter().any(|one| one.is_live() && !one.reads_own_types()));
         }
         if let Some(settings) = settings {
             self.report_overruled(state.overrules_file());
-            self.shared.mirror_actor.do_send(Guided(settings));
+            self.shared.mirror_actor.do_send(GuidedSettings(settings));
         }
     }
 
@@ -89,28 +90,28 @@ impl Guide {
     }
 
     /// Publishes this node's acknowledgement if it changed, and runs the next leader step if this node leads.
-    fn turn(&mut self, ctx: &mut Context<Self>) {
+    fn tick(&mut self, ctx: &mut Context<Self>) {
         let now = self.shared.env.instant();
         self.shared.state.lock().observe(&self.shared.members.load().list, now);
         self.apply();
-        if self.has_news() {
+        if self.update_ack() {
             let shared = self.shared.clone();
-            ctx.spawn(async move { shared.answer().await }.into_actor(self));
+            ctx.spawn(async move { shared.write_ack().await }.into_actor(self));
         }
         if !self.leading && self.shared.state.lock().leads() {
             self.leading = true;
-            let work = lead::go_on(self.shared.clone());
+            let work = lead::advance(self.shared.clone());
             ctx.spawn(work.into_actor(self).map(|decided, this, ctx| {
                 this.leading = false;
                 if let Some(chain) = decided {
-                    this.see(&chain, ctx);
+                    this.handle_chain(&chain, ctx);
                 }
             }));
         }
     }
 
     /// Updates this node's acknowledgement and returns whether it changed.
-    fn has_news(&self) -> bool {
+    fn update_ack(&self) -> bool {
         let mut state = self.shared.state.lock();
         let status = self.shared.mirror.status.load();
         if !state.acknowledges(&status) {
@@ -118,7 +119,7 @@ impl Guide {
         }
         let GuideShared { own, rings, members, mirror, .. } = &*self.shared;
         let rings = rings.get().map(Vec::as_slice).unwrap_or_default();
-        let besides = sight::closed(own, rings, &members.load(), mirror, state.follower().goes_first(own));
+        let besides = sight::closed_gates(own, rings, &members.load(), mirror, state.follower().is_canary(own));
         state.acknowledge(&status, &besides, self.shared.env.now())
     }
 }
@@ -130,22 +131,22 @@ impl Actor for Guide {
         for side in &self.shared.sides {
             ctx.add_stream(side.watch_key(&self.shared.key));
         }
-        ctx.add_stream(self.shared.sides[1].watch_key(&self.shared.own_answer()));
+        ctx.add_stream(self.shared.sides[1].watch_key(&self.shared.own_ack_key()));
         let shared = self.shared.clone();
-        let look = async move { shared.look(FIRST_LOOK).await };
+        let look = async move { shared.read_decisions(INITIAL_READ_TIMEOUT).await };
         ctx.spawn(look.into_actor(self).map(|found, this, ctx| {
             // If a store has not responded yet, its watch delivers the decisions later.
             this.shared.state.lock().set_loaded();
-            found.into_iter().for_each(|chain| this.see(&chain, ctx));
+            found.into_iter().for_each(|chain| this.handle_chain(&chain, ctx));
             this.apply();
             // Republish decisions that may survive only on disk.
             let shared = this.shared.clone();
-            ctx.spawn(async move { shared.remind().await }.into_actor(this));
+            ctx.spawn(async move { shared.gossip_decisions().await }.into_actor(this));
         }));
-        ctx.run_interval(PERIOD, Self::turn);
-        ctx.run_interval(TIDY, |this, ctx| {
+        ctx.run_interval(CHECK_INTERVAL, Self::tick);
+        ctx.run_interval(CLEANUP_INTERVAL, |this, ctx| {
             let shared = this.shared.clone();
-            ctx.spawn(async move { shared.tidy().await }.into_actor(this));
+            ctx.spawn(async move { shared.remove_stale_acks().await }.into_actor(this));
         });
     }
 }
@@ -165,7 +166,7 @@ impl StreamHandler<KeyChange> for Guide {
             self.shared.state.lock().ack_lost();
         }
         if let Some(chain) = change.entry.as_ref().and_then(|entry| entry.value.downcast_ref::<Chain>()) {
-            self.see(chain, ctx);
+            self.handle_chain(chain, ctx);
         }
     }
 
@@ -190,16 +191,16 @@ impl Handler<Runtime> for Guide {
     }
 }
 
-impl Handler<Aim> for Guide {
-    type Result = Later<Result<(), String>>;
+impl Handler<SetGoal> for Guide {
+    type Result = Deferred<Result<(), String>>;
 
-    fn handle(&mut self, aim: Aim, ctx: &mut Self::Context) -> Self::Result {
-        let (answer, later) = later();
-        let work = lead::begin(self.shared.clone(), aim);
+    fn handle(&mut self, request: SetGoal, ctx: &mut Self::Context) -> Self::Result {
+        let (answer, deferred) = deferred();
+        let work = lead::begin(self.shared.clone(), request);
         ctx.spawn(work.into_actor(self).map(|decided, this, ctx| {
-            let decided = decided.map(|chain| this.see(&chain, ctx));
+            let decided = decided.map(|chain| this.handle_chain(&chain, ctx));
             let _ = answer.send(decided);
         }));
-        later
+        deferred
     }
 }

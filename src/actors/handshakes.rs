@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use parking_lot::Mutex;
 
 use super::events::EventHub;
-use super::heard::{Heard, LASTS};
+use super::heard::{PROBLEM_TTL, PeerReportLimiter};
 use super::problems::Severity;
 
 /// Counts by direction and outcome.
@@ -31,7 +31,7 @@ pub(crate) struct Handshakes {
     events: EventHub,
     done: Mutex<Counts>,
     failed: Mutex<Counts>,
-    heard: Mutex<Heard<&'static str>>,
+    limiter: Mutex<PeerReportLimiter<&'static str>>,
 }
 
 impl Direction {
@@ -45,8 +45,8 @@ impl Direction {
 
 impl Handshakes {
     pub(crate) fn new(events: EventHub) -> Self {
-        let (done, failed, heard) = Default::default();
-        Self { events, done, failed, heard }
+        let (done, failed, limiter) = Default::default();
+        Self { events, done, failed, limiter }
     }
 
     /// Counts an established connection.
@@ -64,20 +64,20 @@ impl Handshakes {
     pub(crate) fn refused(&self, direction: Direction, reason: &'static str, with: SocketAddr, text: &str) {
         self.failed(direction, reason);
         let ip = with.ip().to_canonical();
-        if !self.heard.lock().is_news(self.events.env().instant(), ip, reason) {
+        if !self.limiter.lock().should_report(self.events.env().instant(), ip, reason) {
             return;
         }
         let text = format!("cannot gossip with this peer because TLS failed: {text}");
-        self.events.raise_for(LASTS, "tls_failed", &ip.to_string(), Severity::Warning, text);
+        self.events.raise_for(PROBLEM_TTL, "tls_failed", &ip.to_string(), Severity::Warning, text);
     }
 
     /// Returns the counts of established connections: `full` and `resumed` handshakes, and `plain` for no TLS.
-    pub(crate) fn all_done(&self) -> Vec<([String; 2], u64)> {
+    pub(crate) fn established_counts(&self) -> Vec<([String; 2], u64)> {
         all(&self.done)
     }
 
     /// Returns the counts of failed connections, by reason.
-    pub(crate) fn all_failed(&self) -> Vec<([String; 2], u64)> {
+    pub(crate) fn failure_counts(&self) -> Vec<([String; 2], u64)> {
         all(&self.failed)
     }
 }
@@ -107,6 +107,6 @@ mod tests {
         assert_eq!(told(), [("10.0.0.7".to_owned(), 2)]);
         assert!(events.current_problems()[0].text.contains("by a stranger"));
         let counts = [(["in", "expired"], 3), (["in", "untrusted"], 1), (["out", "closed"], 1)];
-        assert_eq!(handshakes.all_failed(), counts.map(|(labels, count)| (labels.map(str::to_owned), count)));
+        assert_eq!(handshakes.failure_counts(), counts.map(|(labels, count)| (labels.map(str::to_owned), count)));
     }
 }

@@ -6,51 +6,52 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// Maximum addresses reported at a time.
-pub(super) const MOST: usize = 16;
+pub(super) const MAX_ADDRESSES: usize = 16;
 
 /// How long an address stays reported after its last fault.
-pub(super) const LASTS: Duration = Duration::from_secs(90);
+pub(super) const PROBLEM_TTL: Duration = Duration::from_secs(90);
 
 /// Minimum interval between reports of the same fault from one address.
-const AGAIN: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Recently seen addresses, each with its latest fault.
 #[derive(Debug)]
-pub(super) struct Heard<T>(BTreeMap<IpAddr, One<T>>);
+pub(super) struct PeerReportLimiter<T>(BTreeMap<IpAddr, Entry<T>>);
 
 #[derive(Debug)]
-struct One<T> {
+struct Entry<T> {
     at: Instant,
     reported: Instant,
-    what: T,
+    fault: T,
 }
 
-impl<T> Default for Heard<T> {
+impl<T> Default for PeerReportLimiter<T> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<T: PartialEq> Heard<T> {
+impl<T: PartialEq> PeerReportLimiter<T> {
     /// Records a fault for an address and returns whether to report it now.
-    pub(super) fn is_news(&mut self, now: Instant, ip: IpAddr, what: T) -> bool {
+    pub(super) fn should_report(&mut self, now: Instant, ip: IpAddr, fault: T) -> bool {
         if let Some(known) = self.0.get_mut(&ip) {
-            let is_news = known.what != what || now.saturating_duration_since(known.reported) >= AGAIN;
-            *known = One { at: now, reported: if is_news { now } else { known.reported }, what };
-            return is_news;
+            let should_report =
+                known.fault != fault || now.saturating_duration_since(known.reported) >= REPORT_INTERVAL;
+            *known = Entry { at: now, reported: if should_report { now } else { known.reported }, fault };
+            return should_report;
         }
-        if self.0.len() >= MOST {
-            self.0.retain(|_, known| now.saturating_duration_since(known.at) < LASTS);
+        if self.0.len() >= MAX_ADDRESSES {
+            self.0.retain(|_, known| now.saturating_duration_since(known.at) < PROBLEM_TTL);
         }
-        let room = self.0.len() < MOST;
+        let room = self.0.len() < MAX_ADDRESSES;
         if room {
-            self.0.insert(ip, One { at: now, reported: now, what });
+            self.0.insert(ip, Entry { at: now, reported: now, fault });
         }
         room
     }
 
     /// Returns the latest fault of an address.
-    pub(super) fn of(&self, ip: IpAddr) -> Option<&T> {
-        self.0.get(&ip).map(|known| &known.what)
+    pub(super) fn last_fault(&self, ip: IpAddr) -> Option<&T> {
+        self.0.get(&ip).map(|known| &known.fault)
     }
 }

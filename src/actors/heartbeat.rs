@@ -24,7 +24,7 @@ use rand::rngs::SmallRng;
 use self::read_only::Flag;
 use self::shared::{HeartbeatShared, OwnInstance};
 use super::events::NodeEvent;
-use super::protocol::{Judge, Observed, SetReadOnly, Shutdown, drillable};
+use super::protocol::{RefreshHealth, RingObserved, SetReadOnly, Shutdown, drillable};
 use super::timer::CoreTimer;
 use super::tokens_file;
 
@@ -32,10 +32,10 @@ use super::tokens_file;
 const AWAITS_SEEDS: &str = "the node is still waiting for a seed to respond (memberlist.join_members)";
 
 /// Backoff after a failure to save the tokens.
-const SAVE_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+const SAVE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Delay after a failure to save the read-only flag.
-const SAVE_FLAG_AGAIN: Duration = Duration::from_secs(5);
+const FLAG_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Heartbeat {
     shared: Arc<HeartbeatShared>,
@@ -60,7 +60,7 @@ pub(crate) struct Heartbeat {
     /// Whether the health clock was suspended at the last check.
     stopped: bool,
     /// Start time of the final hand-over, while the instance is leaving.
-    giving_away: Option<Instant>,
+    hand_over_started: Option<Instant>,
 }
 
 impl Heartbeat {
@@ -87,7 +87,7 @@ impl Heartbeat {
             refused: None,
             held: None,
             stopped: false,
-            giving_away: None,
+            hand_over_started: None,
         }
     }
 
@@ -107,18 +107,18 @@ impl Heartbeat {
                     *self.shared.unsaved.lock() = Some(tokens);
                     self.save_tokens(ctx);
                 }
-                Output::Redrawn(given_up) => reports::redrawn(&self.shared, &given_up),
-                Output::Rival { addr, earlier } => reports::rival(&self.shared, &addr, earlier),
+                Output::Redrawn(given_up) => reports::tokens_regenerated(&self.shared, &given_up),
+                Output::Rival { addr, earlier } => reports::duplicate_id(&self.shared, &addr, earlier),
                 Output::HandOver { id, leaving } => {
-                    self.giving_away = leaving.then(|| self.shared.env.instant());
+                    self.hand_over_started = leaving.then(|| self.shared.env.instant());
                     let work = hand_over::run(self.shared.clone(), leaving).into_actor(self);
                     ctx.spawn(work.map(move |is_done, this, ctx| {
-                        this.gave_away(is_done);
+                        this.record_hand_over(is_done);
                         this.input(Input::HandedOver(id), ctx);
                     }));
                 }
                 Output::HandOverLate => {
-                    self.gave_away(false);
+                    self.record_hand_over(false);
                     reports::hand_over_late(&self.shared);
                 }
                 Output::Ready => tracing::info!(ring = %self.shared.ring, "instance is ready"),
@@ -136,10 +136,10 @@ impl Heartbeat {
     }
 
     /// Records the duration of the final hand-over. `is_done` is false if it did not complete.
-    fn gave_away(&mut self, is_done: bool) {
-        if let Some(begun) = self.giving_away.take() {
+    fn record_hand_over(&mut self, is_done: bool) {
+        if let Some(begun) = self.hand_over_started.take() {
             let took = self.shared.env.instant().saturating_duration_since(begun);
-            self.shared.counts.gave_away[usize::from(!is_done)].observe(took);
+            self.shared.counts.hand_over_durations[usize::from(!is_done)].observe(took);
         }
     }
 
@@ -167,7 +167,7 @@ impl Heartbeat {
                 Ok(_) => {
                     this.heartbeats += 1;
                     this.last_error = None;
-                    reports::forgetting(&this.shared, forgets, &findings);
+                    reports::auto_forget(&this.shared, forgets, &findings);
                 }
                 Err(error) => {
                     tracing::warn!(ring = %this.shared.ring, %error,
@@ -191,7 +191,7 @@ impl Heartbeat {
     }
 
     /// Checks whether the store accepts this node's heartbeats, and raises or clears the problem.
-    fn look_at_writes(&mut self) {
+    fn check_writes(&mut self) {
         let (timeout, now) = (self.shared.config.heartbeat_timeout, self.shared.env.now());
         let lasts = |since: Option<Instant>, longer: Duration| {
             since.is_some_and(|since| now.mono.saturating_duration_since(since) > longer)
@@ -202,15 +202,15 @@ impl Heartbeat {
         }
         let (lost, stopped, judged) = {
             let health_clock = self.shared.view.health_clock();
-            (health_clock.is_lost(), health_clock.takes_no_writes(now), health_clock.health_at(now))
+            (health_clock.is_lost(), health_clock.writes_stalled(now), health_clock.health_at(now))
         };
         if std::mem::replace(&mut self.stopped, stopped) != stopped
             && let Some(watcher) = self.shared.view.watcher.get()
         {
-            watcher.do_send(Judge);
+            watcher.do_send(RefreshHealth);
         }
         if lost || !lasts(self.refused, timeout / 4) || self.lifecycle.is_finished() {
-            return reports::writes_taken(&self.shared);
+            return reports::clear_write_problems(&self.shared);
         }
         let status = self.shared.mirror.as_ref().map(|mirror| mirror.status.load_full());
         if let Some(status) = status.filter(|status| status.waiting_for_runtime) {
@@ -222,7 +222,7 @@ impl Heartbeat {
             self.held = Some(now.mono);
         }
         if self.held.is_some() && !lasts(self.held, timeout / 4) {
-            return reports::writes_taken(&self.shared);
+            return reports::clear_write_problems(&self.shared);
         }
         let answer = self.last_error.as_deref().unwrap_or("no response");
         let stopped_for = stopped.then(|| now.unix.saturating_sub(judged));
@@ -233,7 +233,7 @@ impl Heartbeat {
     fn save_tokens(&mut self, ctx: &mut Context<Self>) {
         let tokens = self.shared.unsaved.lock().clone();
         let (Some(path), Some(tokens), None) = (self.shared.tokens_file.clone(), tokens, self.saving) else { return };
-        self.saving = Some(SAVE_AGAIN);
+        self.saving = Some(SAVE_BACKOFF);
         self.try_to_save(path, tokens, ctx);
     }
 
@@ -254,7 +254,7 @@ impl Heartbeat {
                 this.saving = None;
                 return;
             };
-            ctx.run_later(backoff.next_pause(), move |this, ctx| this.try_to_save(path, rest, ctx));
+            ctx.run_later(backoff.next_delay(), move |this, ctx| this.try_to_save(path, rest, ctx));
         }));
     }
 
@@ -278,13 +278,13 @@ impl Heartbeat {
                 file.record(flag, &result, &this.shared.events);
             }
             this.saving_flag = false;
-            this.save_flag_at = Some(this.shared.env.instant() + SAVE_FLAG_AGAIN);
+            this.save_flag_at = Some(this.shared.env.instant() + FLAG_RETRY_DELAY);
             this.save_read_only(ctx);
         }));
     }
 
     /// Passes the live and departed gossip members to the core for auto-forget, if they changed.
-    fn look_at_members(&mut self) {
+    fn update_members(&mut self) {
         let Some(members) = &self.shared.members else { return };
         let list = members.load().list.clone();
         if self.shared.config.auto_forget_unhealthy_periods == 0 || Arc::ptr_eq(&list, &self.members) {
@@ -313,9 +313,9 @@ impl Actor for Heartbeat {
     fn started(&mut self, ctx: &mut Self::Context) {
         // Readiness and heartbeat errors can change through the passage of time alone.
         ctx.run_interval(Duration::from_secs(1), |this, ctx| {
-            this.look_at_members();
-            this.look_at_writes();
-            reports::tokens_held(&this.shared, this.lifecycle.robbed_by());
+            this.update_members();
+            this.check_writes();
+            reports::tokens_held(&this.shared, this.lifecycle.tokens_lost_to());
             this.pump(ctx);
         });
         self.save_tokens(ctx);
@@ -347,10 +347,10 @@ impl Handler<SetReadOnly> for Heartbeat {
     }
 }
 
-impl Handler<Observed> for Heartbeat {
+impl Handler<RingObserved> for Heartbeat {
     type Result = ();
 
-    fn handle(&mut self, Observed(desc): Observed, ctx: &mut Self::Context) {
+    fn handle(&mut self, RingObserved(desc): RingObserved, ctx: &mut Self::Context) {
         self.input(Input::Observed { desc }, ctx);
     }
 }

@@ -33,10 +33,10 @@ const FAST_RETRY: Duration = Duration::from_secs(2);
 const BATCH_DELAY: Duration = Duration::from_millis(250);
 
 /// Interval between resolutions of the seed names if periodic rejoining is off.
-const RESOLVE_ALONE: Duration = Duration::from_secs(30);
+const DEFAULT_RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Joins the cluster and keeps the membership actor's seed addresses current.
-pub(super) struct Joining {
+pub(super) struct Joiner {
     shared: Arc<MembershipShared>,
     join: Recipient<JoinSeeds>,
     set_seeds: Recipient<SetSeeds>,
@@ -49,7 +49,7 @@ struct Attempt {
     /// Number of seeds that responded.
     joined: u32,
     /// Whether this node is itself a seed.
-    ourselves: bool,
+    is_seed: bool,
     /// Errors for the other seeds.
     problems: Vec<String>,
 }
@@ -71,14 +71,14 @@ impl Attempt {
         self.joined == 0 && self.problems.is_empty()
     }
 
-    /// Returns whether at least `least` seeds were joined. This node counts as one, as in dskit, unless all other seeds
+    /// Returns whether at least `min_seeds` seeds were joined. This node counts as one, as in dskit, unless all other seeds
     /// failed: that would hide the very failure that the minimum is meant to detect.
-    fn reaches(&self, least: u32) -> bool {
-        (self.joined > 0 || self.problems.is_empty()) && self.joined + u32::from(self.ourselves) >= least
+    fn reaches(&self, min_seeds: u32) -> bool {
+        (self.joined > 0 || self.problems.is_empty()) && self.joined + u32::from(self.is_seed) >= min_seeds
     }
 }
 
-impl Joining {
+impl Joiner {
     pub(super) fn new(
         shared: Arc<MembershipShared>,
         join: Recipient<JoinSeeds>,
@@ -96,8 +96,8 @@ impl Joining {
             if later.is_empty() {
                 return;
             }
-            self.enter(JoinPhase::Over);
-        } else if self.shared.book.phase() != JoinPhase::Over {
+            self.set_phase(JoinPhase::Over);
+        } else if self.shared.seed_tracker.phase() != JoinPhase::Over {
             self.first_join().instrument(tracing::info_span!("join")).await;
         }
         if !later.is_empty() {
@@ -105,7 +105,7 @@ impl Joining {
         }
         let regular = match self.shared.join.resolve_every {
             // Even without periodic rejoining, an isolated node looks for peers.
-            Duration::ZERO => RESOLVE_ALONE,
+            Duration::ZERO => DEFAULT_RESOLVE_INTERVAL,
             regular => regular.max(Duration::from_secs(1)),
         };
         let mut backoff = Backoff::new(QUICK_RETRY, regular);
@@ -116,7 +116,7 @@ impl Joining {
                 backoff.reset();
                 regular
             } else {
-                backoff.next_pause()
+                backoff.next_delay()
             };
             tokio::time::sleep(pause).await;
         }
@@ -128,16 +128,16 @@ impl Joining {
         let (mut backoff, mut fast_backoff) = (policy.backoff, Backoff::new(QUICK_RETRY, FAST_RETRY));
         for attempt in 1_u32.. {
             let tried = self.try_join().await;
-            if let Some(least) = policy.fast.filter(|least| !tried.reaches(*least)) {
+            if let Some(min_seeds) = policy.fast.filter(|min_seeds| !tried.reaches(*min_seeds)) {
                 if attempt == FAST_ATTEMPTS {
                     return self.abort(format!(
-                        "joined only {} of the {least} seeds required at startup \
+                        "joined only {} of the {min_seeds} seeds required at startup \
                          (memberlist.abort_if_cluster_fast_join_fails): {}",
                         tried.joined,
                         tried.problems.join("; ")
                     ));
                 }
-                tokio::time::sleep(fast_backoff.next_pause()).await;
+                tokio::time::sleep(fast_backoff.next_delay()).await;
                 continue;
             }
             // Nodes that start at the same time as this one may not be in DNS yet.
@@ -146,7 +146,7 @@ impl Joining {
                 if tried.is_alone() {
                     tracing::info!("this node is the only seed; starting a new cluster");
                 }
-                self.enter(JoinPhase::Over);
+                self.set_phase(JoinPhase::Over);
                 self.shared.joined.send_replace(JoinState::Done);
                 return;
             }
@@ -157,11 +157,11 @@ impl Joining {
                     return self.abort(format!("could not join any seed: {problems}"));
                 }
                 tracing::warn!(%problems, "could not join any seed; retrying in the background");
-                self.enter(JoinPhase::Over);
+                self.set_phase(JoinPhase::Over);
                 return;
             }
             if attempt == QUICK_ATTEMPTS {
-                self.enter(JoinPhase::Retrying);
+                self.set_phase(JoinPhase::Retrying);
             }
             if attempt == QUICK_ATTEMPTS && !policy.abort {
                 tracing::warn!(%problems, "could not join any seed yet; running as a one-node cluster and retrying");
@@ -170,7 +170,7 @@ impl Joining {
             if attempt < QUICK_ATTEMPTS {
                 tokio::time::sleep(QUICK_RETRY).await;
             } else {
-                tokio::time::sleep(backoff.next_pause()).await;
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }
@@ -178,19 +178,19 @@ impl Joining {
     /// Ends the node.
     fn abort(&self, reason: String) {
         self.shared.joined.send_replace(JoinState::Aborted(reason));
-        self.enter(JoinPhase::Over);
+        self.set_phase(JoinPhase::Over);
     }
 
     /// Sets the join phase and updates the problems, because readiness may depend on the phase.
-    fn enter(&self, phase: JoinPhase) {
-        self.shared.book.set_phase(phase);
+    fn set_phase(&self, phase: JoinPhase) {
+        self.shared.seed_tracker.set_phase(phase);
         self.shared.report_seeds();
     }
 
     /// Makes one join attempt. Addresses are contacted as their names resolve. Once enough seeds have responded, the
     /// remaining lookups and contacts get [`JOIN_GRACE`] to finish.
     async fn try_join(&mut self) -> Attempt {
-        let least = self.shared.join.fast.unwrap_or(1);
+        let min_seeds = self.shared.join.fast.unwrap_or(1);
         let (mut lookups, mut joins) = (self.seeds.lookups(), FuturesUnordered::new());
         let (mut attempt, mut seen, mut batch) = (Attempt::default(), BTreeSet::new(), Vec::<SocketAddr>::new());
         let (mut resolving, mut batch_due, mut end) = (true, None, None);
@@ -209,7 +209,7 @@ impl Joining {
                 },
                 Some(outcome) = joins.next() => {
                     attempt.add(Result::ok(outcome));
-                    if end.is_none() && attempt.joined > 0 && attempt.reaches(least) {
+                    if end.is_none() && attempt.joined > 0 && attempt.reaches(min_seeds) {
                         end = Some(Instant::now() + JOIN_GRACE);
                     }
                 }
@@ -219,8 +219,8 @@ impl Joining {
             if send_batch {
                 batch_due = None;
                 self.publish_seeds(!resolving).await;
-                attempt.ourselves = seen.contains(&self.shared.local.addr);
-                let missing = least.saturating_sub(attempt.joined.saturating_add(attempt.ourselves.into()));
+                attempt.is_seed = seen.contains(&self.shared.local.addr);
+                let missing = min_seeds.saturating_sub(attempt.joined.saturating_add(attempt.is_seed.into()));
                 let join = JoinSeeds { seeds: std::mem::take(&mut batch), enough: Some(missing as usize) };
                 joins.push(ask_once(self.join.clone(), join));
             }
@@ -240,9 +240,9 @@ impl Joining {
                 // The `seed_unresolved` problem logs this at `warn` once a minute.
                 tracing::debug!(%error, "a seed could not be resolved");
             }
-            self.shared.book.resolved(self.seeds.named());
+            self.shared.seed_tracker.resolved(self.seeds.named());
         } else {
-            self.shared.book.partly_resolved(self.seeds.named());
+            self.shared.seed_tracker.partly_resolved(self.seeds.named());
         }
         self.shared.report_seeds();
         let seeds = self.seeds.addresses();
@@ -266,9 +266,9 @@ mod tests {
 
     #[test]
     fn local_node_counts_as_a_reached_seed_unless_all_other_seeds_fail() {
-        let of = |joined, ourselves, problems: &[&str]| Attempt {
+        let of = |joined, is_seed, problems: &[&str]| Attempt {
             joined,
-            ourselves,
+            is_seed,
             problems: problems.iter().map(|problem| (*problem).to_owned()).collect(),
         };
         assert!(of(1, false, &["c"]).reaches(1) && !of(1, false, &["c"]).reaches(2));

@@ -19,10 +19,10 @@ use super::problems::Severity;
 use super::ring_watcher::shared::RingShared;
 
 /// Interval between checks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum keys listed in the problem text.
-const NAMED: usize = 8;
+const MAX_LISTED_KEYS: usize = 8;
 
 const CODE: &str = "unknown_ring";
 
@@ -34,7 +34,7 @@ pub(super) struct JoinedRing {
 }
 
 /// Checks the joined rings until the node ends. `name` is this node's member name.
-pub(super) async fn look_after(
+pub(super) async fn run_checks(
     rings: Vec<JoinedRing>,
     name: NodeName,
     members: Arc<ArcSwap<Members>>,
@@ -45,20 +45,20 @@ pub(super) async fn look_after(
     let mut since = vec![None; rings.len()];
     let work = async {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let now = events.env().instant();
             let foreign = contents.unknown_keys(now, RING_CODEC_ID);
             for (ring, since) in rings.iter().zip(&mut since) {
                 let RingShared { name: ring_name, key, own, .. } = &*ring.shared;
                 let own = own.as_deref().unwrap_or_default();
-                let company = ring.shared.snapshot.load().desc().live().any(|(id, _)| **id != *own);
+                let has_other_instances = ring.shared.snapshot.load().desc().live().any(|(id, _)| **id != *own);
                 let others = members.load().list.iter().filter(|one| one.is_live() && one.name != name).count();
-                match apart(key, company, others, &foreign) {
+                match isolation_warning(key, has_other_instances, others, &foreign) {
                     None => {
                         *since = None;
                         events.clear(CODE, ring_name);
                     }
-                    Some(text) if now - *since.get_or_insert(now) >= ring.patience.max(LOOK) => {
+                    Some(text) if now - *since.get_or_insert(now) >= ring.patience.max(CHECK_INTERVAL) => {
                         events.raise(CODE, ring_name, Severity::Warning, text);
                     }
                     Some(_) => {}
@@ -72,14 +72,14 @@ pub(super) async fn look_after(
     }
 }
 
-/// Returns the problem text if the ring appears isolated. `company` is whether the ring has other instances, `others`
+/// Returns the problem text if the ring appears isolated. `has_other_instances` is whether the ring has other instances, `others`
 /// is the number of other live members, and `foreign` lists gossiped ring keys that this node does not use.
-fn apart(key: &str, company: bool, others: usize, foreign: &[Arc<str>]) -> Option<String> {
-    if company || others == 0 || foreign.is_empty() {
+fn isolation_warning(key: &str, has_other_instances: bool, others: usize, foreign: &[Arc<str>]) -> Option<String> {
+    if has_other_instances || others == 0 || foreign.is_empty() {
         return None;
     }
-    let named: Vec<String> = foreign.iter().take(NAMED).map(|key| format!("{key:?}")).collect();
-    let more = match foreign.len().saturating_sub(NAMED) {
+    let named: Vec<String> = foreign.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect();
+    let more = match foreign.len().saturating_sub(MAX_LISTED_KEYS) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
@@ -100,19 +100,23 @@ mod tests {
     #[test]
     fn lone_ring_is_reported_when_peers_gossip_a_different_ring_key() {
         let foreign = ["collectors/ring".into()];
-        let text = apart("colectors/ring", false, 2, &foreign).unwrap();
+        let text = isolation_warning("colectors/ring", false, 2, &foreign).unwrap();
         for part in [r#""colectors/ring""#, r#""collectors/ring""#, "2 other members", "kv.prefix", "rings[].key"] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        assert_eq!(apart("ring", true, 2, &foreign), None, "peers may have additional rings, as in a Mimir cluster");
-        assert_eq!(apart("ring", false, 0, &foreign), None, "an isolated node is reported separately");
-        assert_eq!(apart("ring", false, 2, &[]), None, "peers have no rings yet");
+        assert_eq!(
+            isolation_warning("ring", true, 2, &foreign),
+            None,
+            "peers may have additional rings, as in a Mimir cluster"
+        );
+        assert_eq!(isolation_warning("ring", false, 0, &foreign), None, "an isolated node is reported separately");
+        assert_eq!(isolation_warning("ring", false, 2, &[]), None, "peers have no rings yet");
     }
 
     #[test]
     fn problem_text_lists_a_limited_number_of_keys() {
         let foreign: Vec<Arc<str>> = (0..12).map(|number| format!("ring-{number:02}").into()).collect();
-        let text = apart("ring", false, 1, &foreign).unwrap();
+        let text = isolation_warning("ring", false, 1, &foreign).unwrap();
         assert!(text.contains("\"ring-07\" and 4 more") && !text.contains("ring-08"), "{text}");
     }
 }

@@ -22,13 +22,13 @@ use rand::rngs::SmallRng;
 use tokio::sync::oneshot;
 
 use self::addresses::AddressReports;
-use self::detours::DetourReports;
+use self::detours::ProbeFallbackReports;
 use self::publisher::Publisher;
 use self::shared::MembershipShared;
 use self::zones::ZoneReports;
-use super::ask::Askers;
+use super::ask::PendingReplies;
 use super::events::NodeEvent;
-use super::joining::Joining;
+use super::joining::Joiner;
 use super::keys::LabelCheck;
 use super::problems::Severity;
 use super::protocol::{EncodeState, JoinOutcome, OpenStream, RebroadcastOwn, RemoteState, UserMessages, drillable};
@@ -36,10 +36,10 @@ use super::timer::CoreTimer;
 use crate::transport::InboundPacket;
 
 /// Maximum packets handled before timers can run.
-const BATCH: usize = 64;
+const MAX_BATCH: usize = 64;
 
 /// Lifetime of the `name_taken` problem.
-const NAME_TAKEN: Duration = Duration::from_secs(150);
+const NAME_TAKEN_TTL: Duration = Duration::from_secs(150);
 
 /// Set in the ids of inbound exchanges, so that they never collide with those of outbound ones.
 const INBOUND: u64 = 1 << 63;
@@ -50,22 +50,22 @@ pub(crate) struct Membership {
     publisher: Publisher,
     timer: CoreTimer,
     /// Inbound streams waiting for a response.
-    inbound: Askers<Option<Bytes>>,
-    joins: Askers<JoinOutcome>,
-    checks: Askers<Result<LabelCheck, String>>,
+    inbound: PendingReplies<Option<Bytes>>,
+    joins: PendingReplies<JoinOutcome>,
+    checks: PendingReplies<Result<LabelCheck, String>>,
     leaving: Vec<oneshot::Sender<bool>>,
     /// Number of packets accepted by the transport plus one-way streams opened.
     handed_over: u64,
     /// The last error from sending a packet.
-    refusal: Option<String>,
+    last_send_error: Option<String>,
     /// Problems about members that answer probes only by a fallback.
-    detours: DetourReports,
+    detours: ProbeFallbackReports,
     /// Problems about unreachable advertised addresses.
     addresses: AddressReports,
     /// Problems about zones without a bridge.
     zones: ZoneReports,
     /// Whether a process that had this node's name first may still be running.
-    has_twin: bool,
+    has_duplicate: bool,
 }
 
 impl Membership {
@@ -92,16 +92,16 @@ impl Membership {
             shared,
             swim,
             timer: CoreTimer::default(),
-            inbound: Askers::default(),
-            joins: Askers::default(),
-            checks: Askers::default(),
+            inbound: PendingReplies::default(),
+            joins: PendingReplies::default(),
+            checks: PendingReplies::default(),
             leaving: Vec::new(),
             handed_over: 0,
-            refusal: None,
-            detours: DetourReports::default(),
+            last_send_error: None,
+            detours: ProbeFallbackReports::default(),
             addresses: AddressReports::default(),
             zones: ZoneReports::default(),
-            has_twin: false,
+            has_duplicate: false,
         }
     }
 
@@ -116,8 +116,8 @@ impl Membership {
     /// crash must never have a lower incarnation than one already sent.
     fn pump(&mut self, ctx: &mut Context<Self>) {
         self.publish_changes();
-        self.report_detours();
-        self.zones.tell(self.shared.env.instant(), &self.shared.events);
+        self.report_probe_fallbacks();
+        self.zones.report(self.shared.env.instant(), &self.shared.events);
         let mut updates = Vec::new();
         while let Some(output) = self.swim.poll_output() {
             match output {
@@ -126,7 +126,7 @@ impl Membership {
                     Ok(()) => self.handed_over += 1,
                     Err(error) => {
                         tracing::debug!(%to, %error, "packet not sent");
-                        self.refusal = Some(format!("{to}: {error}"));
+                        self.last_send_error = Some(format!("{to}: {error}"));
                     }
                 },
                 Output::UserMessage { bytes } => updates.push(bytes),
@@ -138,7 +138,7 @@ impl Membership {
                     }
                     self.shared.events.publish(node_event(event));
                 }
-                output => self.carry_out(output, ctx),
+                output => self.execute(output, ctx),
             }
         }
         if let (false, Some(store)) = (updates.is_empty(), self.shared.store.get()) {
@@ -152,7 +152,7 @@ impl Membership {
         self.set_timer(ctx);
     }
 
-    fn carry_out(&mut self, output: Output, ctx: &mut Context<Self>) {
+    fn execute(&mut self, output: Output, ctx: &mut Context<Self>) {
         match output {
             Output::OpenStream { exchange, to, bytes, expect_reply, timeout } => {
                 let Some(streams) = self.shared.streams.get() else { return };
@@ -164,8 +164,8 @@ impl Membership {
                     this.input(Input::StreamReply { exchange, result }, ctx);
                 }));
             }
-            Output::RespondStream { exchange, bytes } => self.inbound.answer(exchange.0 & !INBOUND, bytes),
-            Output::NeedUserState { exchange, room, ours, .. } => {
+            Output::RespondStream { exchange, bytes } => self.inbound.complete(exchange.0 & !INBOUND, bytes),
+            Output::NeedUserState { exchange, room, own_types: ours, .. } => {
                 let Some(store) = self.shared.store.get() else { return };
                 ctx.spawn(store.local_state.send(EncodeState { room, ours }).into_actor(self).map(
                     move |state, this, ctx| {
@@ -187,15 +187,15 @@ impl Membership {
                 }
             }
             Output::Contacted { to, contact } => {
-                self.shared.book.contacted(self.shared.env.instant(), to, contact);
+                self.shared.seed_tracker.contacted(self.shared.env.instant(), to, contact);
                 self.shared.report_seeds();
             }
-            Output::Stranger { from, error } => self.shared.strangers.refused(from, &error),
+            Output::PacketRejected { from, error } => self.shared.rejected_peers.refused(from, &error),
             Output::Undialable { alive, reason } => {
                 self.addresses.undialable(self.shared.env.instant(), &self.shared.events, &alive, reason);
             }
             Output::Twin { addr, running } => {
-                self.has_twin = running;
+                self.has_duplicate = running;
                 if running {
                     self.raise_name_taken(&addr.to_string());
                 } else {
@@ -203,15 +203,15 @@ impl Membership {
                     self.shared.events.clear("name_taken", "");
                 }
             }
-            Output::JoinDone { id, joined, errors } => self.joins.answer(id, JoinOutcome { joined, errors }),
+            Output::JoinDone { id, joined, errors } => self.joins.complete(id, JoinOutcome { joined, errors }),
             Output::LabelChecked { id, accept, silent } => {
                 // Publish first: the caller next reads the members' labels, which these responses have just updated.
                 self.publisher.publish(&self.swim);
                 let names = |members: Vec<NodeName>| members.iter().map(NodeName::to_string).collect();
-                self.checks.answer(id, Ok(LabelCheck { accept: names(accept), silent: names(silent) }));
+                self.checks.complete(id, Ok(LabelCheck { accept: names(accept), silent: names(silent) }));
             }
             Output::LeaveDone => {
-                let heard = self.swim.stats().goodbyes_unheard == 0;
+                let heard = self.swim.stats().leaves_timed_out == 0;
                 for waiting in self.leaving.drain(..) {
                     let _ = waiting.send(heard);
                 }
@@ -228,14 +228,14 @@ impl Membership {
 
     /// Reports members that answer probes only by a fallback. Raised on every such probe, because a problem is logged
     /// again only when it is raised.
-    fn report_detours(&mut self) {
+    fn report_probe_fallbacks(&mut self) {
         let stats = self.swim.stats();
         let (probes, detours) = (stats.probes_saved_by_stream + stats.probes_saved_by_helpers, self.swim.detours());
         if self.detours.is_up_to_date(probes, detours) {
             return;
         }
         let (own, probe_interval) = (&self.shared.local.name, self.shared.config.probe_interval);
-        self.detours.look(&self.shared.events, own, self.publisher.others(), probe_interval, detours);
+        self.detours.update(&self.shared.events, own, self.publisher.others(), probe_interval, detours);
     }
 
     /// Updates the problems that depend on the member list.
@@ -245,9 +245,9 @@ impl Membership {
         let own = (self.shared.local.name.as_str(), self.shared.local.addr);
         let members = self.shared.members.load();
         self.addresses.loopback(&self.shared.events, own, &members, &seeds);
-        let said = self.shared.said.lock();
-        if let Some(place) = Place::of(&said.trailer.front) {
-            self.zones.look(self.shared.env.instant(), &self.shared.events, (own.0, place), &members);
+        let local_meta = self.shared.local_meta.lock();
+        if let Some(place) = Place::of(&local_meta.trailer.front) {
+            self.zones.update(self.shared.env.instant(), &self.shared.events, (own.0, place), &members);
         }
     }
 
@@ -260,13 +260,13 @@ impl Membership {
 
     /// Raises the problem about the node at the address `theirs`. The later of the two nodes is not ready.
     fn raise_name_taken(&self, theirs: &str) {
-        let severity = if self.has_twin { Severity::NotReady } else { Severity::Warning };
+        let severity = if self.has_duplicate { Severity::NotReady } else { Severity::Warning };
         let text = format!(
             "another node uses this node's name {} from {theirs} (this node is at {}). Members reject the one that \
              joined later. Give each node its own node.id",
             self.shared.local.name, self.shared.local.addr
         );
-        self.shared.events.raise_for(NAME_TAKEN, "name_taken", "", severity, text);
+        self.shared.events.raise_for(NAME_TAKEN_TTL, "name_taken", "", severity, text);
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -301,11 +301,11 @@ impl Actor for Membership {
         // Take the next batch of packets only after the previous one has been handled, so that timers can run.
         ctx.add_stream(stream::unfold(self.shared.queue.clone(), |queue| async move {
             tokio::task::yield_now().await;
-            let batch = queue.pop_batch(BATCH).await;
+            let batch = queue.pop_batch(MAX_BATCH).await;
             Some((batch, queue))
         }));
         let (join, set_seeds) = (ctx.address().recipient(), ctx.address().recipient());
-        ctx.spawn(Joining::new(self.shared.clone(), join, set_seeds).follow_seeds().into_actor(self));
+        ctx.spawn(Joiner::new(self.shared.clone(), join, set_seeds).follow_seeds().into_actor(self));
     }
 }
 

@@ -19,8 +19,8 @@ use crate::actors::guard::{self, ChildStatus, RestartPolicy};
 use crate::actors::keys::WireOptions;
 use crate::actors::members::Members;
 use crate::actors::protocol::{CheckLabel, Drill, Fault, LeaveCluster};
-use crate::actors::seed_book::SeedBook;
-use crate::actors::strangers::Strangers;
+use crate::actors::seed_book::SeedTracker;
+use crate::actors::strangers::RejectedPeers;
 use crate::actors::system::goodbye::leave;
 use crate::env::Env;
 use crate::transport::{BoxFuture, ByteBudget, Counters, MemoryNetwork, MemoryTransport, Stream, Transport};
@@ -87,12 +87,12 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
     let wire = WireOptions::new(config.packet.clone());
     let shared = MembershipShared {
         env: Env::default(),
-        book: SeedBook::new(&[], crate::config::ReadyWithoutSeeds::default()),
-        strangers: Strangers::new(EventHub::default(), wire.clone()),
+        seed_tracker: SeedTracker::new(&[], crate::config::ReadyWithoutSeeds::default()),
+        rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),
         wire,
         config,
-        said: Mutex::default(),
-        whole_wanted: Arc::default(),
+        local_meta: Mutex::default(),
+        needs_full_encoding: Arc::default(),
         local: LocalNode { name: "me".into(), addr: addr(1), meta: Bytes::new() },
         queue: Arc::default(),
         network: Arc::new(network),

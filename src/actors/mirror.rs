@@ -25,15 +25,15 @@ use annulus_core::migration::{
 use tokio::sync::oneshot;
 
 use self::log::Log;
-use self::operation::{Effect, wanted};
+use self::operation::{Effect, intended_delta};
 use self::shared::MirrorShared;
-use super::ask::{Askers, Later, later};
+use super::ask::{Deferred, PendingReplies, deferred};
 use super::events::NodeEvent;
 use super::members::Members;
 use super::problems::Severity;
 use super::protocol::{
-    CompareStores, CompleteRead, Delivered, Drain, Guided, Operate, ParityResult, RestoreNow, Runtime, SharedDecide,
-    UserWrite, WillWrite, drillable,
+    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, RestoreNow, Runtime, SharedDecide,
+    UserWrite, WriteIntent, WriteRequest, drillable,
 };
 use super::timer::CoreTimer;
 
@@ -56,7 +56,7 @@ pub(crate) struct Mirror {
     /// The time at which the status was last published.
     status_at: Option<Instant>,
     /// Callers waiting for a full comparison of the stores.
-    parity: Askers<ParityResult>,
+    parity: PendingReplies<ParityResult>,
     /// The members last passed to the core.
     members: Option<Arc<Members>>,
     /// The mirror setting last announced to the other members.
@@ -72,7 +72,7 @@ pub(crate) struct Mirror {
 const STATUS_PERIOD: Duration = Duration::from_millis(500);
 
 /// Minimum interval between status publications under load. Events are published immediately.
-const STATUS_AT_MOST: Duration = Duration::from_millis(50);
+const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Mirror {
     pub(crate) fn new(shared: Arc<MirrorShared>) -> Self {
@@ -91,7 +91,7 @@ impl Mirror {
             pending: HashMap::new(),
             timer: CoreTimer::default(),
             status_at: None,
-            parity: Askers::default(),
+            parity: PendingReplies::default(),
             members: None,
             announced: None,
             listed: None,
@@ -101,7 +101,7 @@ impl Mirror {
     }
 
     fn input(&mut self, input: Input, ctx: &mut Context<Self>) {
-        self.look_at_codecs();
+        self.update_prefixes();
         self.core.handle(self.shared.env.now(), input);
         self.pump(ctx);
     }
@@ -110,7 +110,7 @@ impl Mirror {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::RunOp { id, side } => self.run(id, Some(side), None, ctx),
-                Output::RunOpOnLast { id, base } => self.run(id, None, base, ctx),
+                Output::RunOpOnCached { id, base } => self.run(id, None, base, ctx),
                 Output::Reply { id, verdict } => self.reply(id, verdict),
                 Output::Task { id, side, task } => self.task(id, side, task, ctx),
                 Output::View(view) => {
@@ -127,7 +127,7 @@ impl Mirror {
                 }
                 Output::Parity { ids, result } => {
                     for id in ids {
-                        self.parity.answer(id, result.clone());
+                        self.parity.complete(id, result.clone());
                     }
                 }
                 Output::Drained => {
@@ -141,14 +141,14 @@ impl Mirror {
         // Computing the status is expensive and deliveries arrive by the thousand, so throttle it. The periodic
         // publication catches up.
         let now = self.shared.env.instant();
-        if self.status_at.is_none_or(|at| now.saturating_duration_since(at) >= STATUS_AT_MOST) {
+        if self.status_at.is_none_or(|at| now.saturating_duration_since(at) >= MIN_STATUS_INTERVAL) {
             self.publish_status();
         }
         self.set_timer(ctx);
     }
 
     /// Passes newly registered prefixes to the core. Must run before any input that could concern their keys.
-    fn look_at_codecs(&mut self) {
+    fn update_prefixes(&mut self) {
         let registered = self.shared.codecs.registered();
         if std::mem::replace(&mut self.codecs_registered, registered) != registered {
             self.core.handle(self.shared.env.now(), Input::Prefixes(self.shared.codecs.prefixes()));
@@ -161,16 +161,16 @@ impl Mirror {
         let primary = self.shared.side(self.core.view().primary);
         self.core.set_retains_lost(self.shared.config.rings.keys().any(|key| primary.retains_lost_data(key)));
         let status = Arc::new(self.core.status(now));
-        self.shared.history.saw(now, &status);
+        self.shared.history.record_status(now, &status);
         self.shared.status.store(status);
         self.shared.published.send_replace(());
-        self.report_troubles();
+        self.report_problems();
     }
 
     /// Raises the core's current migration problems and clears resolved ones.
-    fn report_troubles(&mut self) {
+    fn report_problems(&mut self) {
         let mut now = BTreeSet::new();
-        for trouble in self.core.troubles(self.shared.env.now()) {
+        for trouble in self.core.problems(self.shared.env.now()) {
             self.shared.events.raise(trouble.code, &trouble.subject, Severity::Warning, trouble.text);
             now.insert((trouble.code, trouble.subject));
         }
@@ -205,11 +205,11 @@ impl Mirror {
             }
             this.input(Input::OpDone { id, side, result: effect }, ctx);
         }));
-        self.runs(id, run, ctx);
+        self.set_run(id, run, ctx);
     }
 
     /// Makes `run` the operation's current run and cancels the previous one.
-    fn runs(&mut self, id: OpId, run: SpawnHandle, ctx: &mut Context<Self>) {
+    fn set_run(&mut self, id: OpId, run: SpawnHandle, ctx: &mut Context<Self>) {
         if let Some(pending) = self.pending.get_mut(&id)
             && let Some(replaced) = pending.run.replace(run)
         {
@@ -221,22 +221,22 @@ impl Mirror {
     fn run_on_last(&mut self, id: OpId, request: UserWrite, base: Option<Value>, ctx: &mut Context<Self>) {
         let now = self.shared.env.now();
         let delta = match request {
-            UserWrite::Cas(f) => wanted(&(f.lock())(base.as_ref()), base.as_ref(), now),
+            UserWrite::Cas(f) => intended_delta(&(f.lock())(base.as_ref()), base.as_ref(), now),
             UserWrite::Decide(decide) => return self.decide_on_last(id, &decide, base, ctx),
             UserWrite::Join(delta) => Some(delta),
             UserWrite::Delete => None,
         };
-        self.core.handle(now, Input::OpOnLastDone { id, delta });
+        self.core.handle(now, Input::OpOnCachedDone { id, delta });
     }
 
     /// Like `run_on_last`, for an asynchronous callback.
     fn decide_on_last(&mut self, id: OpId, decide: &SharedDecide, base: Option<Value>, ctx: &mut Context<Self>) {
         let deciding = (decide.lock())(base.clone());
         let run = ctx.spawn(deciding.into_actor(self).map(move |action, this, ctx| {
-            let delta = wanted(&action, base.as_ref(), this.shared.env.now());
-            this.input(Input::OpOnLastDone { id, delta }, ctx);
+            let delta = intended_delta(&action, base.as_ref(), this.shared.env.now());
+            this.input(Input::OpOnCachedDone { id, delta }, ctx);
         }));
-        self.runs(id, run, ctx);
+        self.set_run(id, run, ctx);
     }
 
     fn reply(&mut self, id: OpId, verdict: Verdict) {
@@ -250,7 +250,7 @@ impl Mirror {
 
     fn task(&mut self, id: TaskId, side: Side, task: Task, ctx: &mut Context<Self>) {
         let (store, source) = (self.shared.side(side), self.shared.side(side.other()));
-        let (codecs, patience) = (self.shared.codecs.clone(), self.shared.config.patience());
+        let (codecs, patience) = (self.shared.codecs.clone(), self.shared.config.request_timeout());
         let work = async move { task::run(task, &*store, &*source, &codecs, patience).await };
         ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
             this.input(Input::TaskDone { id, result }, ctx);
@@ -260,11 +260,11 @@ impl Mirror {
     fn report(&mut self, event: MigrationEvent) {
         self.log.write(&event);
         if let MigrationEvent::Flipped { from, to, took, .. } = &event {
-            self.shared.events.pass_on(NodeEvent::Flipped { from: *from, to: *to, took: *took });
+            self.shared.events.publish_unlogged(NodeEvent::Flipped { from: *from, to: *to, took: *took });
         }
         let (step, what) = (event.name(), event.to_string());
-        self.shared.history.happened(self.shared.env.now(), step, what.clone());
-        self.shared.events.pass_on(NodeEvent::Migration { step, what });
+        self.shared.history.record_step(self.shared.env.now(), step, what.clone());
+        self.shared.events.publish_unlogged(NodeEvent::Migration { step, what });
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -304,25 +304,25 @@ impl Supervised for Mirror {
 
 drillable!(Mirror);
 
-impl Handler<WillWrite> for Mirror {
+impl Handler<WriteIntent> for Mirror {
     type Result = ();
 
-    fn handle(&mut self, WillWrite { id, delta }: WillWrite, ctx: &mut Self::Context) {
+    fn handle(&mut self, WriteIntent { id, delta }: WriteIntent, ctx: &mut Self::Context) {
         self.input(Input::Intent { id, delta }, ctx);
     }
 }
 
-impl Handler<Operate> for Mirror {
-    type Result = Later<Result<CasOutcome, StoreError>>;
+impl Handler<WriteRequest> for Mirror {
+    type Result = Deferred<Result<CasOutcome, StoreError>>;
 
-    fn handle(&mut self, Operate { key, request }: Operate, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, WriteRequest { key, request }: WriteRequest, ctx: &mut Self::Context) -> Self::Result {
         let id = OpId(self.shared.next_op.fetch_add(1, Ordering::Relaxed));
         let kind = match &request {
             UserWrite::Cas(_) | UserWrite::Decide(_) => OpKind::Cas,
             UserWrite::Join(delta) => OpKind::Join(delta.clone()),
             UserWrite::Delete => OpKind::Delete,
         };
-        let (reply, answer) = later();
+        let (reply, answer) = deferred();
         self.pending.insert(id, Pending { key: key.clone(), request, reply, last: None, run: None });
         self.input(Input::Op { id, key, kind }, ctx);
         answer
@@ -341,7 +341,7 @@ impl Handler<CompleteRead> for Mirror {
     type Result = Option<Value>;
 
     fn handle(&mut self, CompleteRead { key, side, found }: CompleteRead, ctx: &mut Self::Context) -> Option<Value> {
-        self.look_at_codecs();
+        self.update_prefixes();
         let value = self.core.read(self.shared.env.now(), &key, side, found);
         self.pump(ctx);
         value
@@ -360,23 +360,23 @@ impl Handler<Runtime> for Mirror {
     }
 }
 
-impl Handler<Guided> for Mirror {
+impl Handler<GuidedSettings> for Mirror {
     type Result = ();
 
-    fn handle(&mut self, Guided(settings): Guided, ctx: &mut Self::Context) {
+    fn handle(&mut self, GuidedSettings(settings): GuidedSettings, ctx: &mut Self::Context) {
         self.core.set_guided(settings.guided);
-        self.core.set_given_up(settings.given_up);
+        self.core.set_retired(settings.retired);
         self.input(Input::Runtime(settings.runtime), ctx);
     }
 }
 
 impl Handler<CompareStores> for Mirror {
-    type Result = Later<ParityResult>;
+    type Result = Deferred<ParityResult>;
 
     fn handle(&mut self, _: CompareStores, ctx: &mut Self::Context) -> Self::Result {
-        let (id, answer) = self.parity.enter();
-        self.input(Input::ParityAsked { id }, ctx);
-        self.parity.forget_gone();
+        let (id, answer) = self.parity.register();
+        self.input(Input::ParityRequested { id }, ctx);
+        self.parity.remove_abandoned();
         answer
     }
 }
@@ -385,7 +385,7 @@ impl Handler<RestoreNow> for Mirror {
     type Result = ();
 
     fn handle(&mut self, _: RestoreNow, ctx: &mut Self::Context) {
-        self.input(Input::RestoreAsked, ctx);
+        self.input(Input::RestoreRequested, ctx);
     }
 }
 

@@ -248,7 +248,7 @@ fn stale_callback_of_a_dead_actor_does_not_affect_later_operations() {
 fn a_watch_of_a_prefix_forgets_keys_that_are_deleted() {
     run(|| async {
         let bench = Bench::start(false);
-        let mut watch = bench.multi.homed(|store| store.watch_prefix("flags/"));
+        let mut watch = bench.multi.primary_watch(|store| store.watch_prefix("flags/"));
         let mut flags = Flags::default();
         flags.insert(Now::read(), "state", 1);
         for n in 0..10 {

@@ -14,14 +14,14 @@ use tokio::sync::watch;
 
 use super::ask::ask;
 use super::mirror::shared::MirrorShared;
-use super::protocol::{CompleteRead, Delivered, Operate, UserWrite};
+use super::protocol::{CompleteRead, Delivered, UserWrite, WriteRequest};
 
 /// Maximum attempts of a request if the mirror actor crashes while handling it.
-const ATTEMPTS: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 pub(crate) struct MultiStore {
     shared: Arc<MirrorShared>,
-    operations: Recipient<Operate>,
+    operations: Recipient<WriteRequest>,
     reads: Recipient<CompleteRead>,
     deliveries: Recipient<Delivered>,
 }
@@ -29,7 +29,7 @@ pub(crate) struct MultiStore {
 impl MultiStore {
     pub(crate) fn new<A>(shared: Arc<MirrorShared>, mirror: &Addr<A>) -> Arc<Self>
     where
-        A: Actor<Context = Context<A>> + Handler<Operate> + Handler<CompleteRead> + Handler<Delivered>,
+        A: Actor<Context = Context<A>> + Handler<WriteRequest> + Handler<CompleteRead> + Handler<Delivered>,
     {
         let (operations, reads) = (mirror.clone().recipient(), mirror.clone().recipient());
         Arc::new(Self { shared, operations, reads, deliveries: mirror.clone().recipient() })
@@ -38,8 +38,8 @@ impl MultiStore {
     /// Runs an operation through the mirror actor. Retrying after a crash is safe, because joins are idempotent and
     /// callbacks run again on the current value.
     async fn operate(&self, key: Arc<str>, request: UserWrite) -> Result<CasOutcome, StoreError> {
-        let operation = || Operate { key: key.clone(), request: request.clone() };
-        let answer = ask(self.operations.clone(), ATTEMPTS, operation).await;
+        let operation = || WriteRequest { key: key.clone(), request: request.clone() };
+        let answer = ask(self.operations.clone(), MAX_ATTEMPTS, operation).await;
         answer.unwrap_or(Err(StoreError::Closed(StoreKind::Multi)))
     }
 
@@ -52,7 +52,7 @@ impl MultiStore {
     ) -> Result<Option<Value>, StoreError> {
         let read = || CompleteRead { key: key.clone(), side, found: found.clone() };
         // Fail rather than return `found`, which may be older than a value that this node has already returned.
-        ask(self.reads.clone(), ATTEMPTS, read).await.map_err(|_| StoreError::Closed(StoreKind::Multi))
+        ask(self.reads.clone(), MAX_ATTEMPTS, read).await.map_err(|_| StoreError::Closed(StoreKind::Multi))
     }
 
     /// Returns a watch-only handle to the secondary store. Its watches switch sides on a flip.
@@ -61,16 +61,18 @@ impl MultiStore {
     }
 
     fn watch(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> Watch {
-        let homed = self.homed(open);
-        Box::pin(stream::unfold(homed, |mut homed| async move { homed.next().await.map(|change| (change, homed)) }))
+        let primary_watch = self.primary_watch(open);
+        Box::pin(stream::unfold(primary_watch, |mut primary_watch| async move {
+            primary_watch.next().await.map(|change| (change, primary_watch))
+        }))
     }
 
-    pub(super) fn homed(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> Homed {
+    pub(super) fn primary_watch(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> PrimaryWatch {
         let mut views = self.shared.views.subscribe();
         let view = *views.borrow_and_update();
         let mut corrections = self.shared.corrections.subscribe();
         corrections.mark_changed();
-        Homed {
+        PrimaryWatch {
             shared: self.shared.clone(),
             deliveries: self.deliveries.clone(),
             open: Arc::new(open),
@@ -85,13 +87,13 @@ impl MultiStore {
 }
 
 /// A function that opens a watch on a store.
-type Open = dyn Fn(&dyn Store) -> Watch + Send + Sync;
+type OpenWatch = dyn Fn(&dyn Store) -> Watch + Send + Sync;
 
 /// A watch that follows the primary.
-pub(super) struct Homed {
+pub(super) struct PrimaryWatch {
     shared: Arc<MirrorShared>,
     deliveries: Recipient<Delivered>,
-    open: Arc<Open>,
+    open: Arc<OpenWatch>,
     views: watch::Receiver<View>,
     corrections: watch::Receiver<Corrections>,
     /// The version and freshness of each ring's last delivery, which a corrected value repeats.
@@ -104,7 +106,7 @@ pub(super) struct Homed {
     inner: Option<Watch>,
 }
 
-impl Homed {
+impl PrimaryWatch {
     /// Returns the number of keys whose delivered values are tracked.
     #[cfg(test)]
     pub(super) fn remembered(&self) -> usize {
@@ -117,7 +119,7 @@ impl Homed {
                 let (version, fresh) = self.rings.get(&key).copied().unwrap_or((0, true));
                 return Some(KeyChange { key, entry: Some(Entry { value, version }), fresh });
             }
-            if self.inner.is_none() && !self.join.waits() {
+            if self.inner.is_none() && !self.join.is_held() {
                 self.inner = Some((self.open)(&*self.shared.side(self.join.side())));
             }
             tokio::select! {

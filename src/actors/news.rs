@@ -10,16 +10,16 @@ use super::events::EventHub;
 use super::problems::Severity;
 
 /// Consecutive push/pulls with updates, without an update by broadcast in between, before the problem is raised.
-const ENOUGH: u32 = 4;
+const MAX_CONSECUTIVE_PUSH_PULLS: u32 = 4;
 
 /// Lifetime of the problem. An update by broadcast clears it earlier.
-const LASTS: Duration = Duration::from_secs(300);
+const PROBLEM_TTL: Duration = Duration::from_secs(300);
 
 const CODE: &str = "broadcasts_lost";
 
 /// Counts updates by the path on which they arrived.
 #[derive(Debug)]
-pub(crate) struct News {
+pub(crate) struct UpdateSources {
     own: String,
     broadcasts: AtomicU64,
     push_pulls: AtomicU64,
@@ -27,7 +27,7 @@ pub(crate) struct News {
     in_a_row: AtomicU32,
 }
 
-impl News {
+impl UpdateSources {
     pub(crate) fn new(own: &str) -> Self {
         Self {
             own: own.to_owned(),
@@ -38,24 +38,24 @@ impl News {
     }
 
     /// Records that a peer's broadcast changed a local value.
-    pub(super) fn by_broadcast(&self, events: &EventHub) {
+    pub(super) fn record_broadcast(&self, events: &EventHub) {
         self.broadcasts.fetch_add(1, Ordering::Relaxed);
-        if self.in_a_row.swap(0, Ordering::Relaxed) >= ENOUGH {
+        if self.in_a_row.swap(0, Ordering::Relaxed) >= MAX_CONSECUTIVE_PUSH_PULLS {
             events.clear(CODE, &self.own);
         }
     }
 
     /// Records that a push/pull changed a local value. That is expected for a join, so joins never raise the problem.
-    pub(super) fn by_push_pull(&self, join: bool, events: &EventHub) {
+    pub(super) fn record_push_pull(&self, join: bool, events: &EventHub) {
         self.push_pulls.fetch_add(1, Ordering::Relaxed);
-        if join || self.in_a_row.fetch_add(1, Ordering::Relaxed).saturating_add(1) < ENOUGH {
+        if join || self.in_a_row.fetch_add(1, Ordering::Relaxed).saturating_add(1) < MAX_CONSECUTIVE_PUSH_PULLS {
             return;
         }
         let text = "this node gets updates only by push/pull; no broadcasts arrive. The node sees all changes late, \
              and heartbeats may look stale. Either all packets to it are lost, or only the large ones. Open its gossip \
              port for UDP and check the path MTU (to make packets smaller, lower memberlist.udp_buffer_size on the \
              other nodes)";
-        events.raise_for(LASTS, CODE, &self.own, Severity::Warning, text);
+        events.raise_for(PROBLEM_TTL, CODE, &self.own, Severity::Warning, text);
     }
 
     /// Returns how often remote updates changed local values, by broadcast and by push/pull.
@@ -70,25 +70,31 @@ mod tests {
 
     #[test]
     fn updates_only_via_push_pull_raise_a_problem_that_a_broadcast_clears() {
-        let (events, news) = (EventHub::default(), News::new("me"));
+        let (events, news) = (EventHub::default(), UpdateSources::new("me"));
         let is_told = || !events.current_problems().is_empty();
         for _ in 0..10 {
-            news.by_push_pull(true, &events);
+            news.record_push_pull(true, &events);
         }
         assert!(!is_told(), "updates from joins do not count");
         for _ in 0..3 {
-            for _ in 0..ENOUGH - 1 {
-                news.by_push_pull(false, &events);
+            for _ in 0..MAX_CONSECUTIVE_PUSH_PULLS - 1 {
+                news.record_push_pull(false, &events);
             }
             assert!(!is_told());
-            news.by_broadcast(&events);
+            news.record_broadcast(&events);
         }
-        for _ in 0..ENOUGH {
-            news.by_push_pull(false, &events);
+        for _ in 0..MAX_CONSECUTIVE_PUSH_PULLS {
+            news.record_push_pull(false, &events);
         }
         assert!(is_told());
-        news.by_broadcast(&events);
+        news.record_broadcast(&events);
         assert!(!is_told());
-        assert_eq!(news.counts(), [("broadcast", 4), ("push_pull", u64::from(10 + 3 * (ENOUGH - 1) + ENOUGH))]);
+        assert_eq!(
+            news.counts(),
+            [
+                ("broadcast", 4),
+                ("push_pull", u64::from(10 + 3 * (MAX_CONSECUTIVE_PUSH_PULLS - 1) + MAX_CONSECUTIVE_PUSH_PULLS))
+            ]
+        );
     }
 }

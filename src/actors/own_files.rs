@@ -16,14 +16,14 @@ use crate::config::{Config, ConfigProblem};
 
 /// Number of lock attempts and the interval between them: two seconds in total. A node of this process that was just
 /// dropped may still hold the lock.
-const ATTEMPTS: u32 = 100;
-const PAUSE: Duration = Duration::from_millis(20);
+const LOCK_ATTEMPTS: u32 = 100;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The locks of a running node.
 #[derive(Debug, Default)]
-pub(crate) struct OwnFiles(Mutex<Vec<File>>);
+pub(crate) struct FileLocks(Mutex<Vec<File>>);
 
-impl OwnFiles {
+impl FileLocks {
     /// Creates `node.data_dir` and locks all configured files. If a lock is impossible, because the file system has no
     /// locks or the file is not writable, raises a problem and continues without it.
     ///
@@ -35,7 +35,7 @@ impl OwnFiles {
             let _ = std::fs::create_dir_all(&config.node.data_dir);
         }
         let mut held = Vec::new();
-        for (setting, lock) in wanted(config) {
+        for (setting, lock) in lock_paths(config) {
             match lock_file(&lock) {
                 Ok(file) => held.push(file),
                 Err(TryLockError::WouldBlock) => {
@@ -66,7 +66,7 @@ impl OwnFiles {
 }
 
 /// Returns the lock files, each with the name of its setting.
-fn wanted(config: &Config) -> Vec<(String, PathBuf)> {
+fn lock_paths(config: &Config) -> Vec<(String, PathBuf)> {
     let mut wanted = Vec::new();
     if !config.node.data_dir.is_empty() {
         wanted.push(("node.data_dir".to_owned(), Path::new(&config.node.data_dir).join(".lock")));
@@ -81,9 +81,9 @@ fn wanted(config: &Config) -> Vec<(String, PathBuf)> {
 
 fn lock_file(path: &Path) -> Result<File, TryLockError> {
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(TryLockError::Error)?;
-    for _ in 1..ATTEMPTS {
+    for _ in 1..LOCK_ATTEMPTS {
         match file.try_lock() {
-            Err(TryLockError::WouldBlock) => std::thread::sleep(PAUSE),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
             Err(error) => return Err(error),
             Ok(()) => return Ok(file),
         }
@@ -110,15 +110,15 @@ mod tests {
     fn node_files_are_locked_exclusively_until_released() {
         let directory = tempfile::tempdir().unwrap();
         let (config, events) = (config(&directory.path().join("not/there/yet")), EventHub::default());
-        let first = OwnFiles::take(&config, &events).unwrap();
-        let refused = OwnFiles::take(&config, &events).unwrap_err().to_string();
+        let first = FileLocks::take(&config, &events).unwrap();
+        let refused = FileLocks::take(&config, &events).unwrap_err().to_string();
         assert!(refused.contains("node.data_dir: is in use by another node"), "{refused}");
         let mut other = config.clone();
         other.node.data_dir.clear();
-        let refused = OwnFiles::take(&other, &events).unwrap_err().to_string();
+        let refused = FileLocks::take(&other, &events).unwrap_err().to_string();
         assert!(refused.contains("rings[0].tokens_file_path: is in use"), "{refused}");
         first.release();
-        OwnFiles::take(&config, &events).unwrap();
+        FileLocks::take(&config, &events).unwrap();
         assert!(events.current_problems().is_empty());
     }
 
@@ -127,7 +127,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("a file"), "").unwrap();
         let (config, events) = (config(&directory.path().join("a file/below")), EventHub::default());
-        OwnFiles::take(&config, &events).unwrap();
+        FileLocks::take(&config, &events).unwrap();
         assert_eq!(events.current_problems().len(), 2);
     }
 }

@@ -13,19 +13,24 @@ use super::exit::Exit;
 use super::problems::Severity;
 
 /// Interval between DNS lookups.
-const LOOK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 const CODE: &str = "advertised_name_moved";
 
-/// Checks `name` against the advertised address `told` until the node ends.
-pub(super) async fn look_after(name: String, told: IpAddr, events: EventHub, mut exit: watch::Receiver<Option<Exit>>) {
+/// Checks `name` against the advertised address `advertised` until the node ends.
+pub(super) async fn run_checks(
+    name: String,
+    advertised: IpAddr,
+    events: EventHub,
+    mut exit: watch::Receiver<Option<Exit>>,
+) {
     let work = async {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             // A failed lookup proves nothing either way.
             let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await else { continue };
             let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-            match moved(&name, told, &found) {
+            match mismatch_warning(&name, advertised, &found) {
                 Some(text) => events.raise(CODE, &name, Severity::Warning, text),
                 None => events.clear(CODE, &name),
             }
@@ -37,10 +42,10 @@ pub(super) async fn look_after(name: String, told: IpAddr, events: EventHub, mut
     }
 }
 
-fn moved(name: &str, told: IpAddr, found: &[IpAddr]) -> Option<String> {
-    let first = found.first().filter(|_| !found.contains(&told))?;
+fn mismatch_warning(name: &str, advertised: IpAddr, found: &[IpAddr]) -> Option<String> {
+    let first = found.first().filter(|_| !found.contains(&advertised))?;
     Some(format!(
-        "{name} (memberlist.advertise_addr) resolves to {first} now, but members still dial {told}, its address when \
+        "{name} (memberlist.advertise_addr) resolves to {first} now, but members still dial {advertised}, its address when \
          this node started. Restart this node to advertise the new address"
     ))
 }
@@ -52,7 +57,7 @@ mod tests {
     #[test]
     fn hostname_is_reported_only_when_it_no_longer_resolves_to_the_local_address() {
         let ips = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
-        assert!(moved("a", ips[0], &ips).is_none() && moved("a", ips[0], &[]).is_none());
-        assert!(moved("a", ips[0], &ips[1..]).is_some_and(|text| text.contains("10.0.0.2 now")));
+        assert!(mismatch_warning("a", ips[0], &ips).is_none() && mismatch_warning("a", ips[0], &[]).is_none());
+        assert!(mismatch_warning("a", ips[0], &ips[1..]).is_some_and(|text| text.contains("10.0.0.2 now")));
     }
 }

@@ -12,7 +12,7 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, StreamHandler, Supervised, WrapFuture,
 };
 use annulus_core::kv::KeyChange;
-use annulus_core::ring::partition::{PartitionFaults, PartitionKeeper, PartitionMonitor, PartitionRingDesc};
+use annulus_core::ring::partition::{PartitionFaults, PartitionLifecycler, PartitionMonitor, PartitionRingDesc};
 
 use self::shared::PartitionRingShared;
 use super::events::NodeEvent;
@@ -20,10 +20,10 @@ use super::problems::Severity;
 use super::protocol::{Shutdown, drillable};
 
 /// Interval between reconciliations while the ring does not change, for time-based transitions.
-const LOOK: Duration = Duration::from_secs(5);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Minimum interval between writes.
-const PAUSE: Duration = Duration::from_secs(1);
+const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Problem code: the ring cannot be read.
 const STORE_LOST: &str = "store_lost";
@@ -39,7 +39,7 @@ pub(crate) struct PartitionRing {
     writing: bool,
     /// Whether the pause after a write is still running. Without it, two nodes with the same id would overwrite each
     /// other in a tight loop.
-    resting: bool,
+    throttled: bool,
     leaving: bool,
     /// Whether the published ring is current.
     fresh: bool,
@@ -49,7 +49,7 @@ pub(crate) struct PartitionRing {
 impl PartitionRing {
     pub(crate) fn new(shared: Arc<PartitionRingShared>) -> Self {
         let monitor = shared.monitor.clone();
-        Self { shared, seen: false, writing: false, resting: false, leaving: false, fresh: false, monitor }
+        Self { shared, seen: false, writing: false, throttled: false, leaving: false, fresh: false, monitor }
     }
 
     /// Raises or clears the problems about partitions and their owners. An unreachable store has its own problem.
@@ -68,11 +68,11 @@ impl PartitionRing {
     /// Computes the tokens of this node's partitions on a blocking thread, as that can take a second.
     fn prepare(&self, ctx: &mut Context<Self>) {
         let (Some(config), None) = (self.shared.own.clone(), self.shared.keeper.get()) else { return };
-        let keeper = self.shared.env.spawn_blocking(move || PartitionKeeper::new(config));
+        let keeper = self.shared.env.spawn_blocking(move || PartitionLifecycler::new(config));
         ctx.spawn(keeper.into_actor(self).map(|keeper, this, ctx| match keeper {
             Ok(keeper) => {
                 let _ = this.shared.keeper.set(keeper);
-                this.look(ctx);
+                this.reconcile(ctx);
             }
             Err(error) => {
                 tracing::error!(ring = %this.shared.name, %error,
@@ -83,8 +83,8 @@ impl PartitionRing {
     }
 
     /// Reconciles this node's partitions in the ring with their desired state.
-    fn look(&mut self, ctx: &mut Context<Self>) {
-        if self.writing || self.resting || self.leaving || !self.seen {
+    fn reconcile(&mut self, ctx: &mut Context<Self>) {
+        if self.writing || self.throttled || self.leaving || !self.seen {
             return;
         }
         let (shared, now) = (self.shared.clone(), self.shared.env.now().unix_secs());
@@ -93,7 +93,7 @@ impl PartitionRing {
         if keeper.reconcile(Some(shared.ring.load().desc()), now).is_none() {
             return self.shared.events.clear(NOT_WRITTEN, &self.shared.name);
         }
-        (self.writing, self.resting) = (true, true);
+        (self.writing, self.throttled) = (true, true);
         let work = async move {
             let keeper = shared.keeper.get();
             let edit =
@@ -102,9 +102,9 @@ impl PartitionRing {
         };
         ctx.spawn(work.into_actor(self).map(|written, this, ctx| {
             this.writing = false;
-            ctx.run_later(PAUSE, |this, ctx| {
-                this.resting = false;
-                this.look(ctx);
+            ctx.run_later(MIN_WRITE_INTERVAL, |this, ctx| {
+                this.throttled = false;
+                this.reconcile(ctx);
             });
             // A successful write comes back through the watch.
             if let Err(error) = written {
@@ -124,9 +124,9 @@ impl Actor for PartitionRing {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.add_stream(self.shared.store.watch_key(&self.shared.key));
-        ctx.run_interval(LOOK, |this, ctx| {
+        ctx.run_interval(RECONCILE_INTERVAL, |this, ctx| {
             this.report();
-            this.look(ctx);
+            this.reconcile(ctx);
         });
         self.prepare(ctx);
         if self.leaving {
@@ -177,7 +177,7 @@ impl StreamHandler<KeyChange> for PartitionRing {
             shared.events.publish(NodeEvent::PartitionRingChanged { ring: shared.name.clone(), partitions });
         }
         self.report();
-        self.look(ctx);
+        self.reconcile(ctx);
     }
 
     /// The watch ends if the task that feeds it has crashed.

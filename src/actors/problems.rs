@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// Interval between log lines for a persisting problem.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum active problems. Peers control the number of subjects, so any further problems are only counted.
-const MOST: usize = 256;
+const MAX_PROBLEMS: usize = 256;
 
 /// The effect of a problem on the node's readiness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,11 +92,11 @@ impl std::fmt::Display for Problem {
 
 /// The problems of one node, shared by all of its actors.
 #[derive(Debug, Default)]
-pub(crate) struct ProblemBoard(Mutex<Board>);
+pub(crate) struct ProblemRegistry(Mutex<Registry>);
 
 #[derive(Debug, Default)]
-struct Board {
-    current: BTreeMap<(&'static str, String), Current>,
+struct Registry {
+    current: BTreeMap<(&'static str, String), ActiveProblem>,
     /// Number of times that a problem began, by code.
     begun: BTreeMap<&'static str, u64>,
     /// Number of problems dropped because the board was full.
@@ -104,7 +104,7 @@ struct Board {
 }
 
 #[derive(Debug)]
-struct Current {
+struct ActiveProblem {
     text: String,
     severity: Severity,
     since: Instant,
@@ -116,74 +116,74 @@ struct Current {
 
 /// Indicates whether a raised problem should be logged.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Noted {
+pub(super) enum RaiseOutcome {
     /// The problem is new.
-    Begun,
+    New,
     /// The problem persists and is due to be logged again.
-    Lasts,
+    LogAgain,
     /// Nothing to log.
-    Nothing,
+    Suppressed,
 }
 
-impl ProblemBoard {
+impl ProblemRegistry {
     /// Records a problem. It stays active until it is cleared or, if `lasts` is set, until it has not been raised for
     /// that long.
-    pub(super) fn note(
+    pub(super) fn record(
         &self,
         now: Instant,
         (code, subject): (&'static str, &str),
         text: String,
         severity: Severity,
         lasts: Option<Duration>,
-    ) -> Noted {
-        let mut board = self.0.lock();
+    ) -> RaiseOutcome {
+        let mut registry = self.0.lock();
         let until = lasts.map(|lasts| now + lasts);
-        if let Some(current) = board.current.get_mut(&(code, subject.to_owned())) {
+        if let Some(current) = registry.current.get_mut(&(code, subject.to_owned())) {
             (current.text, current.severity, current.until) = (text, severity, until);
             current.times += 1;
-            if now.saturating_duration_since(current.logged) < LOG_EVERY {
-                return Noted::Nothing;
+            if now.saturating_duration_since(current.logged) < LOG_INTERVAL {
+                return RaiseOutcome::Suppressed;
             }
             current.logged = now;
-            return Noted::Lasts;
+            return RaiseOutcome::LogAgain;
         }
-        if board.current.len() >= MOST {
-            board.unlisted += 1;
-            return Noted::Nothing;
+        if registry.current.len() >= MAX_PROBLEMS {
+            registry.unlisted += 1;
+            return RaiseOutcome::Suppressed;
         }
-        *board.begun.entry(code).or_default() += 1;
-        let current = Current { text, severity, since: now, logged: now, until, times: 1 };
-        board.current.insert((code, subject.to_owned()), current);
-        Noted::Begun
+        *registry.begun.entry(code).or_default() += 1;
+        let current = ActiveProblem { text, severity, since: now, logged: now, until, times: 1 };
+        registry.current.insert((code, subject.to_owned()), current);
+        RaiseOutcome::New
     }
 
     /// Ends a problem and returns whether it was active.
     pub(super) fn end(&self, code: &'static str, subject: &str) -> bool {
-        let mut board = self.0.lock();
-        board.current.remove(&(code, subject.to_owned())).is_some()
+        let mut registry = self.0.lock();
+        registry.current.remove(&(code, subject.to_owned())).is_some()
     }
 
     /// Removes and returns the expired problems.
     pub(super) fn expire(&self, now: Instant) -> Vec<(&'static str, String)> {
-        let mut board = self.0.lock();
-        let over: Vec<_> = board
+        let mut registry = self.0.lock();
+        let over: Vec<_> = registry
             .current
             .iter()
             .filter(|(_, current)| current.until.is_some_and(|until| until <= now))
             .map(|(key, _)| key.clone())
             .collect();
         for key in &over {
-            board.current.remove(key);
+            registry.current.remove(key);
         }
         over
     }
 
     /// Returns all active problems, ordered by code and subject.
     pub(crate) fn list(&self, now: Instant) -> Vec<Problem> {
-        let board = self.0.lock();
-        let lasting = |current: &Current| current.until.is_none_or(|until| until > now);
+        let registry = self.0.lock();
+        let lasting = |current: &ActiveProblem| current.until.is_none_or(|until| until > now);
         let millis = |since| u64::try_from(now.saturating_duration_since(since).as_millis()).unwrap_or(u64::MAX);
-        board
+        registry
             .current
             .iter()
             .filter(|(_, current)| lasting(current))
@@ -200,8 +200,8 @@ impl ProblemBoard {
 
     /// Returns how often a problem began, by code, and the number of problems dropped because the board was full.
     pub(crate) fn begun(&self) -> (BTreeMap<&'static str, u64>, u64) {
-        let board = self.0.lock();
-        (board.begun.clone(), board.unlisted)
+        let registry = self.0.lock();
+        (registry.begun.clone(), registry.unlisted)
     }
 }
 
@@ -216,27 +216,27 @@ mod tests {
 
     #[test]
     fn problem_is_reported_at_onset_and_then_once_a_minute() {
-        let (problems, start) = (ProblemBoard::default(), Instant::now());
-        let note = |at| problems.note(start + SECOND * at, ("flap", "n"), format!("at {at}"), WARNING, None);
-        assert_eq!(note(0), Noted::Begun);
-        assert_eq!(note(59), Noted::Nothing);
-        assert_eq!(note(60), Noted::Lasts);
-        assert_eq!(note(61), Noted::Nothing);
+        let (problems, start) = (ProblemRegistry::default(), Instant::now());
+        let record = |at| problems.record(start + SECOND * at, ("flap", "n"), format!("at {at}"), WARNING, None);
+        assert_eq!(record(0), RaiseOutcome::New);
+        assert_eq!(record(59), RaiseOutcome::Suppressed);
+        assert_eq!(record(60), RaiseOutcome::LogAgain);
+        assert_eq!(record(61), RaiseOutcome::Suppressed);
         let listed = problems.list(start + SECOND * 62);
         assert_eq!(listed.len(), 1);
         assert_eq!((listed[0].text.as_str(), listed[0].for_ms, listed[0].times), ("at 61", 62_000, 4));
         assert!(problems.end("flap", "n"));
         assert!(!problems.end("flap", "n"), "the problem already ended");
         assert!(problems.list(start + SECOND * 62).is_empty());
-        assert_eq!(note(63), Noted::Begun);
+        assert_eq!(record(63), RaiseOutcome::New);
         assert_eq!(problems.begun().0["flap"], 2);
     }
 
     #[test]
     fn problem_expires_unless_seen_again_within_its_ttl() {
-        let (problems, start) = (ProblemBoard::default(), Instant::now());
-        problems.note(start, ("flap", "n"), String::new(), WARNING, Some(SECOND * 90));
-        problems.note(start + SECOND * 60, ("flap", "n"), String::new(), WARNING, Some(SECOND * 90));
+        let (problems, start) = (ProblemRegistry::default(), Instant::now());
+        problems.record(start, ("flap", "n"), String::new(), WARNING, Some(SECOND * 90));
+        problems.record(start + SECOND * 60, ("flap", "n"), String::new(), WARNING, Some(SECOND * 90));
         assert!(problems.expire(start + SECOND * 149).is_empty());
         assert_eq!(problems.list(start + SECOND * 149).len(), 1);
         assert!(problems.list(start + SECOND * 150).is_empty());
@@ -245,11 +245,11 @@ mod tests {
 
     #[test]
     fn number_of_problem_subjects_is_bounded() {
-        let (problems, start) = (ProblemBoard::default(), Instant::now());
-        for number in 0..2 * MOST {
-            problems.note(start, ("stranger", &number.to_string()), String::new(), WARNING, None);
+        let (problems, start) = (ProblemRegistry::default(), Instant::now());
+        for number in 0..2 * MAX_PROBLEMS {
+            problems.record(start, ("stranger", &number.to_string()), String::new(), WARNING, None);
         }
-        assert_eq!(problems.list(start).len(), MOST);
-        assert_eq!(problems.begun().1, MOST as u64);
+        assert_eq!(problems.list(start).len(), MAX_PROBLEMS);
+        assert_eq!(problems.begun().1, MAX_PROBLEMS as u64);
     }
 }

@@ -48,7 +48,7 @@ impl Propagation {
 
     /// Sets the beacon interval that a guided migration needs, or resets it with `None`. Other programs may not support
     /// beacons, so if any are members (`beside_others`), beacons are written only if the configuration enables them.
-    pub(crate) fn hurry(&self, wanted: Option<Duration>, beside_others: bool) {
+    pub(crate) fn set_migration_interval(&self, wanted: Option<Duration>, beside_others: bool) {
         let configured = self.config.enabled.then_some(self.config.beacon_interval);
         let interval = wanted.filter(|_| self.config.enabled || !beside_others).into_iter().chain(configured).min();
         if *self.interval.borrow() == interval {
@@ -79,7 +79,7 @@ impl Propagation {
                 else {
                     continue;
                 };
-                self.hear(beacons);
+                self.record_delays(beacons);
             }
         };
         tokio::select! {
@@ -119,8 +119,8 @@ impl Propagation {
         self.published.load(Ordering::Relaxed) > before
     }
 
-    fn hear(&self, beacons: &Beacons) {
-        let ways = self.tracker.lock().hear(self.env.now(), beacons);
-        ways.into_iter().for_each(|way| self.delays.observe(way));
+    fn record_delays(&self, beacons: &Beacons) {
+        let delays = self.tracker.lock().observe(self.env.now(), beacons);
+        delays.into_iter().for_each(|delay| self.delays.observe(delay));
     }
 }

@@ -122,12 +122,12 @@ message!(LeaveCluster => bool);
 /// there are other members and sending to all of them fails.
 #[derive(Clone)]
 pub(crate) struct BroadcastUpdates(pub(crate) Vec<UserBroadcast>);
-message!(BroadcastUpdates => Result<(), Unheard>);
+message!(BroadcastUpdates => Result<(), BroadcastError>);
 
 /// The error returned when an update could not be sent to any other member.
 #[derive(Debug, thiserror::Error)]
 #[error("could not send to any of the {members} other members ({reason})")]
-pub(crate) struct Unheard {
+pub(crate) struct BroadcastError {
     pub(crate) members: usize,
     pub(crate) reason: String,
 }
@@ -218,11 +218,11 @@ message!(UpToHere => ());
 // To `mirror`.
 
 /// A write operation on the multi store.
-pub(crate) struct Operate {
+pub(crate) struct WriteRequest {
     pub(crate) key: Arc<str>,
     pub(crate) request: UserWrite,
 }
-message!(Operate => Result<CasOutcome, StoreError>);
+message!(WriteRequest => Result<CasOutcome, StoreError>);
 
 /// The kind of a write operation.
 #[derive(Clone)]
@@ -236,11 +236,11 @@ pub(crate) enum UserWrite {
 }
 
 /// The delta that an operation is about to write, sent before a store can acknowledge it.
-pub(crate) struct WillWrite {
+pub(crate) struct WriteIntent {
     pub(crate) id: OpId,
     pub(crate) delta: Value,
 }
-message!(WillWrite => ());
+message!(WriteIntent => ());
 
 /// Reports that a value was delivered to a watcher.
 pub(crate) struct Delivered {
@@ -263,16 +263,16 @@ pub(crate) struct Runtime(pub(crate) Result<RuntimeMulti, String>);
 message!(Runtime => ());
 
 /// The mirror's settings on a node with guided migrations, where they take the place of [`Runtime`].
-pub(crate) struct Guided(pub(crate) annulus_core::guide::MirrorSettings);
-message!(Guided => ());
+pub(crate) struct GuidedSettings(pub(crate) annulus_core::guide::MirrorSettings);
+message!(GuidedSettings => ());
 
 /// Leads the fleet to another stage of a guided migration. Responds once the decision is recorded.
-pub(crate) struct Aim {
+pub(crate) struct SetGoal {
     pub(crate) order: GuideOrder,
     /// Whether to reject a seal before the flip, and a finish before the seal.
     pub(crate) strict: bool,
 }
-message!(Aim => Result<(), String>);
+message!(SetGoal => Result<(), String>);
 
 /// Runs a full comparison of both stores.
 pub(crate) struct CompareStores;
@@ -301,17 +301,17 @@ pub(crate) struct SetReadOnly(pub(crate) bool);
 message!(SetReadOnly => ());
 
 /// The ring as just delivered by the store, for checking that this node's instance is still in it.
-pub(crate) struct Observed(pub(crate) Desc);
-message!(Observed => ());
+pub(crate) struct RingObserved(pub(crate) Desc);
+message!(RingObserved => ());
 
 // To `ring-watcher`.
 
 /// Re-evaluates instance health because the health clock changed.
-pub(crate) struct Judge;
-message!(Judge => ());
+pub(crate) struct RefreshHealth;
+message!(RefreshHealth => ());
 
 // To `config-watcher`.
 
 /// Reads the files now instead of at the next period.
-pub(crate) struct ReadNow;
-message!(ReadNow => ());
+pub(crate) struct ReloadConfig;
+message!(ReloadConfig => ());

@@ -18,25 +18,25 @@ use annulus_core::kv::{KeyChange, Store};
 use annulus_core::ring::{Desc, Instance, MemberVerdict, Snapshot};
 use annulus_core::shared_map::Change;
 
-use self::dates::Dates;
-use self::few_instances::FewInstances;
+use self::dates::ClockSkewDetector;
+use self::few_instances::QuorumCheck;
 use self::reports::RingReports;
 use self::shared::{RingShared, RingSource};
 use super::events::NodeEvent;
 use super::problems::Severity;
-use super::protocol::{Judge, Observed, drillable};
+use super::protocol::{RefreshHealth, RingObserved, drillable};
 
 /// Problem code: the ring's store is unreachable.
 const STORE_LOST: &str = "store_lost";
 
 /// Timeout and interval of the diagnostic read from an unreachable store.
-const ASK: Duration = Duration::from_secs(10);
+const DIAGNOSE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which an unchanged ring is checked for problems and its instances' health is re-evaluated.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum tokens to sort on the node's thread, about a millisecond of work. Larger changes use a blocking thread.
-const AT_ONCE: usize = 50_000;
+const MAX_INLINE_TOKENS: usize = 50_000;
 
 pub(crate) struct RingWatcher {
     shared: Arc<RingShared>,
@@ -44,24 +44,24 @@ pub(crate) struct RingWatcher {
     timer: Option<(Instant, SpawnHandle)>,
     /// The time of the last check for problems.
     reported: Option<Instant>,
-    dates: Dates,
+    dates: ClockSkewDetector,
     reports: RingReports,
-    few: FewInstances,
+    few: QuorumCheck,
     /// While the store is unreachable: the diagnostic read, or the timer for the next one.
-    asking: Option<SpawnHandle>,
+    diagnosis: Option<SpawnHandle>,
 }
 
 impl RingWatcher {
     pub(crate) fn new(shared: Arc<RingShared>) -> Self {
-        let dates = Dates::new(&shared);
+        let dates = ClockSkewDetector::new(&shared);
         Self {
             shared,
             timer: None,
             reported: None,
             dates,
             reports: RingReports::default(),
-            few: FewInstances::default(),
-            asking: None,
+            few: QuorumCheck::default(),
+            diagnosis: None,
         }
     }
 
@@ -74,35 +74,35 @@ impl RingWatcher {
     fn report_outage(&mut self, fresh: bool, ctx: &mut Context<Self>) {
         let RingSource::Store(store) = &self.shared.source else { return };
         if fresh {
-            if let Some(asking) = self.asking.take() {
-                ctx.cancel_future(asking);
+            if let Some(diagnosis) = self.diagnosis.take() {
+                ctx.cancel_future(diagnosis);
             }
             return self.shared.events.clear(STORE_LOST, &self.shared.name);
         }
-        if self.asking.is_none() {
+        if self.diagnosis.is_none() {
             let text = outage(&**store, &self.shared.key, None);
             self.shared.events.raise(STORE_LOST, &self.shared.name, Severity::Warning, text);
-            self.ask_why(ctx);
+            self.diagnose_outage(ctx);
         }
     }
 
     /// Reads the key periodically to find the cause of an outage, which a watch does not report. The cause can change,
     /// for example from a timeout to a permission error.
-    fn ask_why(&mut self, ctx: &mut Context<Self>) {
+    fn diagnose_outage(&mut self, ctx: &mut Context<Self>) {
         let RingSource::Store(store) = &self.shared.source else { return };
         let (store, key) = (store.clone(), self.shared.key.clone());
         let question = async move {
-            let reason = match tokio::time::timeout(ASK, store.get(&key)).await {
+            let reason = match tokio::time::timeout(DIAGNOSE_INTERVAL, store.get(&key)).await {
                 Ok(answer) => answer.err().map(|error| error.to_string()),
-                Err(_) => Some(format!("no response within {} s", ASK.as_secs())),
+                Err(_) => Some(format!("no response within {} s", DIAGNOSE_INTERVAL.as_secs())),
             };
             reason.map(|reason| outage(&*store, &key, Some(&reason)))
         };
-        self.asking = Some(ctx.spawn(question.into_actor(self).map(|text, this, ctx| {
+        self.diagnosis = Some(ctx.spawn(question.into_actor(self).map(|text, this, ctx| {
             if let Some(text) = text {
                 this.shared.events.raise(STORE_LOST, &this.shared.name, Severity::Warning, text);
             }
-            this.asking = Some(ctx.run_later(ASK, Self::ask_why));
+            this.diagnosis = Some(ctx.run_later(DIAGNOSE_INTERVAL, Self::diagnose_outage));
         })));
     }
 
@@ -112,7 +112,7 @@ impl RingWatcher {
         let now = self.shared.env.now();
         let health_at = {
             let mut health_clock = self.shared.health_clock();
-            if let Some(pause) = health_clock.look(now) {
+            if let Some(pause) = health_clock.detect_pause(now) {
                 let pause = humantime::format_duration(Duration::from_secs(pause.as_secs()));
                 tracing::warn!(ring = %self.shared.name, %pause,
                     "this process was paused or its clock was changed; allowing extra time for heartbeats");
@@ -122,19 +122,20 @@ impl RingWatcher {
         let sightings = {
             let mut sightings = self.shared.sightings.lock();
             let members = self.shared.members.get().map(|members| members.load());
-            sightings
-                .look(desc, now, |id| members.as_ref().map_or(MemberVerdict::NoGossip, |members| members.verdict(id)));
+            sightings.update(desc, now, |id| {
+                members.as_ref().map_or(MemberVerdict::NoGossip, |members| members.verdict(id))
+            });
             sightings.clone()
         };
-        if before.tokens_to_arrange(desc) <= AT_ONCE {
+        if before.tokens_to_arrange(desc) <= MAX_INLINE_TOKENS {
             let next = before.with_times(desc, health_at, now.unix, &sightings);
-            return self.take_over(next, now, ctx);
+            return self.install_snapshot(next, now, ctx);
         }
         let desc = desc.clone();
         let arrange = move || before.with_times(&desc, health_at, now.unix, &sightings);
         // `wait` blocks the mailbox until the snapshot is built, so snapshots are published in order.
         ctx.wait(self.shared.env.spawn_blocking(arrange).into_actor(self).map(move |next, this, ctx| match next {
-            Ok(next) => this.take_over(next, now, ctx),
+            Ok(next) => this.install_snapshot(next, now, ctx),
             Err(error) => {
                 tracing::error!(ring = %this.shared.name, %error,
                     "could not build the ring snapshot; restarting the ring watcher");
@@ -144,7 +145,7 @@ impl RingWatcher {
     }
 
     /// Publishes a snapshot.
-    fn take_over(&mut self, next: Snapshot, now: Now, ctx: &mut Context<Self>) {
+    fn install_snapshot(&mut self, next: Snapshot, now: Now, ctx: &mut Context<Self>) {
         let next = Arc::new(next);
         let before = self.shared.snapshot.swap(next.clone());
         self.shared.published.send_modify(|count| *count += 1);
@@ -155,7 +156,7 @@ impl RingWatcher {
                 let (ring, instances) = (self.shared.name.clone(), next.instances().len());
                 self.shared.events.publish(NodeEvent::RingChanged { ring, instances });
             }
-            let due = self.reported.is_none_or(|at| now.mono.saturating_duration_since(at) >= REPORT_EVERY);
+            let due = self.reported.is_none_or(|at| now.mono.saturating_duration_since(at) >= REPORT_INTERVAL);
             if changed || due {
                 self.reported = Some(now.mono);
                 self.report(&next, now);
@@ -167,10 +168,10 @@ impl RingWatcher {
     /// Reports the ring's problems. This scans the whole ring, so it does not run on every heartbeat.
     fn report(&mut self, snapshot: &Snapshot, now: Now) {
         self.dates.report(snapshot, now);
-        self.reports.look(&self.shared.name, snapshot, &self.shared.events);
+        self.reports.check(&self.shared.name, snapshot, &self.shared.events);
         let ring = (self.shared.name.as_str(), self.shared.key.as_str());
         let lost = self.shared.health_clock().is_lost();
-        self.few.look(ring, snapshot, lost, &self.shared.events);
+        self.few.check(ring, snapshot, lost, &self.shared.events);
     }
 
     /// Arms the timer for the moment when the next instance would become unhealthy.
@@ -179,7 +180,7 @@ impl RingWatcher {
         // suspended during a store outage, and a long timer wait must not be mistaken for a pause of the process.
         let at = self.shared.snapshot.load().next_health_change().unwrap_or(Duration::MAX);
         let wait = at.saturating_sub(self.health_at()).saturating_add(Duration::from_millis(1));
-        let wait = wait.clamp(Duration::from_millis(50), REPORT_EVERY);
+        let wait = wait.clamp(Duration::from_millis(50), REPORT_INTERVAL);
         let at = self.shared.env.instant() + wait;
         match self.timer {
             // Most heartbeats do not bring the next health change forward.
@@ -214,8 +215,8 @@ impl Supervised for RingWatcher {
     // The snapshot stays published; `started` reopens the watch, which delivers the current value.
     fn restarting(&mut self, _: &mut Self::Context) {
         self.timer = None;
-        self.asking = None;
-        self.dates = Dates::new(&self.shared);
+        self.diagnosis = None;
+        self.dates = ClockSkewDetector::new(&self.shared);
     }
 }
 
@@ -247,11 +248,11 @@ impl StreamHandler<KeyChange> for RingWatcher {
             None if !change.fresh => self.shared.snapshot.load().desc().clone(),
             None => Desc::default(),
         };
-        if change.fresh && somebody_wrote(self.shared.snapshot.load().desc(), &desc) {
+        if change.fresh && has_newer_heartbeat(self.shared.snapshot.load().desc(), &desc) {
             self.shared.health_clock().heartbeat_seen(now);
         }
         if let (true, Some(heartbeat)) = (change.fresh, self.shared.heartbeat.get()) {
-            heartbeat.do_send(Observed(desc.clone()));
+            heartbeat.do_send(RingObserved(desc.clone()));
         }
         self.publish(&desc, ctx);
     }
@@ -275,17 +276,17 @@ fn outage(store: &dyn Store, key: &str, reason: Option<&str>) -> String {
 }
 
 /// Returns whether any instance has a newer heartbeat in `now` than in `before`.
-fn somebody_wrote(before: &Desc, now: &Desc) -> bool {
+fn has_newer_heartbeat(before: &Desc, now: &Desc) -> bool {
     now.changes_since(before).any(|Change { before, after, .. }| {
         let timestamp = |one: &Arc<Instance>| one.timestamp;
         after.map(timestamp) > before.map(timestamp)
     })
 }
 
-impl Handler<Judge> for RingWatcher {
+impl Handler<RefreshHealth> for RingWatcher {
     type Result = ();
 
-    fn handle(&mut self, _: Judge, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: RefreshHealth, ctx: &mut Self::Context) {
         self.publish_again(ctx);
     }
 }

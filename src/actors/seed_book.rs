@@ -17,17 +17,17 @@ use serde::{Deserialize, Serialize};
 use super::events::EventHub;
 use super::members::Members;
 use super::problems::Severity;
-use super::strangers::{Strangers, named};
+use super::strangers::{RejectedPeers, describe_label};
 use crate::config::ReadyWithoutSeeds;
 
 /// Maximum seed problems reported individually.
-const MOST: usize = 32;
+const MAX_PROBLEMS: usize = 32;
 
 /// Maximum reasons listed in one problem text.
-const MOST_REASONS: usize = 3;
+const MAX_REASONS: usize = 3;
 
 /// Maximum addresses kept per seed. DNS can return any number.
-const MOST_ADDRESSES: usize = 256;
+const MAX_ADDRESSES: usize = 256;
 
 /// The status of one address of a seed, or of a seed that has no address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,36 +84,36 @@ pub(crate) struct SeedName {
 }
 
 /// The node state needed to explain a seed's status.
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct SeedContext<'a> {
     pub(crate) members: &'a Members,
     pub(crate) own: &'a str,
     pub(crate) own_addr: SocketAddr,
     pub(crate) options: &'a PacketOptions,
-    pub(crate) strangers: &'a Strangers,
+    pub(crate) rejected_peers: &'a RejectedPeers,
 }
 
 /// The seeds of a node.
 #[derive(Debug)]
-pub(crate) struct SeedBook {
+pub(crate) struct SeedTracker {
     readiness: ReadyWithoutSeeds,
-    book: Mutex<Book>,
+    book: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct State {
     names: Vec<SeedName>,
     contacts: BTreeMap<SocketAddr, Contacted>,
     phase: JoinPhase,
     /// Whether another member has ever been seen.
-    had_company: bool,
+    had_peers: bool,
     /// The problems that are currently raised.
     reported: BTreeSet<(&'static str, String)>,
-    lookups: Lookups,
+    lookups: DnsStats,
 }
 
 /// Statistics on DNS lookups of seeds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lookups {
+pub(crate) struct DnsStats {
     /// Number of lookups.
     pub(crate) all: u64,
     /// Number of lookups that failed wholly or partly.
@@ -129,13 +129,13 @@ struct Contacted {
     outcome: Contact,
 }
 
-impl SeedBook {
+impl SeedTracker {
     pub(crate) fn new(names: &[String], readiness: ReadyWithoutSeeds) -> Self {
         let names = names.iter().map(|name| SeedName { name: name.clone(), ..SeedName::default() }).collect();
-        Self { readiness, book: Mutex::new(Book { names, ..Book::default() }) }
+        Self { readiness, book: Mutex::new(State { names, ..State::default() }) }
     }
 
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn book(&self) -> MutexGuard<'_, State> {
         self.book.lock()
     }
 
@@ -150,7 +150,7 @@ impl SeedBook {
     /// Records a new resolution of the seed names, and counts its lookups.
     pub(crate) fn resolved(&self, names: Vec<SeedName>) {
         self.partly_resolved(names);
-        let Book { names, lookups, .. } = &mut *self.book();
+        let State { names, lookups, .. } = &mut *self.book();
         let looked_up: Vec<_> = names.iter().filter(|name| !name.is_address).collect();
         lookups.all += looked_up.len() as u64;
         lookups.failed += looked_up.iter().filter(|name| name.problem.is_some()).count() as u64;
@@ -160,7 +160,7 @@ impl SeedBook {
     /// Records the addresses known so far, while some lookups are still running.
     pub(crate) fn partly_resolved(&self, mut names: Vec<SeedName>) {
         for name in &mut names {
-            name.addresses.truncate(MOST_ADDRESSES);
+            name.addresses.truncate(MAX_ADDRESSES);
         }
         let mut book = self.book();
         let current: HashSet<SocketAddr> = names.iter().flat_map(|name| name.addresses.iter().copied()).collect();
@@ -169,7 +169,7 @@ impl SeedBook {
     }
 
     /// Returns the DNS statistics.
-    pub(crate) fn lookups(&self) -> Lookups {
+    pub(crate) fn lookups(&self) -> DnsStats {
         self.book().lookups.clone()
     }
 
@@ -185,42 +185,42 @@ impl SeedBook {
     }
 
     /// Returns the status of each seed.
-    pub(crate) fn list(&self, now: Instant, around: &Surroundings<'_>) -> Vec<SeedStatus> {
-        self.book().list(now, around)
+    pub(crate) fn list(&self, now: Instant, context: &SeedContext<'_>) -> Vec<SeedStatus> {
+        self.book().list(now, context)
     }
 
     /// Raises and clears the seed problems.
-    pub(crate) fn report(&self, now: Instant, around: &Surroundings<'_>, events: &EventHub) {
+    pub(crate) fn report(&self, now: Instant, context: &SeedContext<'_>, events: &EventHub) {
         let mut book = self.book();
-        let has_company = others(around).next().is_some();
-        book.had_company |= has_company;
+        let has_peers = others(context).next().is_some();
+        book.had_peers |= has_peers;
         // Nodes that start together need a moment to find each other.
         if book.phase == JoinPhase::Quick || book.names.is_empty() {
             return;
         }
-        let members: HashSet<SocketAddr> = others(around).collect();
+        let members: HashSet<SocketAddr> = others(context).collect();
         let (mut seeds, mut found) = (Vec::new(), Vec::new());
         for name in &book.names {
-            let of_name = book.of_name(name, now, around, &members);
+            let status_of = book.status_of(name, now, context, &members);
             if let Some(problem) = &name.problem {
                 found.push(("seed_unresolved", name.name.clone(), Severity::Warning, unresolved(name, problem)));
             }
-            let failed: Vec<_> = of_name.iter().filter(|seed| seed.failed()).collect();
+            let failed: Vec<_> = status_of.iter().filter(|seed| seed.failed()).collect();
             if !failed.is_empty() {
                 let text = unreachable(&failed, name.addresses.len());
                 found.push(("seed_unreachable", name.name.clone(), Severity::Warning, text));
             }
-            seeds.extend(of_name);
+            seeds.extend(status_of);
         }
-        found.truncate(MOST);
-        if !has_company {
+        found.truncate(MAX_PROBLEMS);
+        if !has_peers {
             let severity = match (self.readiness, book.phase) {
                 (ReadyWithoutSeeds::Never, _) => Severity::NotReady,
                 (ReadyWithoutSeeds::AfterRetries, JoinPhase::Retrying) => Severity::NotReady,
                 (ReadyWithoutSeeds::AfterRetries | ReadyWithoutSeeds::Always, _) => Severity::Warning,
             };
-            let text = alone(&seeds, book.had_company, self.readiness, severity);
-            found.push(("alone", around.own.to_owned(), severity, text));
+            let text = alone(&seeds, book.had_peers, self.readiness, severity);
+            found.push(("alone", context.own.to_owned(), severity, text));
         }
         let now: BTreeSet<_> = found.iter().map(|(code, subject, ..)| (*code, subject.clone())).collect();
         for (code, subject) in book.reported.difference(&now) {
@@ -233,18 +233,18 @@ impl SeedBook {
     }
 }
 
-impl Book {
-    fn list(&self, now: Instant, around: &Surroundings<'_>) -> Vec<SeedStatus> {
-        let members: HashSet<SocketAddr> = others(around).collect();
-        self.names.iter().flat_map(|name| self.of_name(name, now, around, &members)).collect()
+impl State {
+    fn list(&self, now: Instant, context: &SeedContext<'_>) -> Vec<SeedStatus> {
+        let members: HashSet<SocketAddr> = others(context).collect();
+        self.names.iter().flat_map(|name| self.status_of(name, now, context, &members)).collect()
     }
 
     /// Returns the status of one seed, with one entry per address.
-    fn of_name(
+    fn status_of(
         &self,
         SeedName { name, addresses, problem, .. }: &SeedName,
         now: Instant,
-        around: &Surroundings<'_>,
+        context: &SeedContext<'_>,
         members: &HashSet<SocketAddr>,
     ) -> Vec<SeedStatus> {
         let ago = |at: Instant| u64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX);
@@ -253,10 +253,10 @@ impl Book {
             let contacted = self.contacts.get(address);
             let (outcome, reason) = match contacted.map(|contacted| &contacted.outcome) {
                 _ if members.contains(address) => ("member", None),
-                _ if *address == around.own_addr => ("ourselves", None),
+                _ if *address == context.own_addr => ("ourselves", None),
                 Some(Contact::Answered) => ("answered", None),
-                Some(Contact::Ourselves) => ("ourselves", None),
-                Some(Contact::Failed(error)) => explain(error, *address, around),
+                Some(Contact::OwnAddress) => ("ourselves", None),
+                Some(Contact::Failed(error)) => explain(error, *address, context),
                 None => ("not_tried", None),
             };
             list.push(SeedStatus {
@@ -283,22 +283,25 @@ impl Book {
 }
 
 /// Returns the addresses of all other live members.
-fn others<'a>(around: &'a Surroundings<'_>) -> impl Iterator<Item = SocketAddr> + 'a {
-    let others = around.members.list.iter().filter(|member| member.is_live() && member.name.as_str() != around.own);
+fn others<'a>(context: &'a SeedContext<'_>) -> impl Iterator<Item = SocketAddr> + 'a {
+    let others = context.members.list.iter().filter(|member| member.is_live() && member.name.as_str() != context.own);
     others.filter_map(|member| member.socket_addr())
 }
 
 /// Returns the outcome and most likely cause of a failed contact. A label received from that address is better evidence
 /// than the missing response, so it is used if known.
-fn explain(error: &ContactError, address: SocketAddr, around: &Surroundings<'_>) -> (&'static str, Option<String>) {
-    let own = named(&around.options.label);
-    let heard = around.members.heard_labels.of(address).filter(|label| !around.options.accepts(label)).cloned();
-    let label = heard.or_else(|| around.strangers.label_of(address.ip()));
+fn explain(error: &ContactError, address: SocketAddr, context: &SeedContext<'_>) -> (&'static str, Option<String>) {
+    let own = describe_label(&context.options.label);
+    let heard = context.members.heard_labels.of(address).filter(|label| !context.options.accepts(label)).cloned();
+    let label = heard.or_else(|| context.rejected_peers.label_of(address.ip()));
     let text = &error.text;
     let (outcome, reason) = match (error.kind, label) {
         (ContactErrorKind::Closed | ContactErrorKind::Label, Some(label)) => (
             ContactErrorKind::Label,
-            format!("{text}; the peer uses {}, and this node has {own} (memberlist.cluster_label)", named(&label)),
+            format!(
+                "{text}; the peer uses {}, and this node has {own} (memberlist.cluster_label)",
+                describe_label(&label)
+            ),
         ),
         (ContactErrorKind::Closed, None) => (
             ContactErrorKind::Closed,
@@ -359,14 +362,14 @@ fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {
     )
 }
 
-fn alone(seeds: &[SeedStatus], had_company: bool, readiness: ReadyWithoutSeeds, severity: Severity) -> String {
+fn alone(seeds: &[SeedStatus], had_peers: bool, readiness: ReadyWithoutSeeds, severity: Severity) -> String {
     let failed = || seeds.iter().filter(|seed| seed.reason.is_some());
     let why = if failed().next().is_some() {
         format!("seeds failed ({})", reasons(failed(), |seed| Some(seed.seed.clone())))
     } else {
         "the seeds point only to this node".to_owned()
     };
-    let since = if had_company { "is known any more" } else { "has been seen since startup" };
+    let since = if had_peers { "is known any more" } else { "has been seen since startup" };
     let until = match (severity, readiness) {
         (Severity::Warning, _) => "",
         (Severity::NotReady, ReadyWithoutSeeds::AfterRetries) => {
@@ -390,8 +393,8 @@ fn reasons<'a>(seeds: impl Iterator<Item = &'a SeedStatus>, subject: impl Fn(&Se
             subject(seed).map_or(reason.to_owned(), |subject| format!("{subject}: {reason}"))
         })
         .collect();
-    let more = texts.len().saturating_sub(MOST_REASONS);
-    texts.truncate(MOST_REASONS);
+    let more = texts.len().saturating_sub(MAX_REASONS);
+    texts.truncate(MAX_REASONS);
     if more > 0 {
         texts.push(format!("and {more} more (`annulus members` lists all)"));
     }

@@ -13,32 +13,32 @@ use crate::actors::keys::WireOptions;
 const OWN: &str = "10.0.0.1:7946";
 
 struct World {
-    book: SeedBook,
+    book: SeedTracker,
     events: EventHub,
     members: Members,
     options: PacketOptions,
-    strangers: Arc<Strangers>,
+    rejected_peers: Arc<RejectedPeers>,
     now: Instant,
 }
 
 impl World {
     fn new(seeds: &[&str], readiness: ReadyWithoutSeeds) -> Self {
         let names: Vec<String> = seeds.iter().map(|seed| (*seed).to_owned()).collect();
-        let book = SeedBook::new(&names, readiness);
-        book.resolved(names.iter().map(|name| named(name, &[name.as_str()], None)).collect());
+        let book = SeedTracker::new(&names, readiness);
+        book.resolved(names.iter().map(|name| describe_label(name, &[name.as_str()], None)).collect());
         let options = PacketOptions { label: Label::new("prdo").unwrap(), ..PacketOptions::default() };
         let events = EventHub::default();
-        let strangers = Strangers::new(EventHub::default(), WireOptions::new(options.clone()));
-        Self { book, events, members: Members::default(), options, strangers, now: Instant::now() }
+        let rejected_peers = RejectedPeers::new(EventHub::default(), WireOptions::new(options.clone()));
+        Self { book, events, members: Members::default(), options, rejected_peers, now: Instant::now() }
     }
 
-    fn around(&self) -> Surroundings<'_> {
-        Surroundings {
+    fn context(&self) -> SeedContext<'_> {
+        SeedContext {
             members: &self.members,
             own: "me",
             own_addr: OWN.parse().unwrap(),
             options: &self.options,
-            strangers: &self.strangers,
+            rejected_peers: &self.rejected_peers,
         }
     }
 
@@ -71,7 +71,7 @@ impl World {
 
     /// Updates the problems and returns their codes and subjects, marking those with the severity `not_ready`.
     fn problems(&self) -> Vec<String> {
-        self.book.report(self.now, &self.around(), &self.events);
+        self.book.report(self.now, &self.context(), &self.events);
         let shown = |problem: super::super::problems::Problem| {
             let mark = if problem.severity == Severity::NotReady { "!" } else { "" };
             format!("{mark}{} {}", problem.code, problem.subject)
@@ -85,11 +85,11 @@ impl World {
     }
 
     fn outcomes(&self) -> Vec<Cow<'static, str>> {
-        self.book.list(self.now, &self.around()).into_iter().map(|seed| seed.outcome).collect()
+        self.book.list(self.now, &self.context()).into_iter().map(|seed| seed.outcome).collect()
     }
 }
 
-fn named(name: &str, addresses: &[&str], problem: Option<&str>) -> SeedName {
+fn describe_label(name: &str, addresses: &[&str], problem: Option<&str>) -> SeedName {
     let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
     SeedName { name: name.to_owned(), addresses, problem: problem.map(str::to_owned), is_address: false }
 }
@@ -156,8 +156,8 @@ fn rejected_packet_from_a_seed_reveals_its_label() {
     world.book.set_phase(JoinPhase::Over);
     world.fails(A, ContactErrorKind::Closed);
     let prod = Label::new("prod").unwrap();
-    world.strangers.refused(A.parse().unwrap(), &annulus_core::wire::WireError::WrongLabel { got: prod });
-    let list = world.book.list(world.now, &world.around());
+    world.rejected_peers.refused(A.parse().unwrap(), &annulus_core::wire::WireError::WrongLabel { got: prod });
+    let list = world.book.list(world.now, &world.context());
     assert_eq!(list[0].outcome, "label");
     let reason = list[0].reason.as_deref().unwrap();
     assert!(reason.contains(r#""prod""#) && reason.contains(r#""prdo""#), "{reason}");
@@ -167,7 +167,7 @@ fn rejected_packet_from_a_seed_reveals_its_label() {
 fn seeds_pointing_only_to_the_local_node_are_reported() {
     let world = World::new(&["127.0.0.1:7946"], ReadyWithoutSeeds::default());
     world.book.set_phase(JoinPhase::Over);
-    world.book.contacted(world.now, "127.0.0.1:7946".parse().unwrap(), Contact::Ourselves);
+    world.book.contacted(world.now, "127.0.0.1:7946".parse().unwrap(), Contact::OwnAddress);
     assert_eq!(world.problems(), ["alone me"]);
     assert!(world.text("alone").contains("point only to this node"));
     assert_eq!(world.outcomes(), ["ourselves"]);
@@ -179,8 +179,8 @@ fn unresolvable_seed_is_reported_with_or_without_cached_addresses() {
     world.book.set_phase(JoinPhase::Over);
     world.members(&[("me", OWN), ("a", A)]);
     world.book.resolved(vec![
-        named("dns+gone:7946", &[], Some("resolved to no address")),
-        named("dns+stale:7946", &[A, B], Some("timed out")),
+        describe_label("dns+gone:7946", &[], Some("resolved to no address")),
+        describe_label("dns+stale:7946", &[A, B], Some("timed out")),
     ]);
     world.fails(B, ContactErrorKind::Refused);
     let expected =
@@ -189,7 +189,9 @@ fn unresolvable_seed_is_reported_with_or_without_cached_addresses() {
     assert!(world.text("seed_unreachable").starts_with(&format!("1 of 2 addresses of this seed do not answer: {B}: ")));
     assert_eq!(world.outcomes(), ["unresolved", "member", "refused"]);
     // After a DNS change, the problems of removed seeds are cleared.
-    world.book.resolved(vec![named("dns+gone:7946", &[A], None), named("dns+stale:7946", &[A], None)]);
+    world
+        .book
+        .resolved(vec![describe_label("dns+gone:7946", &[A], None), describe_label("dns+stale:7946", &[A], None)]);
     assert!(world.problems().is_empty());
 }
 
@@ -201,7 +203,7 @@ fn many_seeds_make_a_bounded_number_of_problems_and_short_texts() {
     for seed in &seeds {
         world.fails(seed, ContactErrorKind::Timeout);
     }
-    assert_eq!(world.problems().len(), MOST + 1);
+    assert_eq!(world.problems().len(), MAX_PROBLEMS + 1);
     let text = world.text("alone");
     assert!(text.contains("and 197 more") && text.len() < 2_000, "{text}");
     world.book.contacted(world.now + Duration::from_secs(1), "10.9.9.9:1".parse().unwrap(), Contact::Answered);

@@ -12,21 +12,21 @@ use super::exit::Exit;
 use super::problems::Severity;
 
 /// Interval between checks of the failed servers.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of checks between probes of the failed servers.
-const ASK_EVERY: u32 = 10;
+const CHECKS_PER_PROBE: u32 = 10;
 
 const CODE: &str = "store_server_failed";
 
 /// Monitors the servers of a store until the node ends.
-pub(super) async fn look_after(store: SharedStore, events: EventHub, mut exit: watch::Receiver<Option<Exit>>) {
+pub(super) async fn run_checks(store: SharedStore, events: EventHub, mut exit: watch::Receiver<Option<Exit>>) {
     let mut reported = BTreeSet::new();
     let work = async {
         loop {
-            for _ in 0..ASK_EVERY {
+            for _ in 0..CHECKS_PER_PROBE {
                 report(&mut reported, store.failed_servers(), &events);
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
             store.ask_failed_servers().await;
         }

@@ -54,7 +54,7 @@ pub struct Mismatch {
     pub secondary: String,
 }
 
-type Answer<'a> = Result<Replicas<'a>, RingError>;
+type LookupResult<'a> = Result<Replicas<'a>, RingError>;
 
 impl ShadowRing {
     /// Creates a shadow that compares the fraction `share` of lookups (above 0, at most 1) against `snapshot`.
@@ -72,7 +72,7 @@ impl ShadowRing {
     }
 
     /// Counts a lookup and, if it is sampled, compares its result with the shadow's.
-    pub(crate) fn saw(&self, key: u32, operation: Operation, answer: &Answer<'_>) {
+    pub(crate) fn record_lookup(&self, key: u32, operation: Operation, answer: &LookupResult<'_>) {
         if !self.lookups.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.every) {
             return;
         }
@@ -107,7 +107,7 @@ impl ShadowRing {
     }
 }
 
-fn same(primary: &Answer<'_>, secondary: &Answer<'_>) -> bool {
+fn same(primary: &LookupResult<'_>, secondary: &LookupResult<'_>) -> bool {
     match (primary, secondary) {
         (Ok(ours), Ok(theirs)) => ours.ids().eq(theirs.ids()),
         (Err(_), Err(_)) => true,
@@ -115,7 +115,7 @@ fn same(primary: &Answer<'_>, secondary: &Answer<'_>) -> bool {
     }
 }
 
-fn describe(answer: &Answer<'_>) -> String {
+fn describe(answer: &LookupResult<'_>) -> String {
     match answer {
         Ok(set) => set.ids().collect::<Vec<_>>().join(", "),
         Err(error) => error.to_string(),

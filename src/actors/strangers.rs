@@ -12,22 +12,22 @@ use annulus_core::wire::{Label, WireError};
 use parking_lot::Mutex;
 
 use super::events::EventHub;
-use super::heard::{Heard, LASTS};
+use super::heard::{PROBLEM_TTL, PeerReportLimiter};
 use super::keys::WireOptions;
 use super::problems::Severity;
 
 /// Recently rejected peers.
 #[derive(Debug)]
-pub(crate) struct Strangers {
+pub(crate) struct RejectedPeers {
     events: EventHub,
     wire: Arc<WireOptions>,
     /// Each peer's rejected label, or `None` if it was rejected for its keys.
-    heard: Mutex<Heard<Option<Label>>>,
+    limiter: Mutex<PeerReportLimiter<Option<Label>>>,
 }
 
-impl Strangers {
+impl RejectedPeers {
     pub(crate) fn new(events: EventHub, wire: Arc<WireOptions>) -> Arc<Self> {
-        Arc::new(Self { events, wire, heard: Mutex::default() })
+        Arc::new(Self { events, wire, limiter: Mutex::default() })
     }
 
     /// Records that a packet or stream from `from` was rejected.
@@ -38,21 +38,21 @@ impl Strangers {
             WireError::NoKey | WireError::NotEncrypted | WireError::NotDecrypted => None,
             _ => return,
         };
-        if !self.heard.lock().is_news(self.events.env().instant(), ip, label.clone()) {
+        if !self.limiter.lock().should_report(self.events.env().instant(), ip, label.clone()) {
             return;
         }
         let subject = ip.to_string();
         match label {
             Some(got) => {
                 let options = self.wire.options();
-                let (theirs, own) = (named(&got), named(&options.label));
+                let (theirs, own) = (describe_label(&got), describe_label(&options.label));
                 let text = format!(
                     "gossip from this address is rejected because it has {theirs} and this node has {own}. If the \
                      sender belongs to this cluster, it is isolated with a ring of its own: correct its \
                      memberlist.cluster_label (`annulus label status` shows the labels in use). If it belongs to \
                      another cluster, remove this cluster's addresses from its memberlist.join_members"
                 );
-                self.events.raise_for(LASTS, "foreign_label", &subject, Severity::Warning, text);
+                self.events.raise_for(PROBLEM_TTL, "foreign_label", &subject, Severity::Warning, text);
             }
             None => {
                 let text = format!(
@@ -60,19 +60,19 @@ impl Strangers {
                      cluster. Compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing \
                      on both nodes (`annulus keys list` shows this node's keys)"
                 );
-                self.events.raise_for(LASTS, "foreign_keys", &subject, Severity::Warning, text);
+                self.events.raise_for(PROBLEM_TTL, "foreign_keys", &subject, Severity::Warning, text);
             }
         }
     }
 
     /// Returns the label for which `ip` was recently rejected.
     pub(crate) fn label_of(&self, ip: IpAddr) -> Option<Label> {
-        self.heard.lock().of(ip.to_canonical()).cloned().flatten()
+        self.limiter.lock().last_fault(ip.to_canonical()).cloned().flatten()
     }
 }
 
 /// Formats a label for use in a message.
-pub(super) fn named(label: &Label) -> String {
+pub(super) fn describe_label(label: &Label) -> String {
     if label.is_empty() { "no label".to_owned() } else { format!("the label {label}") }
 }
 
@@ -83,12 +83,12 @@ mod tests {
     use annulus_core::wire::PacketOptions;
 
     use super::*;
-    use crate::actors::heard::MOST;
+    use crate::actors::heard::MAX_ADDRESSES;
 
-    fn strangers() -> (EventHub, Arc<Strangers>) {
+    fn rejected_peers() -> (EventHub, Arc<RejectedPeers>) {
         let events = EventHub::default();
         let options = PacketOptions { label: Label::new("prod").unwrap(), ..PacketOptions::default() };
-        (events.clone(), Strangers::new(events, WireOptions::new(options)))
+        (events.clone(), RejectedPeers::new(events, WireOptions::new(options)))
     }
 
     fn wrong(label: &str) -> WireError {
@@ -97,26 +97,26 @@ mod tests {
 
     #[test]
     fn foreign_peer_is_reported_with_its_address_and_both_labels() {
-        let (events, strangers) = strangers();
-        strangers.refused("[::ffff:10.0.0.7]:4711".parse().unwrap(), &wrong("prdo"));
+        let (events, rejected_peers) = rejected_peers();
+        rejected_peers.refused("[::ffff:10.0.0.7]:4711".parse().unwrap(), &wrong("prdo"));
         let problems = events.current_problems();
         assert_eq!(problems.len(), 1);
         assert_eq!((&*problems[0].code, problems[0].subject.as_str()), ("foreign_label", "10.0.0.7"));
         assert!(problems[0].text.contains(r#""prdo""#) && problems[0].text.contains(r#""prod""#), "{problems:?}");
-        assert_eq!(strangers.label_of("10.0.0.7".parse().unwrap()), Some(Label::new("prdo").unwrap()));
-        strangers.refused("10.0.0.8:1".parse().unwrap(), &WireError::NotDecrypted);
-        strangers.refused("10.0.0.9:1".parse().unwrap(), &WireError::Truncated);
+        assert_eq!(rejected_peers.label_of("10.0.0.7".parse().unwrap()), Some(Label::new("prdo").unwrap()));
+        rejected_peers.refused("10.0.0.8:1".parse().unwrap(), &WireError::NotDecrypted);
+        rejected_peers.refused("10.0.0.9:1".parse().unwrap(), &WireError::Truncated);
         let codes: Vec<_> = events.current_problems().into_iter().map(|problem| problem.code).collect();
         assert_eq!(codes, ["foreign_keys", "foreign_label"], "a damaged packet is not a configuration problem");
     }
 
     #[test]
     fn foreign_peers_cannot_flood_the_problem_list() {
-        let (events, strangers) = strangers();
+        let (events, rejected_peers) = rejected_peers();
         for number in 0..1_000_u32 {
             let ip = std::net::Ipv4Addr::from_bits(0x0a00_0000 + number);
-            strangers.refused(SocketAddr::from((ip, 7946)), &wrong(&number.to_string()));
+            rejected_peers.refused(SocketAddr::from((ip, 7946)), &wrong(&number.to_string()));
         }
-        assert_eq!(events.current_problems().len(), MOST);
+        assert_eq!(events.current_problems().len(), MAX_ADDRESSES);
     }
 }

@@ -83,15 +83,15 @@ impl StreamError {
 
 /// A failure to read a message from a stream.
 #[derive(Debug)]
-pub(crate) struct Unread {
+pub(crate) struct ReadFailure {
     pub(crate) error: StreamError,
     /// The stream's label, if this node accepts it.
     pub(crate) label: Option<Label>,
 }
 
-impl Unread {
+impl ReadFailure {
     /// Returns the label and error text to send back, if the peer belongs to this cluster and its data was invalid.
-    pub(crate) fn complaint(&self) -> Option<(&Label, String)> {
+    pub(crate) fn error_reply(&self) -> Option<(&Label, String)> {
         Some((self.label.as_ref()?, self.error.wire()?.to_string()))
     }
 }
@@ -141,7 +141,7 @@ pub(crate) async fn read(
     side: StreamSide,
     limits: &ReadLimits,
     permit: &mut BytePermit,
-) -> Result<(Label, StreamMessage), Unread> {
+) -> Result<(Label, StreamMessage), ReadFailure> {
     let mut decoder = StreamDecoder::new(options, side);
     let mut message = None;
     let fed = feed_until(stream, limits, permit, |piece| {
@@ -163,7 +163,7 @@ pub(crate) async fn read(
         (Ok(_), None) => StreamError::NoMessage,
         (Err(error), _) => error.into(),
     };
-    Err(Unread { error, label })
+    Err(ReadFailure { error, label })
 }
 
 /// Writes all bytes. The write side stays open, because peers respond on the same stream.
@@ -176,7 +176,7 @@ pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &Bytes)
 /// Waits for the peer to close the connection, which it does after reading everything. Closing first with unread data
 /// would discard data still in transit, and with TLS 1.3 there is always unread data after the handshake. A bounded
 /// amount of incoming data is read and ignored.
-pub(crate) async fn until_taken(stream: &mut (impl AsyncRead + Unpin)) {
+pub(crate) async fn wait_for_close(stream: &mut (impl AsyncRead + Unpin)) {
     let mut rest = [0; 256];
     for _ in 0..256 {
         if !matches!(stream.read(&mut rest).await, Ok(1..)) {

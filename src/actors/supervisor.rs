@@ -18,7 +18,9 @@ use tokio::task::JoinHandle;
 
 use super::events::{EventHub, NodeEvent};
 use super::exit::Exit;
-use super::guard::{ActorState, ChildEvent, ChildStatus, Control, Death, Decision, Guarded, panic_message, unharmed};
+use super::guard::{
+    ActorState, ChildEvent, ChildStatus, Control, Death, Decision, Guarded, ignore_panic, panic_message,
+};
 use super::problems::Severity;
 use super::protocol::drillable;
 use crate::task;
@@ -28,7 +30,7 @@ const MAX_ESCALATIONS: usize = 3;
 const ESCALATION_WINDOW: Duration = Duration::from_secs(300);
 
 /// Lifetime of the `actor_panicked` problem.
-const PANIC_SHOWN_FOR: Duration = Duration::from_secs(300);
+const PANIC_PROBLEM_TTL: Duration = Duration::from_secs(300);
 
 /// The supervised actors, in start order. Survives restarts of the supervisor.
 pub(crate) struct Tree {
@@ -97,7 +99,7 @@ impl Tree {
     /// Ends the node as failed, if it has not ended yet.
     fn fail(&self, name: &str, cause: String) {
         self.end(Exit::Failed { actor: name.to_owned(), cause: cause.clone() });
-        unharmed(|| tracing::error!(actor = name, cause, "supervision of an actor failed; stopping the node"));
+        ignore_panic(|| tracing::error!(actor = name, cause, "supervision of an actor failed; stopping the node"));
     }
 
     /// Marks all actors and the node as failed after the node's thread or task has disappeared.
@@ -147,7 +149,7 @@ impl Tree {
 
     /// Handles a report from the supervisor's own guard. There is no parent to escalate to, so an escalation ends the
     /// node.
-    pub(crate) fn heard_of_supervisor(&self, event: ChildEvent) {
+    pub(crate) fn handle_supervisor_event(&self, event: ChildEvent) {
         match event {
             ChildEvent::Restarted { status, death } => self.report_restart(&status, death),
             ChildEvent::Escalated { status, death, decision } => {
@@ -163,7 +165,7 @@ impl Tree {
                 "the actor panicked and was restarted: {message}. Please report this as a bug and include this \
                  message"
             );
-            self.events.raise_for(PANIC_SHOWN_FOR, "actor_panicked", &status.name, Severity::Warning, text);
+            self.events.raise_for(PANIC_PROBLEM_TTL, "actor_panicked", &status.name, Severity::Warning, text);
         }
         self.events.publish(NodeEvent::ActorRestarted { actor: status.name.clone(), death });
     }
@@ -178,7 +180,7 @@ impl Tree {
     }
 
     /// Records an escalation and returns whether it is within the limit.
-    fn bears_escalation(&self) -> bool {
+    fn allow_escalation(&self) -> bool {
         let mut escalations = self.escalations.lock();
         let now = self.events.env().instant();
         escalations.retain(|at| now.duration_since(*at) <= ESCALATION_WINDOW);
@@ -198,15 +200,15 @@ async fn ended(task: JoinHandle<()>) -> Result<(), String> {
 
 /// A drop guard held by the task that runs the node. If it is dropped before the node has ended, it marks the node as
 /// failed; otherwise tasks waiting for the exit status would hang.
-pub(crate) struct LastWord(Arc<Tree>);
+pub(crate) struct ExitGuard(Arc<Tree>);
 
-impl LastWord {
+impl ExitGuard {
     pub(crate) fn new(tree: Arc<Tree>) -> Self {
         Self(tree)
     }
 }
 
-impl Drop for LastWord {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
         let panicked = std::thread::panicking();
         self.0.lost(if panicked { "the node's thread panicked" } else { "the task that runs the node was dropped" });
@@ -254,8 +256,8 @@ impl StreamHandler<ChildEvent> for Supervisor {
 
 impl Supervisor {
     fn decide(&self, status: &ChildStatus, death: &Death, decision: tokio::sync::oneshot::Sender<Decision>) {
-        if self.tree.bears_escalation() {
-            unharmed(|| {
+        if self.tree.allow_escalation() {
+            ignore_panic(|| {
                 tracing::error!(actor = %status.name, ?death,
                     "actor crashed too often; restarting it and all actors started after it");
             });
@@ -264,7 +266,7 @@ impl Supervisor {
         } else {
             let _ = decision.send(Decision::GiveUp);
             self.tree.end(Exit::Failed { actor: status.name.clone(), cause: format!("{death:?}") });
-            unharmed(|| {
+            ignore_panic(|| {
                 tracing::error!(actor = %status.name, ?death, "actor keeps crashing; stopping the node");
             });
         }

@@ -35,16 +35,16 @@ use super::gossip::shared::GossipShared;
 use super::guide::Guide;
 use super::guide::shared::GuideShared;
 use super::handshakes::Handshakes;
-use super::heartbeat::hand_over::{Lives, ShardSizes};
+use super::heartbeat::hand_over::{InstanceOptions, ShardSizes};
 use super::members::Members;
 use super::membership::Membership;
 use super::membership::shared::{JoinState, MembershipShared};
 use super::mirror::Mirror;
 use super::mirror::shared::MirrorShared;
-use super::news::News;
-use super::own_files::OwnFiles;
+use super::news::UpdateSources;
+use super::own_files::FileLocks;
 use super::propagation::Propagation;
-use super::protocol::ReadNow;
+use super::protocol::ReloadConfig;
 use super::supervisor::Tree;
 use super::transport::TransportShared;
 use super::watch_hub::WatchHub;
@@ -79,14 +79,14 @@ pub(crate) struct System {
     /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: Option<Arc<Propagation>>,
     /// Counts whether updates arrive by broadcast or by push/pull.
-    pub(crate) news: Option<Arc<News>>,
+    pub(crate) news: Option<Arc<UpdateSources>>,
     pub(crate) mirror: Option<Arc<MirrorShared>>,
     pub(crate) mirror_actor: Option<Addr<Mirror>>,
     /// The coordinator of guided migrations, if they are enabled.
     pub(crate) guide: Option<(Arc<GuideShared>, Addr<Guide>)>,
     pub(crate) runtime_config: Option<Arc<ConfigShared>>,
     /// Triggers an immediate reload of the runtime configuration.
-    pub(crate) read_runtime_config: Option<Recipient<ReadNow>>,
+    pub(crate) read_runtime_config: Option<Recipient<ReloadConfig>>,
     pub(crate) rings: Vec<RingEntry>,
     pub(crate) partition_rings: Vec<PartitionRingEntry>,
     /// The application's callback for tenants' shard sizes, if any.
@@ -104,11 +104,11 @@ pub(crate) struct System {
     pub(crate) left: OnceLock<LeaveReport>,
     pub(crate) joined: Option<watch::Receiver<JoinState>>,
     hub: Option<Arc<WatchHub>>,
-    own_files: OwnFiles,
+    file_locks: FileLocks,
 }
 
 /// Options from the node builder that are not part of the configuration.
-pub(crate) struct Extras {
+pub(crate) struct StartOptions {
     pub(crate) env: Env,
     pub(crate) codecs: Arc<Codecs>,
     pub(crate) memory: Option<Memory>,
@@ -119,7 +119,7 @@ pub(crate) struct Extras {
     pub(crate) advertised_name: Option<String>,
     /// The DNS server for SRV lookups, if it is not the system's.
     pub(crate) dns_server: Option<SocketAddr>,
-    pub(crate) lives: Lives,
+    pub(crate) instance_options: InstanceOptions,
     /// The application's build identifier, for display.
     pub(crate) revision: String,
 }
@@ -162,13 +162,13 @@ impl System {
             () = end_if_aborted(self.joined.clone(), &self.tree) => None,
         };
         let report = match &command {
-            Some(Command::Leave(_)) => self.say_goodbye().await,
+            Some(Command::Leave(_)) => self.leave_gracefully().await,
             Some(Command::Stop(_)) | None => LeaveReport::default(),
         };
         if matches!(command, Some(Command::Leave(_))) {
             let _ = self.left.set(report.clone());
         }
-        self.take_down().await;
+        self.shut_down().await;
         self.tree.end(Exit::Stopped);
         match command {
             Some(Command::Leave(done)) => drop(done.send(report)),
@@ -177,7 +177,7 @@ impl System {
         }
     }
 
-    async fn take_down(&self) {
+    async fn shut_down(&self) {
         self.tree.stop_all().await;
         if let Some(hub) = &self.hub {
             hub.close();
@@ -185,7 +185,7 @@ impl System {
         if let Some(transport) = &self.transport {
             transport.transport.close();
         }
-        self.own_files.release();
+        self.file_locks.release();
     }
 }
 

@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::keys::WireOptions;
 use super::protocol::{OpenStream, StreamRequest, drillable};
-use super::strangers::Strangers;
+use super::strangers::RejectedPeers;
 use super::streams::{self, StreamCounts};
 use crate::env::Env;
 use crate::task;
@@ -30,13 +30,13 @@ use crate::transport::io::ReadLimits;
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 
 /// Maximum packets read from the socket at a time.
-const BATCH: usize = 64;
+const MAX_BATCH: usize = 64;
 
-/// With this many active streams (half the transport's limit), accepting the next one is delayed by `CROWD_PAUSE`. When
+/// With this many active streams (half the transport's limit), accepting the next one is delayed by `BUSY_ACCEPT_DELAY`. When
 /// hundreds of nodes join at once, most would otherwise be accepted and rejected before the first is served. The delay
 /// is short so that idle connections cannot lock others out.
-const CROWD: u64 = 64;
-const CROWD_PAUSE: Duration = Duration::from_millis(1);
+const BUSY_STREAMS: u64 = 64;
+const BUSY_ACCEPT_DELAY: Duration = Duration::from_millis(1);
 
 /// State that survives restarts of the actor, so that a restart does not rebind the sockets.
 pub(crate) struct TransportShared {
@@ -51,7 +51,7 @@ pub(crate) struct TransportShared {
     /// The memory budget shared by all streams.
     pub(crate) budget: ByteBudget,
     pub(crate) streams: Arc<StreamCounts>,
-    pub(crate) strangers: Arc<Strangers>,
+    pub(crate) rejected_peers: Arc<RejectedPeers>,
 }
 
 pub(crate) struct TransportActor {
@@ -66,7 +66,7 @@ impl TransportActor {
     /// Runs an I/O loop as a separate task, because an actor polls all its futures on every wake-up, here once per
     /// packet. The task is aborted when the actor stops. Its panic or error restarts the actor, unless the transport
     /// was closed for shutdown; otherwise the node would appear to run but receive nothing.
-    fn attend(&self, work: impl Future<Output = io::Error> + 'static, ctx: &mut Context<Self>) {
+    fn spawn_io_loop(&self, work: impl Future<Output = io::Error> + 'static, ctx: &mut Context<Self>) {
         let task = AbortOnDropHandle::new(task::spawn_local(work));
         ctx.spawn(task.into_actor(self).map(|ended, _, ctx| match ended.map_err(JoinError::try_into_panic) {
             Err(Ok(panic)) => resume_unwind(panic),
@@ -83,8 +83,8 @@ impl Actor for TransportActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.attend(receive(self.shared.clone()), ctx);
-        self.attend(accept(self.shared.clone()), ctx);
+        self.spawn_io_loop(receive(self.shared.clone()), ctx);
+        self.spawn_io_loop(accept(self.shared.clone()), ctx);
     }
 }
 
@@ -106,7 +106,7 @@ impl Handler<OpenStream> for TransportActor {
                 let mut stream = shared.transport.connect(exchange.to, deadline).await?;
                 streams::write(&mut stream, &exchange.bytes).await?;
                 if !exchange.expect_reply {
-                    streams::until_taken(&mut stream).await;
+                    streams::wait_for_close(&mut stream).await;
                     return Ok(None);
                 }
                 // On an outbound stream, the first byte of the response may take until the deadline.
@@ -133,7 +133,7 @@ impl Handler<OpenStream> for TransportActor {
 async fn receive(shared: Arc<TransportShared>) -> io::Error {
     let mut batch = Vec::new();
     loop {
-        if let Err(error) = shared.transport.recv_packets(&mut batch, BATCH).await {
+        if let Err(error) = shared.transport.recv_packets(&mut batch, MAX_BATCH).await {
             return error;
         }
         for packet in batch.drain(..) {
@@ -145,8 +145,8 @@ async fn receive(shared: Arc<TransportShared>) -> io::Error {
 /// Accepts streams until an error occurs, like [`receive`].
 async fn accept(shared: Arc<TransportShared>) -> io::Error {
     loop {
-        if shared.streams.active() >= CROWD {
-            tokio::time::sleep(CROWD_PAUSE).await;
+        if shared.streams.active() >= BUSY_STREAMS {
+            tokio::time::sleep(BUSY_ACCEPT_DELAY).await;
         }
         let (stream, from) = match shared.transport.accept().await {
             Ok(accepted) => accepted,
@@ -191,9 +191,9 @@ async fn serve(
                 if let WireError::WrongLabel { got } = error {
                     shared.wire.foreign_stream(got);
                 }
-                shared.strangers.refused(from, error);
+                shared.rejected_peers.refused(from, error);
             }
-            if let Some((label, complaint)) = unread.complaint() {
+            if let Some((label, complaint)) = unread.error_reply() {
                 let complaint = StreamMessage::Error(complaint);
                 let complaint = encode_reply(&complaint, &options, label, &mut shared.env.rng());
                 // The peer may have closed the connection already.

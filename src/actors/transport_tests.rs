@@ -29,7 +29,7 @@ fn shared(transport: Arc<dyn Transport>, options: &PacketOptions) -> Arc<Transpo
         env: Env::default(),
         transport,
         queue: Arc::default(),
-        strangers: Strangers::new(EventHub::default(), wire.clone()),
+        rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),
         wire,
         stream_timeout: Duration::from_secs(60),
         requests: OnceLock::new(),

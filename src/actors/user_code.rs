@@ -8,7 +8,7 @@ use super::events::EventHub;
 use super::problems::Severity;
 
 /// Lifetime of the `user_code_panicked` problem. The cause usually recurs on the next push/pull or read.
-const SHOWN_FOR: Duration = Duration::from_secs(300);
+const PROBLEM_TTL: Duration = Duration::from_secs(300);
 
 /// Registers a listener that reports every panic of a codec or value type, with the affected key as the subject.
 pub(super) fn report_faults(codecs: &Codecs, events: &EventHub) {
@@ -18,6 +18,6 @@ pub(super) fn report_faults(codecs: &Codecs, events: &EventHub) {
             "{fault}. The read or write of this key was skipped; the node and its other keys are unaffected. Fix the \
              application's codec or value type, or delete the key"
         );
-        events.raise_for(SHOWN_FOR, "user_code_panicked", key, Severity::Warning, text);
+        events.raise_for(PROBLEM_TTL, "user_code_panicked", key, Severity::Warning, text);
     });
 }

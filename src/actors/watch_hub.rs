@@ -14,21 +14,21 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Maximum prefixes with their own count of skipped changes. Callers can watch any number of prefixes.
-const NAMED: usize = 32;
+const MAX_COUNTED_PREFIXES: usize = 32;
 
 /// The name under which all further prefixes are counted.
 const OTHERS: &str = "(others)";
 
 /// Settings for notifying watchers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Notifying {
+pub(crate) struct NotifyConfig {
     /// Number of pending changes at which a prefix watcher counts as too slow.
     pub(crate) buffer: usize,
     /// Interval between notifications; zero notifies immediately.
     pub(crate) interval: Duration,
 }
 
-impl Default for Notifying {
+impl Default for NotifyConfig {
     fn default() -> Self {
         Self { buffer: 128, interval: Duration::ZERO }
     }
@@ -36,7 +36,7 @@ impl Default for Notifying {
 
 #[derive(Default)]
 pub(crate) struct WatchHub {
-    notifying: Notifying,
+    notifying: NotifyConfig,
     state: Mutex<State>,
 }
 
@@ -44,13 +44,13 @@ pub(crate) struct WatchHub {
 struct State {
     values: BTreeMap<Arc<str>, Entry>,
     /// Watchers of single keys, indexed by key so that a change touches only the affected ones.
-    of_keys: BTreeMap<String, Vec<Weak<Watcher>>>,
+    by_key: BTreeMap<String, Vec<Weak<Watcher>>>,
     /// Watchers of prefixes, indexed by prefix.
-    of_prefixes: BTreeMap<String, Vec<Weak<Watcher>>>,
+    by_prefix: BTreeMap<String, Vec<Weak<Watcher>>>,
     /// The number of entries in both maps now, and after the last cleanup.
     watchers: (usize, usize),
     /// Keys that changed since the last notification, if notifications are batched.
-    untold: BTreeSet<Arc<str>>,
+    unnotified: BTreeSet<Arc<str>>,
     /// Number of skipped changes, by watched prefix.
     skipped: BTreeMap<String, u64>,
     closed: bool,
@@ -59,22 +59,22 @@ struct State {
 impl State {
     /// Returns the counter of skipped changes for a prefix.
     fn skipped<'a>(skipped: &'a mut BTreeMap<String, u64>, prefix: &str) -> &'a mut u64 {
-        let known = skipped.contains_key(prefix) || skipped.len() < NAMED;
+        let known = skipped.contains_key(prefix) || skipped.len() < MAX_COUNTED_PREFIXES;
         skipped.entry(if known { prefix } else { OTHERS }.to_owned()).or_default()
     }
 
     /// Notifies the watchers of a key of its current value.
-    fn tell(&mut self, key: Arc<str>) {
+    fn notify(&mut self, key: Arc<str>) {
         let change = KeyChange { entry: self.values.get(&key).cloned(), key, fresh: true };
-        let Self { of_keys, of_prefixes, skipped, .. } = self;
-        offer(of_keys, &change.key, &change);
+        let Self { by_key, by_prefix, skipped, .. } = self;
+        offer(by_key, &change.key, &change);
         let mut count = |prefix: &str, behind: u64| {
             if behind > 0 {
                 *Self::skipped(skipped, prefix) += behind;
             }
         };
-        if of_prefixes.len() <= change.key.len() {
-            of_prefixes.retain(|prefix, watchers| {
+        if by_prefix.len() <= change.key.len() {
+            by_prefix.retain(|prefix, watchers| {
                 if change.key.starts_with(prefix.as_str()) {
                     count(prefix, offer_all(watchers, &change));
                 }
@@ -84,7 +84,7 @@ impl State {
             // The key has fewer prefixes than there are watched prefixes, so look up each of its own.
             for (end, _) in change.key.char_indices().chain([(change.key.len(), ' ')]) {
                 if let Some(prefix) = change.key.get(..end) {
-                    count(prefix, offer(of_prefixes, prefix, &change));
+                    count(prefix, offer(by_prefix, prefix, &change));
                 }
             }
         }
@@ -92,13 +92,13 @@ impl State {
 
     /// Occasionally removes dropped watchers. Notifications alone would not, because callers can watch keys that never
     /// change.
-    fn tidy(&mut self) {
+    fn prune_watchers(&mut self) {
         self.watchers.0 += 1;
         if self.watchers.0 < 2 * self.watchers.1 + 64 {
             return;
         }
         let mut left = 0;
-        for map in [&mut self.of_keys, &mut self.of_prefixes] {
+        for map in [&mut self.by_key, &mut self.by_prefix] {
             map.retain(|_, watchers| {
                 watchers.retain(|watcher| watcher.strong_count() > 0);
                 left += watchers.len();
@@ -167,7 +167,7 @@ impl Watcher {
 }
 
 impl WatchHub {
-    pub(crate) fn new(notifying: Notifying) -> Self {
+    pub(crate) fn new(notifying: NotifyConfig) -> Self {
         Self { notifying, state: Mutex::default() }
     }
 
@@ -197,21 +197,21 @@ impl WatchHub {
             None => state.values.remove(&key),
         };
         if self.notifying.interval.is_zero() {
-            state.tell(key);
+            state.notify(key);
         } else {
-            state.untold.insert(key);
+            state.unnotified.insert(key);
         }
     }
 
     /// Sends all batched notifications.
     pub(crate) fn flush(&self) {
         let mut state = self.lock();
-        std::mem::take(&mut state.untold).into_iter().for_each(|key| state.tell(key));
+        std::mem::take(&mut state.unnotified).into_iter().for_each(|key| state.notify(key));
     }
 
     /// Returns the number of keys with a batched notification.
-    pub(crate) fn untold(&self) -> usize {
-        self.lock().untold.len()
+    pub(crate) fn unnotified(&self) -> usize {
+        self.lock().unnotified.len()
     }
 
     /// Returns the number of changes that slow watchers skipped, by watched prefix. At most 32 prefixes are listed;
@@ -225,8 +225,8 @@ impl WatchHub {
         let mut state = self.lock();
         let first = KeyChange { key: key.into(), entry: state.values.get(key).cloned(), fresh: true };
         let closed = state.closed;
-        state.tidy();
-        watch(state.of_keys.entry(key.to_owned()).or_default(), vec![first], closed, usize::MAX)
+        state.prune_watchers();
+        watch(state.by_key.entry(key.to_owned()).or_default(), vec![first], closed, usize::MAX)
     }
 
     /// Watches all keys below a prefix, beginning with their current values.
@@ -236,10 +236,10 @@ impl WatchHub {
         let below = state.values.range::<str, _>(from).take_while(|(key, _)| key.starts_with(prefix));
         let first = below.map(|(key, entry)| KeyChange { key: key.clone(), entry: Some(entry.clone()), fresh: true });
         let (first, closed) = (first.collect(), state.closed);
-        state.tidy();
+        state.prune_watchers();
         // Create the counter, so that it is reported even while it is zero.
         State::skipped(&mut state.skipped, prefix);
-        watch(state.of_prefixes.entry(prefix.to_owned()).or_default(), first, closed, self.notifying.buffer)
+        watch(state.by_prefix.entry(prefix.to_owned()).or_default(), first, closed, self.notifying.buffer)
     }
 
     /// Ends all watches.
@@ -247,8 +247,8 @@ impl WatchHub {
         self.flush();
         let mut state = self.lock();
         state.closed = true;
-        let (of_keys, of_prefixes) = (std::mem::take(&mut state.of_keys), std::mem::take(&mut state.of_prefixes));
-        for watcher in of_keys.into_values().chain(of_prefixes.into_values()).flatten() {
+        let (by_key, by_prefix) = (std::mem::take(&mut state.by_key), std::mem::take(&mut state.by_prefix));
+        for watcher in by_key.into_values().chain(by_prefix.into_values()).flatten() {
             if let Some(watcher) = watcher.upgrade() {
                 watcher.close();
             }

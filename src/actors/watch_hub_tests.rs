@@ -37,7 +37,7 @@ fn a_change_reaches_those_who_watch_its_key_or_a_prefix_of_it() {
         drop(hub.watch_key(&format!("never changes {number}")));
     }
     let state = hub.lock();
-    assert!(state.of_keys.len() < 100 && state.of_prefixes.len() < 100, "dropped watchers are removed");
+    assert!(state.by_key.len() < 100 && state.by_prefix.len() < 100, "dropped watchers are removed");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn hot_key_does_not_starve_other_keys() {
 
 #[test]
 fn a_watcher_of_a_prefix_that_is_too_slow_skips_changes_and_they_are_counted() {
-    let hub = WatchHub::new(Notifying { buffer: 2, ..Notifying::default() });
+    let hub = WatchHub::new(NotifyConfig { buffer: 2, ..NotifyConfig::default() });
     hub.publish("a/1".into(), entry(1));
     let (mut slow, mut quick) = (hub.watch_prefix("a/"), hub.watch_prefix(""));
     let mut one = hub.watch_key("a/1");
@@ -78,20 +78,24 @@ fn a_watcher_of_a_prefix_that_is_too_slow_skips_changes_and_they_are_counted() {
     hub.publish("a/1".into(), entry(8));
     assert_eq!(hub.skipped()["a/"], 4);
     let many: Vec<_> = (0..100).map(|number| hub.watch_prefix(&number.to_string())).collect();
-    assert_eq!((many.len(), hub.skipped().len()), (100, NAMED + 1), "the number of tracked prefixes is bounded");
+    assert_eq!(
+        (many.len(), hub.skipped().len()),
+        (100, MAX_COUNTED_PREFIXES + 1),
+        "the number of tracked prefixes is bounded"
+    );
 }
 
 #[test]
 fn notifications_are_batched_by_interval_while_reads_are_immediate() {
-    let hub = WatchHub::new(Notifying { interval: Duration::from_secs(1), ..Notifying::default() });
+    let hub = WatchHub::new(NotifyConfig { interval: Duration::from_secs(1), ..NotifyConfig::default() });
     let mut watch = hub.watch_prefix("");
     for version in 1..4 {
         hub.publish("a".into(), entry(version));
     }
-    assert_eq!((hub.get("a").map(|entry| entry.version), hub.untold()), (Some(3), 1));
+    assert_eq!((hub.get("a").map(|entry| entry.version), hub.unnotified()), (Some(3), 1));
     assert!(keys(&mut watch).is_empty());
     hub.flush();
-    assert_eq!((keys(&mut watch), hub.untold()), (vec!["a".to_owned()], 0));
+    assert_eq!((keys(&mut watch), hub.unnotified()), (vec!["a".to_owned()], 0));
     // Closing the hub first delivers the batched notifications.
     hub.publish("b".into(), entry(4));
     hub.close();

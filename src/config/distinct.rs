@@ -22,9 +22,9 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
 }
 
 /// Returns a problem for each path setting that points to `own`, the configuration file itself.
-pub(super) fn with_own_file(config: &Config, own: &Path) -> Vec<ConfigProblem> {
-    let own = plain(own);
-    let same = |file: &&File| plain(&file.path) == own;
+pub(super) fn config_file_conflicts(config: &Config, own: &Path) -> Vec<ConfigProblem> {
+    let own = normalize(own);
+    let same = |file: &&File| normalize(&file.path) == own;
     let refuse = |file: &File| {
         problem(
             file.key.clone(),
@@ -77,9 +77,9 @@ fn ring_keys(config: &Config, found: &mut Vec<ConfigProblem>) {
 
 /// How a file is used, which determines whether settings may share it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum Sharing {
     /// Written by this node, or has a single purpose. Never shared.
-    Alone,
+    Exclusive,
     /// Certificates, keys and CAs. One PEM file may hold several of them, and two stores may share it.
     Pem,
 }
@@ -87,7 +87,7 @@ enum Use {
 struct File {
     key: String,
     path: PathBuf,
-    use_of_it: Use,
+    sharing: Sharing,
 }
 
 struct Files(Vec<File>);
@@ -96,18 +96,18 @@ struct Files(Vec<File>);
 fn files(config: &Config) -> Files {
     let mut files = Files(Vec::new());
     for (index, file) in config.runtime_config.file.iter().enumerate() {
-        files.add(format!("runtime_config.file[{index}]"), file, Use::Alone);
+        files.add(format!("runtime_config.file[{index}]"), file, Sharing::Exclusive);
     }
-    files.add("http.admin_token_file", &config.http.admin_token_file, Use::Alone);
-    files.add("kv.consul.acl_token_file", &config.kv.consul.acl_token_file, Use::Alone);
-    files.add("kv.etcd.password_file", &config.kv.etcd.password_file, Use::Alone);
+    files.add("http.admin_token_file", &config.http.admin_token_file, Sharing::Exclusive);
+    files.add("kv.consul.acl_token_file", &config.kv.consul.acl_token_file, Sharing::Exclusive);
+    files.add("kv.etcd.password_file", &config.kv.etcd.password_file, Sharing::Exclusive);
     if !config.node.data_dir.is_empty() {
         for name in [CACHE_FILE.to_owned(), format!("{CACHE_FILE}.tmp")] {
             let path = Path::new(&config.node.data_dir).join(name);
-            files.0.push(File { key: "node.data_dir".to_owned(), path, use_of_it: Use::Alone });
+            files.0.push(File { key: "node.data_dir".to_owned(), path, sharing: Sharing::Exclusive });
         }
         // Catches a file setting that names the data directory itself.
-        files.add("node.data_dir", &config.node.data_dir, Use::Alone);
+        files.add("node.data_dir", &config.node.data_dir, Sharing::Exclusive);
     }
     let (m, consul, etcd) = (&config.memberlist, &config.kv.consul, &config.kv.etcd);
     for (key, path) in [
@@ -124,30 +124,30 @@ fn files(config: &Config) -> Files {
         ("http.tls_key_path", &config.http.tls_key_path),
         ("http.tls_ca_path", &config.http.tls_ca_path),
     ] {
-        files.add(key, path, Use::Pem);
+        files.add(key, path, Sharing::Pem);
     }
     // Added last, so that a conflict is reported under the ring's key.
     for (index, ring) in config.rings.iter().enumerate().filter(|(_, ring)| ring.join) {
-        files.add(format!("rings[{index}].tokens_file_path"), &ring.tokens_file_path, Use::Alone);
+        files.add(format!("rings[{index}].tokens_file_path"), &ring.tokens_file_path, Sharing::Exclusive);
     }
     files
 }
 
 impl Files {
-    fn add(&mut self, key: impl Into<String>, path: &str, use_of_it: Use) {
+    fn add(&mut self, key: impl Into<String>, path: &str, sharing: Sharing) {
         if !path.is_empty() {
-            self.0.push(File { key: key.into(), path: PathBuf::from(path), use_of_it });
+            self.0.push(File { key: key.into(), path: PathBuf::from(path), sharing });
         }
     }
 
     fn problems(&self) -> Vec<ConfigProblem> {
         let mut found = Vec::new();
-        let plain: Vec<PathBuf> = self.0.iter().map(|file| plain(&file.path)).collect();
+        let plain: Vec<PathBuf> = self.0.iter().map(|file| normalize(&file.path)).collect();
         for (index, (file, path)) in self.0.iter().zip(&plain).enumerate() {
             let shared = self.0.iter().zip(&plain).take(index).find(|(other, other_path)| {
                 *other_path == path
                     && other.key != file.key
-                    && (file.use_of_it, other.use_of_it) != (Use::Pem, Use::Pem)
+                    && (file.sharing, other.sharing) != (Sharing::Pem, Sharing::Pem)
             });
             if let Some((other, _)) = shared {
                 found.push(problem(
@@ -161,7 +161,7 @@ impl Files {
 }
 
 /// Returns the absolute path without `.`, `..` or repeated slashes, for comparison. Does not follow symbolic links.
-fn plain(path: &Path) -> PathBuf {
+fn normalize(path: &Path) -> PathBuf {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let mut plain = PathBuf::new();
     for part in absolute.components() {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// # Errors
 /// Returns the I/O error. If the write or the rename failed, the old file is still in place.
 pub(crate) fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = beside(file, ".tmp");
+    let temporary = with_suffix(file, ".tmp");
     let written = write(&temporary, bytes).and_then(|()| fs::rename(&temporary, file));
     if let Err(error) = written {
         // Clean up, but report the original error.
@@ -64,10 +64,10 @@ pub(crate) fn keep_unreadable(file: &Path) -> io::Result<Option<PathBuf>> {
     if !fs::metadata(file).is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
         return Ok(None);
     }
-    let (mut kept, mut number) = (beside(file, ".unreadable"), 1);
+    let (mut kept, mut number) = (with_suffix(file, ".unreadable"), 1);
     while kept.exists() {
         number += 1;
-        kept = beside(file, &format!(".unreadable.{number}"));
+        kept = with_suffix(file, &format!(".unreadable.{number}"));
     }
     fs::rename(file, &kept).map(|()| Some(kept))
 }
@@ -79,10 +79,10 @@ pub(crate) fn was_set_aside(file: &Path) -> bool {
 
 /// Returns the path that a stale file is renamed to.
 pub(crate) fn aside(file: &Path) -> PathBuf {
-    beside(file, ".outdated")
+    with_suffix(file, ".outdated")
 }
 
-fn beside(file: &Path, suffix: &str) -> PathBuf {
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(suffix);
     name.into()
@@ -125,7 +125,7 @@ mod tests {
         let file = directory.path().join("state.yaml");
         replace(&file, b"one").unwrap();
         // Redirect the temporary file to a device that is always full.
-        std::os::unix::fs::symlink("/dev/full", beside(&file, ".tmp")).unwrap();
+        std::os::unix::fs::symlink("/dev/full", with_suffix(&file, ".tmp")).unwrap();
         let error = replace(&file, b"two").unwrap_err();
         assert_eq!((error.kind(), fs::read(&file).unwrap()), (io::ErrorKind::StorageFull, b"one".to_vec()));
         set_aside(&file).unwrap();

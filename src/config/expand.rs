@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::{fmt, fs};
 
 /// Maximum number of variables tested when looking for the one that makes a file unparsable.
-const MOST_TRIED: usize = 100;
+const MAX_VARIABLES_TRIED: usize = 100;
 
 /// The variables used to expand a file.
 #[derive(Clone, Default)]
@@ -24,7 +24,7 @@ impl fmt::Debug for Variables {
 
 impl Variables {
     /// Returns this process's environment. Includes `HOSTNAME` even if the shell did not export it.
-    pub(super) fn of_process() -> Self {
+    pub(super) fn from_process() -> Self {
         let mut variables = Self::default();
         if let Some(name) = fs::read_to_string("/proc/sys/kernel/hostname").ok().filter(|name| !name.trim().is_empty())
         {
@@ -51,7 +51,7 @@ impl Variables {
     pub(super) fn expand(&self, text: &str) -> Result<String, String> {
         let mut out = String::with_capacity(text.len());
         for (number, line) in text.split_inclusive('\n').enumerate() {
-            let (code, comment) = line.split_at(comment_at(line));
+            let (code, comment) = line.split_at(comment_offset(line));
             self.expand_line(code, &mut out).map_err(|reason| format!("line {}: {reason}", number + 1))?;
             out.push_str(comment);
         }
@@ -60,7 +60,7 @@ impl Variables {
 
     /// Finds the variable whose value makes the text unparsable, and returns a message with its name and line but not
     /// its value. Returns `None` if the cause is the text itself or a combination of values.
-    pub(super) fn at_fault(&self, text: &str, parses: impl Fn(&str) -> bool) -> Option<String> {
+    pub(super) fn find_breaking_variable(&self, text: &str, parses: impl Fn(&str) -> bool) -> Option<String> {
         let harmless = Self(self.0.keys().map(|name| (name.clone(), "x".to_owned())).collect());
         let can_be_parsed = |variables: &Self| variables.expand(text).is_ok_and(|text| parses(&text));
         if !can_be_parsed(&harmless) {
@@ -71,7 +71,7 @@ impl Variables {
             let line = text.lines().position(|line| stands_in(line, name))?;
             Some((line + 1, name, value))
         });
-        let (line, name, _) = used.take(MOST_TRIED).find(|(_, name, value)| {
+        let (line, name, _) = used.take(MAX_VARIABLES_TRIED).find(|(_, name, value)| {
             let mut alone = harmless.clone();
             alone.0.insert((*name).clone(), (*value).clone());
             !can_be_parsed(&alone)
@@ -131,7 +131,7 @@ impl Variables {
 }
 
 /// Returns the offset of the line's comment: an unquoted `#` at the start of the line or after whitespace.
-fn comment_at(line: &str) -> usize {
+fn comment_offset(line: &str) -> usize {
     let (mut quote, mut before) = (None, ' ');
     for (at, c) in line.char_indices() {
         match quote {

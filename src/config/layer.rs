@@ -37,7 +37,7 @@ impl ConfigLayer {
     /// Creates a layer from a parsed file. Each value records `mark` as its origin.
     pub(super) fn from_table(table: &TopLevel, origin: &Origin, mark: &str) -> Result<Self, ConfigError> {
         let mut values = Map::new();
-        Walk { origin, mark, written: Written::Typed }.section("", "", table, &mut |key, value| {
+        Walk { origin, mark, written: ValueSyntax::Typed }.section("", "", table, &mut |key, value| {
             values.insert(key, value);
         })?;
         Ok(Self { values })
@@ -47,7 +47,7 @@ impl ConfigLayer {
     pub(super) fn from_text(key: &str, text: &str, origin: &Origin, mark: &str) -> Result<Self, ConfigError> {
         let key = with_brackets(key, origin)?;
         let schema_key = without_index(&key);
-        let walk = Walk { origin, mark, written: Written::Text };
+        let walk = Walk { origin, mark, written: ValueSyntax::Text };
         let Some(found) = schema::find(&schema_key) else {
             if schema::LISTS.contains(&schema_key.as_str()) || schema::is_section(&schema_key) {
                 let expected = "a section (set one of its keys instead)".to_owned();
@@ -58,7 +58,7 @@ impl ConfigLayer {
                     origin: origin.clone(),
                 });
             }
-            return Err(walk.unknown(&key, &schema_key));
+            return Err(walk.unknown_key(&key, &schema_key));
         };
         let value = Value::new(None, text);
         let values = walk.value(&key, found.kind, &value)?.map(|value| (key, value)).into_iter().collect();
@@ -96,7 +96,7 @@ fn without_index(key: &str) -> String {
 
 /// Whether values are typed, as in a file, or all strings.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Written {
+enum ValueSyntax {
     Typed,
     Text,
 }
@@ -104,7 +104,7 @@ enum Written {
 struct Walk<'a> {
     origin: &'a Origin,
     mark: &'a str,
-    written: Written,
+    written: ValueSyntax,
 }
 
 impl Walk<'_> {
@@ -137,14 +137,14 @@ impl Walk<'_> {
                 match &value.kind {
                     ValueKind::Table(inner) => self.section(&shown, &path, inner, put)?,
                     ValueKind::Nil => {}
-                    _ => return Err(self.wrong(&shown, "a section with keys under it", value, false)),
+                    _ => return Err(self.wrong_type(&shown, "a section with keys under it", value, false)),
                 }
             } else if let (true, Some((section, key))) = (schema::find(&path).is_some(), name.split_once('.')) {
                 // A valid dotted key such as `node.id: x`, which must be written as nested sections.
                 let suggestion = Some(format!("{section}: {{ {key}: … }}"));
                 return Err(ConfigError::UnknownKey { origin: self.origin.clone(), key: shown, suggestion });
             } else {
-                return Err(self.unknown(&shown, &path));
+                return Err(self.unknown_key(&shown, &path));
             }
         }
         Ok(())
@@ -155,29 +155,29 @@ impl Walk<'_> {
         let items = match &value.kind {
             ValueKind::Array(items) => items,
             ValueKind::Nil => return Ok(None),
-            _ => return Err(self.wrong(list, "a list of rings", value, false)),
+            _ => return Err(self.wrong_type(list, "a list of rings", value, false)),
         };
         let mut rings = Vec::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
             let shown = format!("{list}[{index}]");
             let ValueKind::Table(table) = &item.kind else {
-                return Err(self.wrong(&shown, "a ring with keys under it", item, false));
+                return Err(self.wrong_type(&shown, "a ring with keys under it", item, false));
             };
             let mut ring = Map::new();
             self.section(&shown, &format!("{list}[]"), table, &mut |key, value| {
                 let name = key.rsplit('.').next().unwrap_or_default().to_owned();
                 ring.insert(name, value);
             })?;
-            rings.push(self.made(ValueKind::Table(ring)));
+            rings.push(self.with_origin(ValueKind::Table(ring)));
         }
-        Ok(Some(self.made(ValueKind::Array(rings))))
+        Ok(Some(self.with_origin(ValueKind::Array(rings))))
     }
 
-    fn made(&self, kind: ValueKind) -> Value {
+    fn with_origin(&self, kind: ValueKind) -> Value {
         Value::new(Some(&self.mark.to_owned()), kind)
     }
 
-    fn wrong(&self, key: &str, expected: &str, got: &Value, secret: bool) -> ConfigError {
+    fn wrong_type(&self, key: &str, expected: &str, got: &Value, secret: bool) -> ConfigError {
         ConfigError::WrongType {
             key: key.to_owned(),
             expected: expected.to_owned(),
@@ -186,7 +186,7 @@ impl Walk<'_> {
         }
     }
 
-    fn unknown(&self, shown: &str, path: &str) -> ConfigError {
+    fn unknown_key(&self, shown: &str, path: &str) -> ConfigError {
         if let Some(instead) = dskit::instead(path) {
             return ConfigError::OtherName { origin: self.origin.clone(), key: shown.to_owned(), instead };
         }
@@ -212,11 +212,11 @@ impl Walk<'_> {
                 | Kind::SecretList
                 | Kind::Choice(_)
         );
-        if self.written == Written::Text && text == Some("") && !may_be_empty {
+        if self.written == ValueSyntax::Text && text == Some("") && !may_be_empty {
             return Ok(None);
         }
         let expected = kind.describe();
-        let wrong = || self.wrong(key, &expected, value, kind.is_secret());
+        let wrong = || self.wrong_type(key, &expected, value, kind.is_secret());
         let made = match kind {
             Kind::Bool => ValueKind::Boolean(self.boolean(value).ok_or_else(wrong)?),
             Kind::Integer(low, high) => {
@@ -230,7 +230,7 @@ impl Walk<'_> {
                 let text = text.ok_or_else(wrong)?;
                 if parse_duration(text).is_err() {
                     let hint = unit_hint(text).map(|hint| format!(" ({hint})")).unwrap_or_default();
-                    return Err(self.wrong(key, &format!("{expected}{hint}"), value, false));
+                    return Err(self.wrong_type(key, &format!("{expected}{hint}"), value, false));
                 }
                 ValueKind::String(text.to_owned())
             }
@@ -241,7 +241,7 @@ impl Walk<'_> {
             }
             Kind::Text | Kind::Secret => {
                 // An unquoted `id: ${HOSTNAME}` parses as a number if the host is named 1234.
-                let in_quotes = || self.wrong(key, &format!("{expected} in quotes"), value, kind.is_secret());
+                let in_quotes = || self.wrong_type(key, &format!("{expected} in quotes"), value, kind.is_secret());
                 ValueKind::String(text.ok_or_else(in_quotes)?.to_owned())
             }
             Kind::Choice(words) => {
@@ -251,7 +251,7 @@ impl Walk<'_> {
                 let number = |item: &Value| {
                     let text = if let ValueKind::String(text) = &item.kind { Some(text) } else { None };
                     let number = self.integer(item).or_else(|| text?.trim().parse().ok());
-                    number.filter(|number| *number <= most).map(|number| self.made(ValueKind::U64(number)))
+                    number.filter(|number| *number <= most).map(|number| self.with_origin(ValueKind::U64(number)))
                 };
                 let numbers = self.list(value).and_then(|items| items.iter().map(number).collect::<Option<_>>());
                 ValueKind::Array(numbers.ok_or_else(wrong)?)
@@ -267,15 +267,15 @@ impl Walk<'_> {
                             .or_else(|| interfaces::address(std::slice::from_ref(text), false).ok())
                     });
                     let expected = "an IP address, or an interface of this machine";
-                    let ip = ip.ok_or_else(|| self.wrong(&format!("{key}[{index}]"), expected, item, false))?;
-                    Ok(self.made(ValueKind::String(ip.to_string())))
+                    let ip = ip.ok_or_else(|| self.wrong_type(&format!("{key}[{index}]"), expected, item, false))?;
+                    Ok(self.with_origin(ValueKind::String(ip.to_string())))
                 });
                 ValueKind::Array(addresses.collect::<Result<_, _>>()?)
             }
             Kind::TextList | Kind::SecretList => {
                 let items = self.list(value).ok_or_else(wrong)?;
                 if let Some(index) = items.iter().position(|item| !matches!(item.kind, ValueKind::String(_))) {
-                    return Err(self.wrong(
+                    return Err(self.wrong_type(
                         &format!("{key}[{index}]"),
                         "a string in quotes",
                         &items[index],
@@ -285,17 +285,17 @@ impl Walk<'_> {
                 ValueKind::Array(items)
             }
         };
-        Ok(Some(self.made(made)))
+        Ok(Some(self.with_origin(made)))
     }
 
     fn boolean(&self, value: &Value) -> Option<bool> {
         match (&value.kind, self.written) {
             (ValueKind::Boolean(value), _) => Some(*value),
-            (ValueKind::String(text), Written::Text) => {
+            (ValueKind::String(text), ValueSyntax::Text) => {
                 let word = text.trim().to_ascii_lowercase();
                 word.parse().ok().or_else(|| boolean_word(&word))
             }
-            (ValueKind::String(text), Written::Typed) => boolean_word(text),
+            (ValueKind::String(text), ValueSyntax::Typed) => boolean_word(text),
             _ => None,
         }
     }
@@ -304,7 +304,7 @@ impl Walk<'_> {
         match (&value.kind, self.written) {
             (ValueKind::I64(number), _) => u64::try_from(*number).ok(),
             (ValueKind::U64(number), _) => Some(*number),
-            (ValueKind::String(text), Written::Text) => text.trim().parse().ok(),
+            (ValueKind::String(text), ValueSyntax::Text) => text.trim().parse().ok(),
             _ => None,
         }
     }
@@ -312,7 +312,7 @@ impl Walk<'_> {
     fn number(&self, value: &Value) -> Option<f64> {
         match (&value.kind, self.written) {
             (ValueKind::Float(number), _) => Some(*number),
-            (ValueKind::String(text), Written::Text) => text.trim().parse().ok(),
+            (ValueKind::String(text), ValueSyntax::Text) => text.trim().parse().ok(),
             // The conversion is exact, and no rate limit comes near 2³².
             _ => self.integer(value).and_then(|n| u32::try_from(n).ok()).map(f64::from),
         }
@@ -322,9 +322,9 @@ impl Walk<'_> {
     fn list(&self, value: &Value) -> Option<Vec<Value>> {
         match &value.kind {
             ValueKind::String(text) => {
-                Some(split_list(text).map(|item| self.made(ValueKind::String(item.to_owned()))).collect())
+                Some(split_list(text).map(|item| self.with_origin(ValueKind::String(item.to_owned()))).collect())
             }
-            ValueKind::Array(items) => Some(items.iter().map(|item| self.made(item.kind.clone())).collect()),
+            ValueKind::Array(items) => Some(items.iter().map(|item| self.with_origin(item.kind.clone())).collect()),
             _ => None,
         }
     }

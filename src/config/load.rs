@@ -99,7 +99,7 @@ impl Loader {
     ///
     /// An unset variable without a default is an error. `HOSTNAME` is available even if the shell did not export it.
     pub fn expand_env(mut self) -> Self {
-        self.expand.get_or_insert_default().extend_from(Variables::of_process());
+        self.expand.get_or_insert_default().extend_from(Variables::from_process());
         self
     }
 
@@ -149,7 +149,7 @@ impl Loader {
         }
         loaded.config.validate()?;
         let own: Vec<ConfigProblem> =
-            self.files.iter().flat_map(|file| distinct::with_own_file(&loaded.config, file)).collect();
+            self.files.iter().flat_map(|file| distinct::config_file_conflicts(&loaded.config, file)).collect();
         if own.is_empty() { Ok(loaded) } else { Err(ConfigError::Invalid(own)) }
     }
 }
@@ -300,7 +300,7 @@ pub(super) fn parse_text(
     }
     let parses = |text: &str| text::parse(text, format, &mut Vec::new()).is_ok();
     text::parse(&expanded, format, warnings)
-        .map_err(|reason| syntax(variables.at_fault(&text, parses).unwrap_or(reason)))
+        .map_err(|reason| syntax(variables.find_breaking_variable(&text, parses).unwrap_or(reason)))
 }
 
 /// Returns the `ANNULUS__` variables as (name, dotted key, value), sorted by name.

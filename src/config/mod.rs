@@ -86,7 +86,7 @@ mod text;
 mod unexpanded;
 mod units;
 mod unlikely;
-mod validate;
+pub(crate) mod validate;
 
 pub use builder::ConfigBuilder;
 pub use error::{ConfigError, ConfigProblem, Origin};

@@ -105,7 +105,7 @@ pub fn markdown() -> String {
             .find_map(|(list, item)| Some((item, key.path.strip_prefix(list)?.strip_prefix("[].")?)))
             .unwrap_or((&defaults, key.path.as_str()));
         let default = path.split('.').try_fold(root, |node, name| node.get(name));
-        let (takes, default, theirs) = (key.kind.describe(), shown(default), dskit::name_of(&key.path));
+        let (takes, default, theirs) = (key.kind.describe(), format_default(default), dskit::name_of(&key.path));
         out.push_str(&format!("| `{path}` | {takes} | {default} | {theirs} | {} |\n", key.meaning));
     }
     profiles(&mut out);
@@ -148,7 +148,7 @@ fn profiles(out: &mut String) {
 }
 
 /// Formats a default value as it would appear in a file.
-fn shown(value: Option<&serde_json::Value>) -> String {
+fn format_default(value: Option<&serde_json::Value>) -> String {
     match value {
         None | Some(serde_json::Value::Null) => "*from profile*".to_owned(),
         Some(serde_json::Value::String(text)) if !text.is_empty() => format!("`{text}`"),

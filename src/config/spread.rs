@@ -6,7 +6,7 @@ use super::{Config, RingConfig};
 
 /// The inputs that determine an instance's tokens.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct SpreadPlace {
+pub(crate) struct SpreadPosition {
     /// The number at the end of its id.
     pub(crate) instance: u32,
     /// The index of its zone in the sorted list of zones.
@@ -23,7 +23,7 @@ pub(super) fn numbered(id: &str) -> Option<(&str, u32)> {
 }
 
 /// Returns this node's position, or the invalid ring key and the reason.
-pub(crate) fn place(config: &Config, ring: &RingConfig) -> Result<SpreadPlace, (&'static str, String)> {
+pub(crate) fn place(config: &Config, ring: &RingConfig) -> Result<SpreadPosition, (&'static str, String)> {
     let id = &config.node.id;
     let Some((prefix, instance)) = numbered(id) else {
         let reason = format!(
@@ -49,14 +49,14 @@ pub(crate) fn place(config: &Config, ring: &RingConfig) -> Result<SpreadPlace, (
         return Err(("spread_minimizing_zones", reason));
     };
     let before = instance.checked_sub(1).map(|before| format!("{prefix}-{before}"));
-    Ok(SpreadPlace { instance, zone: zone as u32, before })
+    Ok(SpreadPosition { instance, zone: zone as u32, before })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(id: &str, zone: &str, zones: &[&str]) -> Result<SpreadPlace, &'static str> {
+    fn of(id: &str, zone: &str, zones: &[&str]) -> Result<SpreadPosition, &'static str> {
         let mut config = Config::default();
         (config.node.id, config.node.zone) = (id.to_owned(), zone.to_owned());
         let spread_minimizing_zones = zones.iter().map(|zone| (*zone).to_owned()).collect();
@@ -67,8 +67,8 @@ mod tests {
     fn spread_position_comes_from_the_instance_number_and_zone() {
         let found = of("ingester-zone-b-12", "zone-b", &["zone-c", "zone-b", "zone-a"]);
         let before = Some("ingester-zone-b-11".to_owned());
-        assert_eq!(found, Ok(SpreadPlace { instance: 12, zone: 1, before }));
-        assert_eq!(of("a-0", "", &[]), Ok(SpreadPlace { instance: 0, zone: 0, before: None }));
+        assert_eq!(found, Ok(SpreadPosition { instance: 12, zone: 1, before }));
+        assert_eq!(of("a-0", "", &[]), Ok(SpreadPosition { instance: 0, zone: 0, before: None }));
         for id in ["a", "a-", "a-x", "a-+1", "7", "a-10000", "a-99999999999"] {
             assert_eq!(of(id, "", &[]), Err("token_generation_strategy"), "{id}");
         }

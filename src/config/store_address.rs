@@ -64,11 +64,11 @@ impl StoreAddress {
         Ok(Self { https, host_port: host_port.to_owned(), path: path.trim_end_matches('/').to_owned() })
     }
 
-    fn checked(self, text: &str, usual_port: u16) -> Result<Self, String> {
+    fn checked(self, text: &str, default_port: u16) -> Result<Self, String> {
         if is_host_port(&self.host_port) {
             Ok(self)
-        } else if is_host_port(&format!("{}:{usual_port}", self.host_port)) {
-            Err(format!("`{text}` is not host:port; add the port, which is usually {usual_port}"))
+        } else if is_host_port(&format!("{}:{default_port}", self.host_port)) {
+            Err(format!("`{text}` is not host:port; add the port, which is usually {default_port}"))
         } else {
             Err(format!("`{text}` is not host:port"))
         }

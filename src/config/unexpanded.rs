@@ -8,10 +8,11 @@ use super::Config;
 use super::error::ConfigProblem;
 
 /// The advice for placeholders that Annulus cannot expand.
-const WAY: &str = "Annulus does not expand it; set an environment variable";
+const GENERIC_ADVICE: &str = "Annulus does not expand it; set an environment variable";
 
 /// The advice for `${NAME}`.
-const ON_REQUEST: &str = "only --expand-env expands it, and only in files; alternatively set an environment variable";
+const EXPAND_ENV_ADVICE: &str =
+    "only --expand-env expands it, and only in files; alternatively set an environment variable";
 
 /// Returns the part of `text` that looks like a shell, Kubernetes, Helm or other template placeholder.
 pub(super) fn placeholder(text: &str) -> Option<&str> {
@@ -62,8 +63,8 @@ fn variable(text: &str, open: char, close: Option<char>) -> Option<&str> {
 /// Returns an error message with advice if the key's value contains a placeholder.
 pub(super) fn refusal(key: &str, text: &str) -> Option<String> {
     let found = placeholder(text)?;
-    let way = if found.starts_with("${") { ON_REQUEST } else { WAY };
-    Some(format!("contains `{}`: {way} {}", short(found), variable_for(key)))
+    let way = if found.starts_with("${") { EXPAND_ENV_ADVICE } else { GENERIC_ADVICE };
+    Some(format!("contains `{}`: {way} {}", truncate(found), variable_for(key)))
 }
 
 /// Returns the rest of the advice, which names the environment variable for the key.
@@ -144,7 +145,7 @@ pub(super) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         .map(|(key, _)| ConfigProblem {
             key: key.to_owned(),
             reason: format!(
-                "looks like a variable name and is sent literally. {WAY} {} if this is not the real secret",
+                "looks like a variable name and is sent literally. {GENERIC_ADVICE} {} if this is not the real secret",
                 variable_for(key)
             ),
         })
@@ -199,7 +200,7 @@ fn paths(config: &Config) -> [(&'static str, &String); 16] {
 }
 
 /// Truncates text for use in a message.
-fn short(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(60).collect()
 }
 

@@ -18,7 +18,7 @@ use super::{Config, HttpConfig, PropagationTrackerConfig, RuntimeConfigFiles, St
 const MAX_NAME_BYTES: usize = 255;
 
 /// Length of the suffix added by `randomize_node_name`: a hyphen and eight digits.
-const ENDING: usize = 9;
+const RANDOM_SUFFIX_LEN: usize = 9;
 
 /// The problems found so far.
 struct Problems(Vec<ConfigProblem>);
@@ -84,7 +84,7 @@ fn node(config: &Config, found: &mut Problems) {
     let m = &config.memberlist;
     let (key, name) =
         if m.node_name.is_empty() { ("node.id", &node.id) } else { ("memberlist.node_name", &m.node_name) };
-    let ending = if m.randomize_node_name { ENDING } else { 0 };
+    let ending = if m.randomize_node_name { RANDOM_SUFFIX_LEN } else { 0 };
     found.check(
         name.len() + ending <= MAX_NAME_BYTES || name.len() > MAX_NAME_BYTES,
         key,

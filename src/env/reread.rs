@@ -8,26 +8,27 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 /// The timeout for one read.
-const PATIENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs reads on the blocking thread pool, one at a time. A hanging file system therefore ties up only one thread, and
 /// callers continue with the data that they read earlier.
 #[derive(Default)]
-pub(crate) struct Reread {
+pub(crate) struct BlockingReader {
     /// Held by the reading thread.
     turn: Arc<Mutex<()>>,
     /// Set once a caller has timed out on the current read.
     hangs: AtomicBool,
 }
 
-impl Reread {
+impl BlockingReader {
     /// Runs `read`, which may block, and returns its result.
     ///
     /// # Errors
-    /// Returns a message if the read takes longer than [`PATIENCE`], or if an earlier read timed out and is still
+    /// Returns a message if the read takes longer than [`READ_TIMEOUT`], or if an earlier read timed out and is still
     /// running.
     pub(crate) async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-        let late = || format!("the read took longer than {}s; check whether the file system hangs", PATIENCE.as_secs());
+        let late =
+            || format!("the read took longer than {}s; check whether the file system hangs", READ_TIMEOUT.as_secs());
         if self.hangs.load(Ordering::Relaxed) && self.turn.try_lock().is_err() {
             return Err(late());
         }
@@ -40,7 +41,7 @@ impl Reread {
             });
             reading.await.map_err(|error| error.to_string())
         };
-        timeout(PATIENCE, work).await.unwrap_or_else(|_| {
+        timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| {
             self.hangs.store(true, Ordering::Relaxed);
             Err(late())
         })
@@ -55,9 +56,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hung_file_read_times_out_once_then_fails_fast_until_it_recovers() {
-        let (reread, (answer, answered)) = (Reread::default(), mpsc::channel::<()>());
+        let (reread, (answer, answered)) = (BlockingReader::default(), mpsc::channel::<()>());
         let hung = reread.run(move || answered.recv().is_ok());
-        let (hung, ()) = tokio::join!(hung, tokio::time::advance(PATIENCE * 2));
+        let (hung, ()) = tokio::join!(hung, tokio::time::advance(READ_TIMEOUT * 2));
         assert!(hung.is_err_and(|reason| reason.contains("hangs")));
         // Time does not advance from here, so this call must fail without waiting.
         assert!(reread.run(|| ()).await.is_err());

@@ -19,7 +19,7 @@ use super::api::Api;
 use super::call::wants_page;
 use super::caller::Caller;
 use super::error::ApiError;
-use super::pages::to_directory;
+use super::pages::redirect_to_directory;
 use crate::node::Node;
 
 /// Returns a scope with the node's pages and API. It can be mounted under any path.
@@ -35,14 +35,14 @@ use crate::node::Node;
 #[must_use]
 pub fn scope(node: &Node) -> Scope {
     let api = Api::new(node.clone());
-    let answer = move |request: HttpRequest, payload: web::Payload| answer(api.clone(), request, payload);
+    let answer = move |request: HttpRequest, payload: web::Payload| handle_request(api.clone(), request, payload);
     web::scope("").default_service(web::to(answer))
 }
 
-async fn answer(api: Api, request: HttpRequest, payload: web::Payload) -> HttpResponse {
-    let response = match translated(&request, payload) {
-        Ok(translated) if below_scopes(&request).is_none() && wants_page(translated.headers()) => {
-            to_directory(request.uri().path())
+async fn handle_request(api: Api, request: HttpRequest, payload: web::Payload) -> HttpResponse {
+    let response = match convert_request(&request, payload) {
+        Ok(translated) if path_below_scopes(&request).is_none() && wants_page(translated.headers()) => {
+            redirect_to_directory(request.uri().path())
         }
         Ok(translated) => api.handle(translated).await,
         Err(error) => ApiError::bad_request(error.to_string()).into(),
@@ -60,10 +60,11 @@ async fn answer(api: Api, request: HttpRequest, payload: web::Payload) -> HttpRe
     }
 }
 
-type Translated = Request<StreamBody<futures_util::stream::LocalBoxStream<'static, io::Result<Frame<bytes::Bytes>>>>>;
+type ConvertedRequest =
+    Request<StreamBody<futures_util::stream::LocalBoxStream<'static, io::Result<Frame<bytes::Bytes>>>>>;
 
 /// Returns the encoded path below the scopes, or `None` for the mount point itself without a trailing slash.
-fn below_scopes(request: &HttpRequest) -> Option<&str> {
+fn path_below_scopes(request: &HttpRequest) -> Option<&str> {
     // actix reports the matched prefix only for the decoded path, which has as many slashes as the encoded one.
     let (matched, raw) = (request.match_info(), request.uri().path());
     let taken = matched.as_str().len() - matched.unprocessed().len();
@@ -72,8 +73,8 @@ fn below_scopes(request: &HttpRequest) -> Option<&str> {
 }
 
 /// Converts the request for [`Api`], with the path made relative to the scope.
-fn translated(request: &HttpRequest, payload: web::Payload) -> Result<Translated, ::http::Error> {
-    let path = below_scopes(request).unwrap_or("/");
+fn convert_request(request: &HttpRequest, payload: web::Payload) -> Result<ConvertedRequest, ::http::Error> {
+    let path = path_below_scopes(request).unwrap_or("/");
     let target = match request.uri().query() {
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),

@@ -14,7 +14,7 @@ use annulus_core::clock::Now;
 use arc_swap::ArcSwap;
 use subtle::ConstantTimeEq;
 
-use super::caller::{host, host_of_target, why_not_local};
+use super::caller::{host, host_of_target, non_local_reason};
 use super::error::ApiError;
 use super::hosts::{Host, Hosts};
 use super::session::{self, Visitor};
@@ -24,10 +24,10 @@ use crate::config::HttpConfig;
 use crate::node::{Node, Severity};
 
 /// Interval at which the token file is reloaded.
-const LOOK: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The subject of problems with the token file.
-const SETTING: &str = "http.admin_token_file";
+const TOKEN_SETTING: &str = "http.admin_token_file";
 
 /// The access policy of an [`Api`](super::Api): which host names it accepts, and which requests may change state.
 /// Clones are cheap and share the policy.
@@ -47,7 +47,7 @@ enum Rule {
     /// The digest of the token.
     Token(Digest),
     /// A token file is configured but unusable, so all changes are rejected.
-    Nobody(String),
+    DenyAll(String),
 }
 
 impl Admin {
@@ -64,8 +64,8 @@ impl Admin {
     }
 
     /// Returns a policy that rejects all changes, for use when the token cannot be read.
-    pub(super) fn nobody(config: &HttpConfig, reason: &AdminError) -> Self {
-        Self::new(config, Rule::Nobody(reason.to_string()))
+    pub(super) fn deny_all(config: &HttpConfig, reason: &AdminError) -> Self {
+        Self::new(config, Rule::DenyAll(reason.to_string()))
     }
 
     fn new(config: &HttpConfig, rule: Rule) -> Self {
@@ -74,7 +74,7 @@ impl Admin {
     }
 
     /// Starts a task on the node that reloads the token file until the policy is dropped.
-    pub(super) fn keep_fresh(&self, node: &Node) {
+    pub(super) fn spawn_token_reloader(&self, node: &Node) {
         if self.0.file.is_none() {
             return;
         }
@@ -86,7 +86,7 @@ impl Admin {
                 // Read on a blocking thread, because a network file system can hang.
                 let looked = env.spawn_blocking(move || match inner.upgrade() {
                     Some(inner) => {
-                        inner.look(&events);
+                        inner.reload_token(&events);
                         true
                     }
                     None => false,
@@ -95,7 +95,7 @@ impl Admin {
                     return;
                 }
                 tokio::select! {
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = tokio::time::sleep(RELOAD_INTERVAL) => {}
                     changed = reloads.changed() => if changed.is_err() { return },
                 }
             }
@@ -127,7 +127,7 @@ impl Admin {
         }
         match self.check_change(head) {
             Ok(()) => Visitor::Admin { mark: None },
-            Err(error) if error.status == StatusCode::UNAUTHORIZED => Visitor::Stranger,
+            Err(error) if error.status == StatusCode::UNAUTHORIZED => Visitor::Anonymous,
             Err(error) => Visitor::Guest(error.message),
         }
     }
@@ -135,8 +135,8 @@ impl Admin {
     /// Returns the CSRF token (`mark`) of the request's session, if it has one.
     pub(super) fn session(&self, headers: &HeaderMap, now: Now) -> Option<String> {
         match &**self.0.rule.load() {
-            Rule::Token(token) => session::mark(token, headers, now),
-            Rule::Nobody(_) | Rule::Local => None,
+            Rule::Token(token) => session::csrf_token(token, headers, now),
+            Rule::DenyAll(_) | Rule::Local => None,
         }
     }
 
@@ -147,7 +147,7 @@ impl Admin {
                 Ok(session::begin(expected, now, over_tls))
             }
             Rule::Token(_) => Err(ApiError::forbidden("the admin token is incorrect")),
-            Rule::Nobody(reason) => Err(ApiError::forbidden(format!("changes are disabled: {reason}"))),
+            Rule::DenyAll(reason) => Err(ApiError::forbidden(format!("changes are disabled: {reason}"))),
             Rule::Local => Err(ApiError::forbidden("there is no admin token: http.admin_token_file is not set")),
         }
     }
@@ -155,7 +155,7 @@ impl Admin {
     /// Checks that the request may change state.
     pub(super) fn check_change(&self, head: &Parts) -> Result<(), ApiError> {
         match &**self.0.rule.load() {
-            Rule::Nobody(reason) => Err(ApiError::forbidden(format!("changes are disabled: {reason}"))),
+            Rule::DenyAll(reason) => Err(ApiError::forbidden(format!("changes are disabled: {reason}"))),
             // Compare digests in constant time, so that timing reveals nothing about the token.
             Rule::Token(expected) if digest(bearer(head).unwrap_or_default()).ct_eq(expected).into() => Ok(()),
             Rule::Token(_) => {
@@ -163,7 +163,7 @@ impl Admin {
                 let scheme = HeaderValue::from_static("Bearer");
                 Err(ApiError::new(StatusCode::UNAUTHORIZED, message).with_header(WWW_AUTHENTICATE, scheme))
             }
-            Rule::Local => why_not_local(head).map_or(Ok(()), |reason| {
+            Rule::Local => non_local_reason(head).map_or(Ok(()), |reason| {
                 let remedy = "to allow remote changes, set http.admin_token_file and send the token";
                 Err(ApiError::forbidden(format!("{reason}; {remedy}")))
             }),
@@ -173,22 +173,27 @@ impl Admin {
 
 impl Inner {
     /// Reloads the token, and raises or clears problems with its file.
-    fn look(&self, events: &EventHub) {
+    fn reload_token(&self, events: &EventHub) {
         let Some(file) = &self.file else { return };
         let found = match read(file) {
             Ok(found) => found,
             Err(error) => {
                 let holds = match &**self.rule.load() {
-                    Rule::Nobody(_) => "changes are disabled until the file is fixed",
+                    Rule::DenyAll(_) => "changes are disabled until the file is fixed",
                     Rule::Token(_) | Rule::Local => "the previous token stays valid until the file is fixed",
                 };
-                return events.raise("admin_token_unreadable", SETTING, Severity::Warning, format!("{error}; {holds}"));
+                return events.raise(
+                    "admin_token_unreadable",
+                    TOKEN_SETTING,
+                    Severity::Warning,
+                    format!("{error}; {holds}"),
+                );
             }
         };
-        events.clear("admin_token_unreadable", SETTING);
+        events.clear("admin_token_unreadable", TOKEN_SETTING);
         let known = match &**self.rule.load() {
             Rule::Token(known) => *known == found.digest,
-            Rule::Nobody(_) | Rule::Local => false,
+            Rule::DenyAll(_) | Rule::Local => false,
         };
         if !known {
             self.rule.store(Arc::new(Rule::Token(found.digest)));
@@ -201,9 +206,9 @@ impl Inner {
                      chmod 600 on it (on Kubernetes, set defaultMode: 0400 on the volume)",
                     file.display()
                 );
-                events.raise("token_file_open_to_others", SETTING, Severity::Warning, text);
+                events.raise("token_file_open_to_others", TOKEN_SETTING, Severity::Warning, text);
             }
-            None => events.clear("token_file_open_to_others", SETTING),
+            None => events.clear("token_file_open_to_others", TOKEN_SETTING),
         }
     }
 }
@@ -213,7 +218,7 @@ impl std::fmt::Debug for Admin {
         f.write_str(match &**self.0.rule.load() {
             Rule::Local => "Admin(local)",
             Rule::Token(_) => "Admin(token)",
-            Rule::Nobody(_) => "Admin(nobody)",
+            Rule::DenyAll(_) => "Admin(nobody)",
         })
     }
 }
@@ -295,7 +300,7 @@ mod tests {
         let look = |mode: u32| {
             #[cfg(unix)]
             std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
-            admin.0.look(&events);
+            admin.0.reload_token(&events);
         };
         look(0o600);
         assert!(may("one") && codes().is_empty());
@@ -311,7 +316,7 @@ mod tests {
         look(0o600);
         assert!(may("two") && codes() == ["admin_token_unreadable"]);
         std::fs::remove_file(&file).unwrap();
-        admin.0.look(&events);
+        admin.0.reload_token(&events);
         assert!(may("two") && codes() == ["admin_token_unreadable"]);
         std::fs::write(&file, "three").unwrap();
         look(0o600);
@@ -340,7 +345,7 @@ mod tests {
         let missing = HttpConfig { admin_token_file: "/nonexistent/token".to_owned(), ..HttpConfig::default() };
         let error = Admin::from_config(&missing).unwrap_err();
         assert!(matches!(error, AdminError::Unreadable { .. }), "{error}");
-        let nobody = Admin::nobody(&missing, &error);
+        let nobody = Admin::deny_all(&missing, &error);
         assert_eq!(nobody.check_change(&with_token("Bearer ")).unwrap_err().status, 403);
 
         let empty = tempfile::NamedTempFile::new().unwrap();

@@ -20,8 +20,8 @@ use super::error::ApiError;
 use super::pages;
 use super::response::Response;
 use super::route::{Route, RouteMatch};
-use super::session::same;
-use super::shared::{ApiShared, LastLook};
+use super::session::constant_time_eq;
+use super::shared::{ApiShared, FleetCache};
 use super::stream::Streams;
 use crate::node::{Node, Severity};
 
@@ -29,16 +29,16 @@ use crate::node::{Node, Severity};
 pub const MAX_BODY: usize = 16 << 20;
 
 /// Maximum size of a login form, which unauthenticated clients can send.
-const MAX_LOGIN: usize = 4 << 10;
+const MAX_LOGIN_BODY: usize = 4 << 10;
 
 /// Timeout for receiving a request body.
-const BODY: Duration = Duration::from_secs(20);
+const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeout for a handler. Store operations have shorter timeouts, but a write also waits for the first join attempts.
-const ANSWER: Duration = Duration::from_secs(120);
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long the `http_crowded` problem stays raised after the connection limit was reached.
-const CROWDED_SHOWN_FOR: Duration = Duration::from_secs(60);
+const CROWDED_PROBLEM_DURATION: Duration = Duration::from_secs(60);
 
 /// A node's pages and HTTP API, as a [`tower_service::Service`]. Clones are cheap and share their state.
 ///
@@ -58,7 +58,7 @@ impl Api {
     pub fn new(node: Node) -> Self {
         let admin = Admin::from_config(&node.config().http).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot load the admin token; changes over HTTP are disabled");
-            Admin::nobody(&node.config().http, &error)
+            Admin::deny_all(&node.config().http, &error)
         });
         Self::with_admin(node, admin)
     }
@@ -67,8 +67,8 @@ impl Api {
     /// every five seconds and on [`Node::reload`].
     #[must_use]
     pub fn with_admin(node: Node, admin: Admin) -> Self {
-        admin.keep_fresh(&node);
-        let shared = ApiShared { node, admin, streams: Streams::default(), fleet: LastLook::default() };
+        admin.spawn_token_reloader(&node);
+        let shared = ApiShared { node, admin, streams: Streams::default(), fleet: FleetCache::default() };
         Self { shared, prefix: Arc::default() }
     }
 
@@ -79,11 +79,11 @@ impl Api {
     }
 
     /// Reports that the server has reached its connection limit.
-    pub(super) fn crowded(&self) {
+    pub(super) fn report_connection_limit(&self) {
         let text = "the HTTP connection limit was reached. Idle connections are being closed, and if none is idle, new \
                     connections can only use /live, /ready and /metrics. Find the clients that hold the connections, \
                     or restrict access to this port";
-        self.shared.node.hub().raise_for(CROWDED_SHOWN_FOR, "http_crowded", "", Severity::Warning, text);
+        self.shared.node.hub().raise_for(CROWDED_PROBLEM_DURATION, "http_crowded", "", Severity::Warning, text);
     }
 
     /// Ends all event streams, so that the server can shut down. Streams opened later end immediately.
@@ -99,17 +99,17 @@ impl Api {
     {
         let (head, body) = request.into_parts();
         let path = match head.uri.path().strip_prefix(&*self.prefix) {
-            Some("") if wants_page(&head.headers) => return pages::to_directory(&self.prefix),
+            Some("") if wants_page(&head.headers) => return pages::redirect_to_directory(&self.prefix),
             Some("") => "/",
             Some(path) if path.starts_with('/') => path,
             _ => "",
         };
         let path = path.to_owned();
-        let answered = self.answer(&head, &path, body).await;
+        let answered = self.dispatch(&head, &path, body).await;
         answered.unwrap_or_else(|error| pages::failure(&head, &path, &error).unwrap_or_else(|| error.into()))
     }
 
-    async fn answer<B>(&self, head: &Parts, path: &str, body: B) -> Result<Response, ApiError>
+    async fn dispatch<B>(&self, head: &Parts, path: &str, body: B) -> Result<Response, ApiError>
     where
         B: hyper::body::Body,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
@@ -127,7 +127,7 @@ impl Api {
         };
         let call = Call::new(self.shared.clone(), head.clone(), path, found.names()?, body)?;
         let late = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out");
-        timeout(ANSWER, handler(call)).await.map_err(late)?
+        timeout(HANDLER_TIMEOUT, handler(call)).await.map_err(late)?
     }
 
     /// Authorises a change and returns its body. The body is read only for an authorised client, a session or a login.
@@ -138,34 +138,34 @@ impl Api {
     {
         let Err(refused) = self.shared.admin.check_change(head) else { return read(head, body, MAX_BODY).await };
         if route.is_login() {
-            return read(head, body, MAX_LOGIN).await;
+            return read(head, body, MAX_LOGIN_BODY).await;
         }
         let Some(mark) = self.shared.admin.session(&head.headers, self.shared.node.env().now()) else {
             return Err(refused);
         };
         let body = read(head, body, MAX_BODY).await?;
         let form = Form::parse(&body)?;
-        if form.field("mark").is_some_and(|given| same(given, &mark)) {
+        if form.field("mark").is_some_and(|given| constant_time_eq(given, &mark)) {
             return Ok(body);
         }
         Err(ApiError::forbidden("the form's session token is missing or invalid; reload the page and try again"))
     }
 }
 
-/// Reads a request body of at most `most` bytes.
-async fn read<B>(head: &Parts, body: B, most: usize) -> Result<Bytes, ApiError>
+/// Reads a request body of at most `limit` bytes.
+async fn read<B>(head: &Parts, body: B, limit: usize) -> Result<Bytes, ApiError>
 where
     B: hyper::body::Body,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    let too_large = || ApiError::too_large(format!("the body has more than {most} bytes"));
+    let too_large = || ApiError::too_large(format!("the body has more than {limit} bytes"));
     // Refuse before reading, because the first read invites the client to send the body (`100 Continue`).
     let announced = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-    if announced.is_some_and(|length| length > most as u64) {
+    if announced.is_some_and(|length| length > limit as u64) {
         return Err(too_large());
     }
     let late = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time");
-    let body = timeout(BODY, Limited::new(body, most).collect()).await.map_err(late)?;
+    let body = timeout(BODY_TIMEOUT, Limited::new(body, limit).collect()).await.map_err(late)?;
     let body = body.map_err(|error| match error.downcast_ref::<LengthLimitError>() {
         Some(_) => too_large(),
         None => ApiError::bad_request(format!("the body cannot be read: {error}")),

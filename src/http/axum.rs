@@ -16,7 +16,7 @@ use tower_service::Service;
 use super::api::Api;
 use super::call::wants_page;
 use super::caller::Caller;
-use super::pages::to_directory;
+use super::pages::redirect_to_directory;
 use super::response::Response;
 use crate::node::Node;
 
@@ -62,7 +62,7 @@ impl Service<Request> for Mounted {
             && request.method() == Method::GET
             && wants_page(request.headers())
         {
-            return Either::Left(ready(Ok(to_directory(asked))));
+            return Either::Left(ready(Ok(redirect_to_directory(asked))));
         }
         Either::Right(self.0.call(request))
     }

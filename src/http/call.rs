@@ -12,7 +12,7 @@ use super::admin::Admin;
 use super::caller::OverTls;
 use super::error::ApiError;
 use super::session::Visitor;
-use super::shared::{ApiShared, LastLook};
+use super::shared::{ApiShared, FleetCache};
 use super::stream::Streams;
 use crate::node::Node;
 
@@ -31,7 +31,7 @@ pub(super) struct Call {
     pub(super) root: String,
     pub(super) visitor: Visitor,
     pub(super) admin: Admin,
-    pub(super) fleet: LastLook,
+    pub(super) fleet: FleetCache,
     pub(super) over_tls: bool,
 }
 
@@ -47,7 +47,7 @@ impl Call {
         let query = parse_query(head.uri.query().unwrap_or_default())?;
         let ApiShared { node, admin, streams, fleet } = shared;
         let visitor = admin.visitor(&head, node.env().now());
-        let root = root_of(path);
+        let root = relative_root(path);
         let over_tls = head.extensions.get::<OverTls>().is_some();
         Ok(Self { node, streams, names, query, headers: head.headers, body, root, visitor, admin, fleet, over_tls })
     }
@@ -135,7 +135,7 @@ pub(super) fn wants_page(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the relative path from `path` to the root.
-pub(super) fn root_of(path: &str) -> String {
+pub(super) fn relative_root(path: &str) -> String {
     match path.matches('/').count() {
         0 | 1 => "./".to_owned(),
         depth => "../".repeat(depth - 1),
@@ -157,7 +157,7 @@ fn parse_query(query: &str) -> Result<Vec<(String, String)>, ApiError> {
 
 /// Percent-encodes text as a single URL component.
 pub(super) fn encode(text: &str) -> String {
-    utf8_percent_encode(text, NAME).to_string()
+    utf8_percent_encode(text, COMPONENT_ESCAPES).to_string()
 }
 
 /// Percent-encodes a path, keeping its slashes.
@@ -166,7 +166,7 @@ pub(super) fn encode_path(text: &str) -> String {
 }
 
 /// All characters except RFC 3986's unreserved ones.
-const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const COMPONENT_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Decodes percent-encoding. Malformed escapes are rejected, because passing them on would address the wrong name.
 pub(super) fn decode(text: &str) -> Result<String, ApiError> {
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn links_find_the_root_from_everywhere() {
         for (path, root) in [("/", "./"), ("/ring", "./"), ("/ring/a%2Fb", "../"), ("/store/a/b", "../../")] {
-            assert_eq!(root_of(path), root, "{path}");
+            assert_eq!(relative_root(path), root, "{path}");
         }
     }
 

@@ -42,7 +42,7 @@ pub fn in_process(method: Method, target: &str, body: impl Into<Bytes>) -> Resul
 }
 
 /// Returns the reason why a request does not count as local, or `None` if it passes every check.
-pub(super) fn why_not_local(head: &Parts) -> Option<&'static str> {
+pub(super) fn non_local_reason(head: &Parts) -> Option<&'static str> {
     let caller = head.extensions.get::<Caller>();
     let loopback = |address: Option<IpAddr>| address.is_some_and(|address| address.to_canonical().is_loopback());
     if !loopback(caller.map(|caller| caller.listener)) {
@@ -57,13 +57,13 @@ pub(super) fn why_not_local(head: &Parts) -> Option<&'static str> {
     if Host::parse(host(head)) != Some(Host::Local) {
         return Some("changes are accepted only if Host is localhost or a loopback address, because no token is set");
     }
-    (is_cross_site(head) || !origin_is_ours(head)).then_some("a web page from another origin may not make changes")
+    (is_cross_site(head) || !is_same_origin(head)).then_some("a web page from another origin may not make changes")
 }
 
 /// Checks `Origin`, because a local browser also runs other sites' pages. If present, it must equal `Host` and be a
 /// loopback name or address, which DNS rebinding cannot imitate.
-fn origin_is_ours(head: &Parts) -> bool {
-    let Some(origin) = only(&head.headers, &ORIGIN) else { return true };
+fn is_same_origin(head: &Parts) -> bool {
+    let Some(origin) = single_header(&head.headers, &ORIGIN) else { return true };
     let authority = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
     let Some(authority) = authority else { return false };
     Host::parse(authority) == Some(Host::Local) && host(head) == authority
@@ -73,7 +73,7 @@ fn origin_is_ours(head: &Parts) -> bool {
 pub(super) fn host(head: &Parts) -> &str {
     match head.uri.authority() {
         Some(authority) if head.version >= Version::HTTP_2 => authority.as_str(),
-        _ => only(&head.headers, &HOST).unwrap_or_default(),
+        _ => single_header(&head.headers, &HOST).unwrap_or_default(),
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) fn host_of_target(head: &Parts) -> Option<&str> {
 /// Returns `true` if the request shows signs of a proxy: a proxy header, an absolute-form target, or a protocol older
 /// than HTTP/1.1, which some proxies use by default. `false` does not prove that there was no proxy.
 fn is_forwarded(head: &Parts) -> bool {
-    host_of_target(head).is_some() || head.version < Version::HTTP_11 || head.headers.keys().any(is_of_a_proxy)
+    host_of_target(head).is_some() || head.version < Version::HTTP_11 || head.headers.keys().any(is_proxy_header)
 }
 
 /// Returns `true` if the browser reports that another site's page sent the request.
@@ -96,14 +96,14 @@ fn is_cross_site(head: &Parts) -> bool {
 
 /// Returns the value of a single-valued header. A repeated or non-text header yields an invalid value instead of
 /// `None`, so that it is not mistaken for an absent one.
-fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
+fn single_header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     let mut values = headers.get_all(name).iter();
     let first = values.next()?;
     Some(if values.next().is_some() { "" } else { first.to_str().unwrap_or("not text") })
 }
 
 /// Returns `true` for headers that only proxies, load balancers and CDNs add.
-fn is_of_a_proxy(name: &HeaderName) -> bool {
+fn is_proxy_header(name: &HeaderName) -> bool {
     const NAMES: [&str; 13] = [
         "via",
         "x-real-ip",
@@ -119,7 +119,7 @@ fn is_of_a_proxy(name: &HeaderName) -> bool {
         "max-forwards",
         "x-cloud-trace-context",
     ];
-    const BEGINNINGS: [&str; 14] = [
+    const PREFIXES: [&str; 14] = [
         "forwarded",
         "x-forwarded",
         "x-original-",
@@ -135,7 +135,7 @@ fn is_of_a_proxy(name: &HeaderName) -> bool {
         "fastly-",
         "fly-",
     ];
-    NAMES.contains(&name.as_str()) || BEGINNINGS.iter().any(|beginning| name.as_str().starts_with(beginning))
+    NAMES.contains(&name.as_str()) || PREFIXES.iter().any(|beginning| name.as_str().starts_with(beginning))
 }
 
 #[cfg(test)]
@@ -199,7 +199,7 @@ mod tests {
     fn change<T>(different: impl FnOnce(&mut Parts) -> T) -> Option<&'static str> {
         let mut head = in_process(Method::POST, "/", "").unwrap().into_parts().0;
         different(&mut head);
-        why_not_local(&head)
+        non_local_reason(&head)
     }
 
     fn with(name: &'static str, value: &str) -> Option<&'static str> {

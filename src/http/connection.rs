@@ -2,7 +2,7 @@
 //!
 //! A silent or slow client holds a connection and its buffers. A client must therefore send its request head within
 //! 20 s, and is disconnected if it reads nothing of a response for 30 s. There are 512 connection slots, and clients
-//! never queue for one (see [`places`](super::places)). Event streams stay open as long as the client keeps reading.
+//! never queue for one (see [`slots`](super::places)). Event streams stay open as long as the client keeps reading.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,41 +25,41 @@ use tokio::time::Sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::places::{Answering, Places, Taken};
+use super::places::{RequestGuard, SlotGuard, Slots};
 use super::response::{Body, Response};
-use super::security::{Io, Security};
+use super::security::{Io, ServerTls};
 use crate::task;
 
 /// Maximum concurrent connections: twice the limit on event streams.
 const MAX_CONNECTIONS: usize = 512;
 
 /// Extra connections reserved for probes when all others are busy.
-const FOR_PROBES: usize = 64;
+const PROBE_CONNECTIONS: usize = 64;
 
 /// Timeout for receiving a request head. It also limits the idle time between requests.
-const HEAD: Duration = Duration::from_secs(20);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a write may be blocked by a client that does not read.
-const STALLED: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Backoff after an accept error that is not caused by the client, such as running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Backoff after such an error if an idle connection could be closed.
-const SHORT_PAUSE: Duration = Duration::from_millis(10);
+const SHORT_ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
 
 /// The server's connection limits and timeouts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct ServerLimits {
     pub(super) connections: usize,
     pub(super) for_probes: usize,
     pub(super) head: Duration,
     pub(super) stalled: Duration,
 }
 
-impl Default for Patience {
+impl Default for ServerLimits {
     fn default() -> Self {
-        Self { connections: MAX_CONNECTIONS, for_probes: FOR_PROBES, head: HEAD, stalled: STALLED }
+        Self { connections: MAX_CONNECTIONS, for_probes: PROBE_CONNECTIONS, head: HEAD_TIMEOUT, stalled: WRITE_TIMEOUT }
     }
 }
 
@@ -75,8 +75,8 @@ pub(super) struct Peer {
 /// connection arrives and no slot is free.
 pub(super) async fn serve<F, Answer>(
     listener: TcpListener,
-    security: Security,
-    patience: Patience,
+    security: ServerTls,
+    patience: ServerLimits,
     closing: CancellationToken,
     crowded: impl Fn(),
     answer: F,
@@ -84,7 +84,7 @@ pub(super) async fn serve<F, Answer>(
     F: Fn(Peer, Request<Incoming>) -> Answer + Clone + Send + Sync + 'static,
     Answer: Future<Output = Response> + Send + 'static,
 {
-    let places = Places::new(patience.connections, patience.for_probes);
+    let slots = Slots::new(patience.connections, patience.for_probes);
     let open = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
@@ -93,33 +93,33 @@ pub(super) async fn serve<F, Answer>(
         };
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
-            Err(error) if is_of_the_client(&error) => continue,
+            Err(error) if is_client_error(&error) => continue,
             Err(error) => {
                 tracing::warn!(%error, "failed to accept an HTTP connection");
                 // Closing an idle connection may free the exhausted resource.
-                tokio::time::sleep(if places.close_one() { SHORT_PAUSE } else { ACCEPT_PAUSE }).await;
+                tokio::time::sleep(if slots.close_one() { SHORT_ACCEPT_BACKOFF } else { ACCEPT_BACKOFF }).await;
                 continue;
             }
         };
-        let (taken, none_free) = places.take();
+        let (taken, none_free) = slots.take();
         if none_free {
             crowded();
         }
         let (closing, answer, security) = (closing.clone(), answer.clone(), security.clone());
         task::spawn(open.track_future(async move {
-            let lost = taken.place().lost.clone();
+            let evicted = taken.slot().evicted.clone();
             // Events are small and infrequent, so send each one immediately.
             let _ = stream.set_nodelay(true);
             let talk = async {
                 match tokio::time::timeout(patience.head, security.secure(stream)).await {
-                    Ok(Ok(stream)) => converse(stream, peer, Arc::new(taken), patience, closing, answer).await,
+                    Ok(Ok(stream)) => serve_connection(stream, peer, Arc::new(taken), patience, closing, answer).await,
                     Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS handshake with an HTTP client failed"),
                     Err(_) => tracing::debug!(%peer, "TLS handshake with an HTTP client timed out"),
                 }
             };
             tokio::select! {
                 () = talk => {}
-                () = lost.cancelled() => tracing::debug!(%peer, "closed an HTTP connection to make room for another"),
+                () = evicted.cancelled() => tracing::debug!(%peer, "closed an HTTP connection to make room for another"),
             }
         }));
     }
@@ -130,27 +130,27 @@ pub(super) async fn serve<F, Answer>(
 }
 
 /// Serves the requests of one connection.
-async fn converse<F, Answer>(
+async fn serve_connection<F, Answer>(
     stream: Box<dyn Io>,
     peer: SocketAddr,
-    taken: Arc<Taken>,
-    patience: Patience,
+    taken: Arc<SlotGuard>,
+    patience: ServerLimits,
     closing: CancellationToken,
     answer: F,
 ) where
     F: Fn(Peer, Request<Incoming>) -> Answer,
     Answer: Future<Output = Response>,
 {
-    let client = Peer { address: peer, reserved: taken.place().reserved };
+    let client = Peer { address: peer, reserved: taken.slot().reserved };
     let busy = taken.clone();
     let service = service_fn(move |request| {
-        let answering = busy.answering();
+        let in_flight = busy.in_flight();
         answer(client, request)
-            .map(|response| Ok::<_, Infallible>(response.map(|body| Answered { body, _answering: answering })))
+            .map(|response| Ok::<_, Infallible>(response.map(|body| TrackedBody { body, _in_flight: in_flight })))
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(patience.head);
-    let stream = TokioIo::new(Impatient::new(stream, patience.stalled, taken));
+    let stream = TokioIo::new(WriteTimeout::new(stream, patience.stalled, taken));
     let mut connection = std::pin::pin!(builder.serve_connection(stream, service));
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
@@ -165,12 +165,12 @@ async fn converse<F, Answer>(
 }
 
 /// A response body that marks its connection as busy until it is dropped.
-struct Answered {
+struct TrackedBody {
     body: Body,
-    _answering: Answering,
+    _in_flight: RequestGuard,
 }
 
-impl hyper::body::Body for Answered {
+impl hyper::body::Body for TrackedBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -190,22 +190,22 @@ impl hyper::body::Body for Answered {
     }
 }
 
-fn is_of_the_client(error: &io::Error) -> bool {
+fn is_client_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
 /// A stream whose writes time out if the peer stops reading.
-struct Impatient {
+struct WriteTimeout {
     stream: Box<dyn Io>,
     patience: Duration,
     /// Timer that runs while a write is blocked.
     waiting: Option<Pin<Box<Sleep>>>,
-    taken: Arc<Taken>,
+    taken: Arc<SlotGuard>,
 }
 
-impl Impatient {
-    fn new(stream: Box<dyn Io>, patience: Duration, taken: Arc<Taken>) -> Self {
+impl WriteTimeout {
+    fn new(stream: Box<dyn Io>, patience: Duration, taken: Arc<SlotGuard>) -> Self {
         Self { stream, patience, waiting: None, taken }
     }
 
@@ -225,13 +225,13 @@ impl Impatient {
     }
 }
 
-impl AsyncRead for Impatient {
+impl AsyncRead for WriteTimeout {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Impatient {
+impl AsyncWrite for WriteTimeout {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.limit(cx, polled)
@@ -273,16 +273,16 @@ mod tests {
     use crate::http::response;
 
     /// Timeout that only catches hanging tests.
-    const IN_TIME: Duration = Duration::from_secs(30);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-    struct Served {
+    struct TestServer {
         addr: SocketAddr,
         closing: CancellationToken,
         task: tokio::task::JoinHandle<()>,
     }
 
     /// Serves an endless body at `/endless`, an event every 10 ms at `/events`, and a short body elsewhere.
-    async fn served(patience: Patience) -> Served {
+    async fn served(patience: ServerLimits) -> TestServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let closing = CancellationToken::new();
@@ -301,28 +301,28 @@ mod tests {
                 _ => response::text("hello"),
             }
         };
-        let task = tokio::spawn(serve(listener, Security::default(), patience, closing.clone(), || {}, answer));
-        Served { addr, closing, task }
+        let task = tokio::spawn(serve(listener, ServerTls::default(), patience, closing.clone(), || {}, answer));
+        TestServer { addr, closing, task }
     }
 
-    async fn soon<T>(work: impl Future<Output = T>) -> T {
-        tokio::time::timeout(IN_TIME, work).await.expect("the operation timed out")
+    async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+        tokio::time::timeout(TEST_TIMEOUT, work).await.expect("the operation timed out")
     }
 
-    async fn ask(served: &Served, head: &str) -> TcpStream {
+    async fn send_request(served: &TestServer, head: &str) -> TcpStream {
         let mut stream = TcpStream::connect(served.addr).await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
         stream
     }
 
-    async fn rest(stream: &mut TcpStream) -> String {
+    async fn read_to_end(stream: &mut TcpStream) -> String {
         let mut text = Vec::new();
         // A reset also ends the stream.
-        let _ = soon(stream.read_to_end(&mut text)).await;
+        let _ = with_timeout(stream.read_to_end(&mut text)).await;
         String::from_utf8_lossy(&text).into_owned()
     }
 
-    const SHORT: Patience = Patience {
+    const SHORT: ServerLimits = ServerLimits {
         connections: 2,
         for_probes: 1,
         head: Duration::from_millis(100),
@@ -332,51 +332,52 @@ mod tests {
     #[tokio::test]
     async fn client_with_incomplete_headers_is_disconnected() {
         let served = served(SHORT).await;
-        let mut slow = [ask(&served, "GET / HTTP/1.1\r\nhost: a\r\nx-").await, ask(&served, "").await];
+        let mut slow =
+            [send_request(&served, "GET / HTTP/1.1\r\nhost: a\r\nx-").await, send_request(&served, "").await];
         for stream in &mut slow {
-            assert!(!rest(stream).await.contains("hello"));
+            assert!(!read_to_end(stream).await.contains("hello"));
         }
         served.closing.cancel();
-        soon(served.task).await.unwrap();
+        with_timeout(served.task).await.unwrap();
     }
 
     #[tokio::test]
     async fn client_that_never_reads_is_disconnected() {
         let served = served(SHORT).await;
-        let mut deaf = ask(&served, "GET /endless HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        let mut deaf = send_request(&served, "GET /endless HTTP/1.1\r\nhost: a\r\n\r\n").await;
         // Read nothing until the server has timed out and stopped. The endless response then ends after the buffered
         // data.
         served.closing.cancel();
-        soon(served.task).await.unwrap();
-        rest(&mut deaf).await;
+        with_timeout(served.task).await.unwrap();
+        read_to_end(&mut deaf).await;
     }
 
     #[tokio::test]
     async fn new_connections_are_served_at_the_connection_limit() {
-        const PATIENT: Patience =
-            Patience { head: Duration::from_secs(3600), stalled: Duration::from_secs(3600), ..SHORT };
-        let served = served(PATIENT).await;
+        const LONG: ServerLimits =
+            ServerLimits { head: Duration::from_secs(3600), stalled: Duration::from_secs(3600), ..SHORT };
+        let served = served(LONG).await;
         let hello = async || {
-            let mut stream = ask(&served, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
-            rest(&mut stream).await
+            let mut stream = send_request(&served, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
+            read_to_end(&mut stream).await
         };
         // Connections without a complete request are evicted.
         let mut idle = Vec::new();
         for _ in 0..20 {
-            idle.push(ask(&served, "GET / HTTP/1.1\r\nx-").await);
+            idle.push(send_request(&served, "GET / HTTP/1.1\r\nx-").await);
             assert!(hello().await.ends_with("hello"));
         }
         // Busy connections are not evicted, so the next client gets a reserved slot.
-        let mut readers = [ask(&served, EVENTS).await, ask(&served, EVENTS).await];
+        let mut readers = [send_request(&served, EVENTS).await, send_request(&served, EVENTS).await];
         for reader in &mut readers {
-            assert!(soon(reader.read(&mut [0; 64])).await.unwrap() > 0);
+            assert!(with_timeout(reader.read(&mut [0; 64])).await.unwrap() > 0);
         }
         for _ in 0..20 {
-            idle.push(ask(&served, "GET / HTTP/1.1\r\nx-").await);
+            idle.push(send_request(&served, "GET / HTTP/1.1\r\nx-").await);
             assert!(hello().await.ends_with("hello, from a reserved place"));
         }
         for reader in &mut readers {
-            assert!(soon(reader.read(&mut [0; 64])).await.unwrap() > 0, "the stream is still served");
+            assert!(with_timeout(reader.read(&mut [0; 64])).await.unwrap() > 0, "the stream is still served");
         }
         served.task.abort();
     }
@@ -386,13 +387,13 @@ mod tests {
     #[tokio::test]
     async fn event_stream_outlives_the_connection_timeouts() {
         let served =
-            served(Patience { head: Duration::from_millis(50), stalled: Duration::from_millis(50), ..SHORT }).await;
-        let mut reader = ask(&served, "GET /events HTTP/1.1\r\nhost: a\r\n\r\n").await;
+            served(ServerLimits { head: Duration::from_millis(50), stalled: Duration::from_millis(50), ..SHORT }).await;
+        let mut reader = send_request(&served, "GET /events HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let mut text = String::new();
         let mut buffer = [0; 1024];
         // Forty events take far longer than each of the limits.
         while text.matches("event").count() < 40 {
-            let length = soon(reader.read(&mut buffer)).await.unwrap();
+            let length = with_timeout(reader.read(&mut buffer)).await.unwrap();
             assert!(length > 0, "closed after {text}");
             text.push_str(&String::from_utf8_lossy(&buffer[..length]));
         }

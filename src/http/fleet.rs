@@ -11,22 +11,22 @@ use super::error::ApiError;
 use super::health::state;
 use super::members::membership;
 use super::response::{Response, json};
-use super::shared::LastLook;
+use super::shared::FleetCache;
 use super::types::{Fleet, FleetNode, MemberState, RingSummary, Summary};
 use crate::node::{Node, RingHandle};
 use crate::task;
 
 /// Overall timeout for querying all nodes.
-const PATIENCE: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a page waits for the query before it shows the previous result.
-const GLANCE: Duration = Duration::from_millis(500);
+const PAGE_WAIT: Duration = Duration::from_millis(500);
 
 /// Maximum concurrent requests.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT: usize = 32;
 
 /// How long a result is cached. Many pages may be open, and each one refreshes repeatedly.
-const FRESH: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// The path requested from each node.
 const PATH: &str = "/api/v1/summary";
@@ -38,17 +38,17 @@ pub(super) async fn summary(call: Call) -> Result<Response, ApiError> {
 
 /// Returns the summaries of all nodes.
 pub(super) async fn fleet(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&*call.fleet.look(call.node()).await))
+    Ok(json(&*call.fleet.query(call.node()).await))
 }
 
-impl LastLook {
+impl FleetCache {
     /// Queries all nodes, unless the cached result is fresh. Concurrent callers share one query.
-    pub(super) async fn look(&self, node: &Node) -> Arc<Fleet> {
-        let _turn = self.asking.lock().await;
+    pub(super) async fn query(&self, node: &Node) -> Arc<Fleet> {
+        let _turn = self.query_lock.lock().await;
         if let Some(fleet) = self.fresh(node) {
             return fleet;
         }
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
         let membership = membership(node);
         let (members, unseen) = (membership.members, membership.unseen);
         let live = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
@@ -57,7 +57,7 @@ impl LastLook {
             let (summary, error) = match &member.api {
                 None => (None, None),
                 Some(url) => {
-                    let answer = self.others.ask::<Summary>(&node.config().http, url, PATH);
+                    let answer = self.client.get_json::<Summary>(&node.config().http, url, PATH);
                     match tokio::time::timeout_at(deadline, answer).await {
                         Ok(Ok(summary)) => (Some(summary), None),
                         Ok(Err(error)) => (None, Some(error)),
@@ -67,28 +67,28 @@ impl LastLook {
             };
             FleetNode { name: member.name, api: member.api, summary, error }
         });
-        let mut nodes: Vec<FleetNode> = asked.buffer_unordered(AT_ONCE).collect().await;
+        let mut nodes: Vec<FleetNode> = asked.buffer_unordered(MAX_CONCURRENT).collect().await;
         let own = summary_of(node);
         nodes.push(FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None });
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let wrong = wrong(&nodes);
+        let wrong = describe_problems(&nodes);
         let fleet = Arc::new(Fleet { nodes, wrong, unseen });
-        self.said.store(Some(Arc::new((node.env().instant(), fleet.clone()))));
+        self.cached.store(Some(Arc::new((node.env().instant(), fleet.clone()))));
         fleet
     }
 
     /// Like `look`, but returns the previous result if the query is slow, so that a slow node does not delay a page.
-    pub(super) async fn glance(&self, node: &Node) -> Arc<Fleet> {
+    pub(super) async fn query_or_cached(&self, node: &Node) -> Arc<Fleet> {
         if let Some(fleet) = self.fresh(node) {
             return fleet;
         }
         // The query continues after the timeout, so that the next page load can use its result.
         let (look, asking) = (self.clone(), node.clone());
-        let looked = task::spawn(async move { look.look(&asking).await });
-        if let Ok(Ok(fleet)) = tokio::time::timeout(GLANCE, looked).await {
+        let looked = task::spawn(async move { look.query(&asking).await });
+        if let Ok(Ok(fleet)) = tokio::time::timeout(PAGE_WAIT, looked).await {
             return fleet;
         }
-        let before = self.said.load_full().map(|said| said.1.clone());
+        let before = self.cached.load_full().map(|said| said.1.clone());
         before.unwrap_or_else(|| {
             let own = summary_of(node);
             let own = FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None };
@@ -101,9 +101,9 @@ impl LastLook {
     }
 
     fn fresh(&self, node: &Node) -> Option<Arc<Fleet>> {
-        let said = self.said.load();
+        let said = self.cached.load();
         let (at, fleet) = &**said.as_ref()?;
-        (node.env().instant().saturating_duration_since(*at) < FRESH).then(|| fleet.clone())
+        (node.env().instant().saturating_duration_since(*at) < CACHE_TTL).then(|| fleet.clone())
     }
 }
 
@@ -129,7 +129,7 @@ fn summary_of(node: &Node) -> Summary {
 }
 
 /// Describes the nodes that did not respond, and any disagreement about rings or stores.
-fn wrong(nodes: &[FleetNode]) -> Vec<String> {
+fn describe_problems(nodes: &[FleetNode]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     found.extend(nodes.iter().filter_map(|node| Some(format!("{} {}", node.name, node.error.as_ref()?))));
     let said: Vec<&Summary> = nodes.iter().filter_map(|node| node.summary.as_ref()).collect();
@@ -173,9 +173,10 @@ mod tests {
     #[test]
     fn fleet_differences_are_reported_with_the_nodes_on_each_side() {
         use StoreKind::{Consul, Memberlist};
-        assert!(wrong(&[node("a", "1", Memberlist), node("b", "1", Memberlist)]).is_empty());
+        assert!(describe_problems(&[node("a", "1", Memberlist), node("b", "1", Memberlist)]).is_empty());
         let silent = FleetNode { summary: None, error: Some("does not answer".to_owned()), ..node("d", "", Consul) };
-        let found = wrong(&[node("a", "1", Consul), node("b", "2", Consul), node("c", "1", Memberlist), silent]);
+        let found =
+            describe_problems(&[node("a", "1", Consul), node("b", "2", Consul), node("c", "1", Memberlist), silent]);
         let expected = [
             "d does not answer",
             "the ring r is not the same everywhere: a, c / b",

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::call::Call;
 use super::error::ApiError;
-use super::response::{Response, json, text, whole};
+use super::response::{Response, buffered, json, text};
 use super::types::Problems;
 use crate::node::{Exit, MetricsFormat, Node, Severity};
 
@@ -25,17 +25,17 @@ pub(super) fn state(node: &Node) -> &'static str {
 }
 
 /// Timeout for the node's thread to run a task. The node's own work never blocks it for more than a few milliseconds.
-const HELD_UP: Duration = Duration::from_secs(3);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Liveness probe. Fails if the node has failed or hangs, because only a restart fixes that.
 pub(super) async fn live(call: Call) -> Result<Response, ApiError> {
-    Ok(match timeout(HELD_UP, call.node().pulse()).await {
+    Ok(match timeout(LIVENESS_TIMEOUT, call.node().pulse()).await {
         Ok(Ok(()) | Err(Exit::Stopped)) => text("live"),
         Ok(Err(Exit::Failed { actor, cause })) => unavailable(format!("the node has failed: {actor}: {cause}")),
         Err(_) => unavailable(format!(
             "the node's thread has been blocked for {} s, so peers will see this node as dead; check for a codec that \
              blocks",
-            HELD_UP.as_secs()
+            LIVENESS_TIMEOUT.as_secs()
         )),
     })
 }
@@ -61,7 +61,7 @@ pub(super) async fn metrics(call: Call) -> Result<Response, ApiError> {
     let (format, mut page) = (MetricsFormat::accepted(&accepted.join(",")), String::new());
     let written = call.node().encode_metrics(&mut page, call.node().own_page(format));
     written.map_err(|error| ApiError::internal(error.to_string()))?;
-    Ok(whole(format.content_type(), page + format.end()))
+    Ok(buffered(format.content_type(), page + format.end()))
 }
 
 fn unavailable(reason: String) -> Response {

@@ -23,7 +23,7 @@ use super::types::{Deleted, StoreKeys, Written};
 use crate::node::{Concern, Node};
 
 /// Maximum wait for peers to confirm a write, in milliseconds.
-const MOST_PATIENT: u64 = 8000;
+const MAX_CONFIRM_WAIT_MS: u64 = 8000;
 
 type JsonMap = LwwMap<Json>;
 
@@ -121,7 +121,7 @@ pub(super) async fn delete(call: Call) -> Result<Response, ApiError> {
 pub(super) async fn put(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["version", "confirm", "within_ms"])?;
     let (key, condition) = (call.name("key"), call.number::<u64>("version")?);
-    let (concern, within) = (concern(&call)?, call.number("within_ms")?.unwrap_or(2000).min(MOST_PATIENT));
+    let (concern, within) = (concern(&call)?, call.number("within_ms")?.unwrap_or(2000).min(MAX_CONFIRM_WAIT_MS));
     codec(call.node(), key)?;
     let body = annulus_core::text::decode(&call.body)
         .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;

@@ -28,13 +28,13 @@ pub(super) fn membership(node: &Node) -> MembershipStatus {
         members: list,
         zones: members.zones(),
         seeds: node.seeds(),
-        unseen: unseen(node),
+        unseen: missing_members_note(node),
     }
 }
 
 /// Explains why there are fewer members than ring instances. Until a migration to gossip completes, instances register
 /// in another store and need not gossip. Returns `None` if no member is missing or gossip is the primary store.
-fn unseen(node: &Node) -> Option<String> {
+fn missing_members_note(node: &Node) -> Option<String> {
     let store = node.migration().map_or_else(|| node.store().kind(), |status| status.primary);
     let live = node.members().list.iter().filter(|member| member.is_live()).count();
     let larger = |ring: RingHandle| {

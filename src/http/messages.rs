@@ -1,6 +1,6 @@
 //! Handlers for the gossip message history (`memberlist.message_history_buffer_bytes`).
 
-use annulus_core::kv::gossip::{Contents, PastMessage};
+use annulus_core::kv::gossip::{Contents, RecordedMessage};
 use serde::Serialize;
 
 use super::call::Call;
@@ -11,21 +11,21 @@ use super::types::{GossipedMessage, Messages, MessagesForgotten};
 use crate::node::Node;
 
 /// Maximum messages per direction in a response.
-const MOST: usize = 1000;
+const MAX_MESSAGES: usize = 1000;
 
 pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    Ok(json(&messages(history(call.node())?, MOST)))
+    Ok(json(&messages(history(call.node())?, MAX_MESSAGES)))
 }
 
 /// Returns the latest messages in each direction, newest first.
 pub(super) fn messages(history: &Contents, most: usize) -> Messages {
     let past = history.past_messages();
-    let latest = |messages: Vec<PastMessage>| messages.iter().rev().take(most).map(shown).collect();
+    let latest = |messages: Vec<RecordedMessage>| messages.iter().rev().take(most).map(to_response).collect();
     Messages { sent: latest(past.sent), received: latest(past.received) }
 }
 
-fn shown(message: &PastMessage) -> GossipedMessage {
+fn to_response(message: &RecordedMessage) -> GossipedMessage {
     GossipedMessage {
         id: message.id,
         unix_ms: message.unix_millis,
@@ -62,7 +62,7 @@ pub(super) async fn show(call: Call) -> Result<Response, ApiError> {
         let value = codec.decode(&pair.value).ok()?;
         JsonForm::of(&*codec, &value).ok()
     });
-    Ok(json(&WithValue { message: shown(&message), value }))
+    Ok(json(&WithValue { message: to_response(&message), value }))
 }
 
 pub(super) async fn forget(call: Call) -> Result<Response, ApiError> {

@@ -28,14 +28,14 @@ pub(super) async fn status(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(super) async fn history(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&call.node().migration_history().ok_or_else(one_store)?))
+    Ok(json(&call.node().migration_history().ok_or_else(single_store_error)?))
 }
 
 pub(super) async fn parity(call: Call) -> Result<Response, ApiError> {
-    let report = call.node().parity().await.ok_or_else(one_store)?;
+    let report = call.node().parity().await.ok_or_else(single_store_error)?;
     let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));
     let mut report = serde_json::json!(*report.map_err(unread)?);
-    match call.node().unmirrored_keys().await.ok_or_else(one_store)? {
+    match call.node().unmirrored_keys().await.ok_or_else(single_store_error)? {
         Ok(keys) if keys.is_empty() => {}
         Ok(keys) => {
             let ids = &keys[..keys.len().min(MAX_LISTED)];
@@ -55,12 +55,12 @@ pub(super) async fn parity(call: Call) -> Result<Response, ApiError> {
 pub(super) async fn restore(call: Call) -> Result<Response, ApiError> {
     match call.node().restore().await {
         true => Ok(json(&RestoreBegun { begun: true })),
-        false => Err(one_store()),
+        false => Err(single_store_error()),
     }
 }
 
 pub(super) async fn preflight(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&call.node().preflight().ok_or_else(one_store)?))
+    Ok(json(&call.node().preflight().ok_or_else(single_store_error)?))
 }
 
 /// The response of `/api/v1/migration/guide`.
@@ -79,7 +79,7 @@ pub(super) async fn guide(call: Call) -> Result<Response, ApiError> {
 }
 
 async fn guide_response(node: &Node) -> Result<Response, ApiError> {
-    let status = node.guide_status().await.ok_or_else(|| off(node))?;
+    let status = node.guide_status().await.ok_or_else(|| guide_disabled_error(node))?;
     Ok(json(&GuideResponse { status, countdown: node.guide_countdown(), accepts_strict: true }))
 }
 
@@ -97,7 +97,7 @@ pub(super) async fn lead(call: Call) -> Result<Response, ApiError> {
 pub(super) async fn guided(node: &Node, order: GuideOrder, strict: bool) -> Result<(), ApiError> {
     let ordered = if strict { node.guide_strict(order).await } else { node.guide(order).await };
     ordered.map_err(|error| match error {
-        GuideError::Off => off(node),
+        GuideError::Off => guide_disabled_error(node),
         GuideError::Refused(_) => ApiError::new(StatusCode::CONFLICT, error.to_string()),
         GuideError::Unanswered => ApiError::unavailable(error.to_string()),
     })
@@ -105,14 +105,14 @@ pub(super) async fn guided(node: &Node, order: GuideOrder, strict: bool) -> Resu
 
 pub(super) async fn log(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    Ok(json(&call.node().guide_log().ok_or_else(|| off(call.node()))?))
+    Ok(json(&call.node().guide_log().ok_or_else(|| guide_disabled_error(call.node()))?))
 }
 
 /// Returns the error for a node without guided migration. It may have only one store, for example after migrating.
-fn off(node: &Node) -> ApiError {
-    if node.migration().is_none() { one_store() } else { ApiError::not_found(GuideError::Off.to_string()) }
+fn guide_disabled_error(node: &Node) -> ApiError {
+    if node.migration().is_none() { single_store_error() } else { ApiError::not_found(GuideError::Off.to_string()) }
 }
 
-fn one_store() -> ApiError {
+fn single_store_error() -> ApiError {
     ApiError::not_found("this node has one store; a migration needs two (kv.store: multi)")
 }

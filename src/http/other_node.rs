@@ -21,19 +21,19 @@ use crate::config::HttpConfig;
 use crate::tls::{Authorities, Connector, Fault};
 
 /// Maximum size of a response body.
-const MOST: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Connects to other nodes.
 #[derive(Clone, Default)]
-pub(super) struct OtherNodes {
+pub(super) struct PeerClient {
     /// Created by the first HTTPS request that can load the CA certificates.
     #[cfg(feature = "https")]
     tls: Arc<OnceLock<Connector>>,
 }
 
-impl OtherNodes {
+impl PeerClient {
     /// Fetches and parses the JSON at `path` under the node's API URL.
-    pub(super) async fn ask<T: DeserializeOwned>(
+    pub(super) async fn get_json<T: DeserializeOwned>(
         &self,
         config: &HttpConfig,
         api: &str,
@@ -51,7 +51,10 @@ impl OtherNodes {
         let answer = async {
             let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
             let status = response.status();
-            let body = Limited::new(response.into_body(), MOST).collect().await.map_err(|error| error.to_string())?;
+            let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+                .collect()
+                .await
+                .map_err(|error| error.to_string())?;
             let other = |_| "sent an unexpected response; it may run another version of annulus".to_owned();
             match status {
                 StatusCode::OK => serde_json::from_slice(&body.to_bytes()).map_err(other),

@@ -61,7 +61,7 @@ pub(super) async fn change(call: Call) -> Result<Response, ApiError> {
     if let Some(locked) = body.state_change_locked.filter(|locked| *locked) {
         ring.lock_state(partition, locked).await?;
     }
-    shown(&ring, partition, &body).await;
+    wait_until_visible(&ring, partition, &body).await;
     Ok(json(&RingWithHealth::of(&ring)))
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn forget_owner(ring: &PartitionRingHandle, id: &str) -> Result
 }
 
 /// Waits briefly for the change to appear in the local ring snapshot, so that the response reflects it.
-pub(super) async fn shown(ring: &PartitionRingHandle, partition: i32, change: &ChangePartition) {
+pub(super) async fn wait_until_visible(ring: &PartitionRingHandle, partition: i32, change: &ChangePartition) {
     let is_shown = |shown: &PartitionRing| {
         let known = shown.desc().partitions.get(&partition);
         known.is_none_or(|known| {

@@ -11,25 +11,25 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
 /// The connection slots of a server.
-pub(super) struct Places {
+pub(super) struct Slots {
     /// Number of general slots.
     all: usize,
     /// Number of extra slots for probes.
     reserve: usize,
-    taken: Mutex<Vec<Arc<Place>>>,
+    taken: Mutex<Vec<Arc<Slot>>>,
     /// Logical clock that orders client activity.
     clock: AtomicU64,
 }
 
 /// The slot of one connection.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Slot {
     /// Whether the slot serves only probes.
     pub(super) reserved: bool,
     /// Cancelled when the connection is evicted.
-    pub(super) lost: CancellationToken,
+    pub(super) evicted: CancellationToken,
     /// Number of requests in progress.
-    answering: AtomicUsize,
+    in_flight: AtomicUsize,
     /// Whether a write is waiting for the client to read.
     writing: AtomicBool,
     /// Logical time of the last activity.
@@ -37,93 +37,93 @@ pub(super) struct Place {
 }
 
 /// A connection's guard, which frees its slot on drop.
-pub(super) struct Taken {
-    places: Arc<Places>,
-    place: Arc<Place>,
+pub(super) struct SlotGuard {
+    slots: Arc<Slots>,
+    slot: Arc<Slot>,
 }
 
-impl Places {
+impl Slots {
     pub(super) fn new(all: usize, reserve: usize) -> Arc<Self> {
         Arc::new(Self { all, reserve, taken: Mutex::default(), clock: AtomicU64::new(0) })
     }
 
-    fn taken(&self) -> MutexGuard<'_, Vec<Arc<Place>>> {
+    fn taken(&self) -> MutexGuard<'_, Vec<Arc<Slot>>> {
         self.taken.lock()
     }
 
     /// Allocates a slot, evicting a connection if necessary. Also returns whether all general slots were in use.
-    pub(super) fn take(self: &Arc<Self>) -> (Taken, bool) {
+    pub(super) fn take(self: &Arc<Self>) -> (SlotGuard, bool) {
         let mut taken = self.taken();
         let crowded = taken.len() >= self.all;
-        if crowded && !evict(&mut taken, |place| place.is_idle()) && taken.len() >= self.all + self.reserve {
-            evict(&mut taken, |place| place.reserved);
+        if crowded && !evict(&mut taken, |slot| slot.is_idle()) && taken.len() >= self.all + self.reserve {
+            evict(&mut taken, |slot| slot.reserved);
         }
-        let place = Arc::new(Place {
+        let slot = Arc::new(Slot {
             reserved: taken.len() >= self.all,
-            lost: CancellationToken::new(),
-            answering: AtomicUsize::new(0),
+            evicted: CancellationToken::new(),
+            in_flight: AtomicUsize::new(0),
             writing: AtomicBool::new(false),
             last: AtomicU64::new(self.clock.fetch_add(1, Ordering::Relaxed)),
         });
-        taken.push(place.clone());
-        (Taken { places: self.clone(), place }, crowded)
+        taken.push(slot.clone());
+        (SlotGuard { slots: self.clone(), slot }, crowded)
     }
 
     /// Closes the longest idle connection. Returns `false` if none is idle.
     pub(super) fn close_one(&self) -> bool {
-        evict(&mut self.taken(), |place| place.is_idle())
+        evict(&mut self.taken(), |slot| slot.is_idle())
     }
 }
 
-/// Evicts the least recently active connection that satisfies `may_go`.
-fn evict(taken: &mut Vec<Arc<Place>>, may_go: impl Fn(&Place) -> bool) -> bool {
-    let candidates = taken.iter().enumerate().filter(|(_, place)| may_go(place));
-    let Some((index, _)) = candidates.min_by_key(|(_, place)| place.last.load(Ordering::Relaxed)) else { return false };
-    taken.swap_remove(index).lost.cancel();
+/// Evicts the least recently active connection that satisfies `is_evictable`.
+fn evict(taken: &mut Vec<Arc<Slot>>, is_evictable: impl Fn(&Slot) -> bool) -> bool {
+    let candidates = taken.iter().enumerate().filter(|(_, slot)| is_evictable(slot));
+    let Some((index, _)) = candidates.min_by_key(|(_, slot)| slot.last.load(Ordering::Relaxed)) else { return false };
+    taken.swap_remove(index).evicted.cancel();
     true
 }
 
-impl Place {
+impl Slot {
     fn is_idle(&self) -> bool {
-        self.answering.load(Ordering::Relaxed) == 0 && !self.writing.load(Ordering::Relaxed)
+        self.in_flight.load(Ordering::Relaxed) == 0 && !self.writing.load(Ordering::Relaxed)
     }
 }
 
-impl Taken {
-    pub(super) fn place(&self) -> &Arc<Place> {
-        &self.place
+impl SlotGuard {
+    pub(super) fn slot(&self) -> &Arc<Slot> {
+        &self.slot
     }
 
     /// Marks a request as in progress until the returned guard is dropped.
-    pub(super) fn answering(self: &Arc<Self>) -> Answering {
-        self.place.answering.fetch_add(1, Ordering::Relaxed);
-        Answering(self.clone())
+    pub(super) fn in_flight(self: &Arc<Self>) -> RequestGuard {
+        self.slot.in_flight.fetch_add(1, Ordering::Relaxed);
+        RequestGuard(self.clone())
     }
 
     /// Records whether a write is waiting for the client to read.
     pub(super) fn writing(&self, waits: bool) {
-        self.place.writing.store(waits, Ordering::Relaxed);
+        self.slot.writing.store(waits, Ordering::Relaxed);
         self.touch();
     }
 
     fn touch(&self) {
-        self.place.last.store(self.places.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+        self.slot.last.store(self.slots.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
-impl Drop for Taken {
+impl Drop for SlotGuard {
     fn drop(&mut self) {
-        self.places.taken().retain(|place| !Arc::ptr_eq(place, &self.place));
+        self.slots.taken().retain(|slot| !Arc::ptr_eq(slot, &self.slot));
     }
 }
 
-/// See [`Taken::answering`].
-pub(super) struct Answering(Arc<Taken>);
+/// See [`SlotGuard::in_flight`].
+pub(super) struct RequestGuard(Arc<SlotGuard>);
 
-impl Drop for Answering {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.0.touch();
-        self.0.place.answering.fetch_sub(1, Ordering::Relaxed);
+        self.0.slot.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -133,36 +133,36 @@ mod tests {
 
     #[test]
     fn longest_idle_connection_is_evicted() {
-        let places = Places::new(2, 1);
-        let first = Arc::new(places.take().0);
-        let (second, crowded) = places.take();
+        let slots = Slots::new(2, 1);
+        let first = Arc::new(slots.take().0);
+        let (second, crowded) = slots.take();
         assert!(!crowded);
-        drop(first.answering());
-        let (third, crowded) = places.take();
-        assert!(crowded && !third.place().reserved);
-        assert!(second.place().lost.is_cancelled(), "the first was active more recently");
-        assert!(!first.place().lost.is_cancelled());
+        drop(first.in_flight());
+        let (third, crowded) = slots.take();
+        assert!(crowded && !third.slot().reserved);
+        assert!(second.slot().evicted.is_cancelled(), "the first was active more recently");
+        assert!(!first.slot().evicted.is_cancelled());
         drop(second);
         drop(third);
-        let (_, crowded) = places.take();
+        let (_, crowded) = slots.take();
         assert!(!crowded);
     }
 
     #[test]
     fn probes_get_reserved_slots_when_all_connections_are_busy() {
-        let places = Places::new(2, 1);
-        let [first, second] = [places.take().0, places.take().0].map(Arc::new);
-        let (answering, _writing) = (first.answering(), second.writing(true));
-        let (probe, crowded) = places.take();
-        assert!(crowded && probe.place().reserved);
-        assert!(![&first, &second].iter().any(|taken| taken.place().lost.is_cancelled()));
+        let slots = Slots::new(2, 1);
+        let [first, second] = [slots.take().0, slots.take().0].map(Arc::new);
+        let (in_flight, _writing) = (first.in_flight(), second.writing(true));
+        let (probe, crowded) = slots.take();
+        assert!(crowded && probe.slot().reserved);
+        assert!(![&first, &second].iter().any(|taken| taken.slot().evicted.is_cancelled()));
         let probe = Arc::new(probe);
-        let _busy = probe.answering();
-        let (next, _) = places.take();
-        assert!(next.place().reserved && probe.place().lost.is_cancelled(), "a probe evicts another probe");
-        assert!(places.close_one() && !places.close_one());
-        assert!(next.place().lost.is_cancelled());
-        drop(answering);
-        assert!(places.close_one() && first.place().lost.is_cancelled());
+        let _busy = probe.in_flight();
+        let (next, _) = slots.take();
+        assert!(next.slot().reserved && probe.slot().evicted.is_cancelled(), "a probe evicts another probe");
+        assert!(slots.close_one() && !slots.close_one());
+        assert!(next.slot().evicted.is_cancelled());
+        drop(in_flight);
+        assert!(slots.close_one() && first.slot().evicted.is_cancelled());
     }
 }

@@ -33,18 +33,18 @@ const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
 pub(super) fn text(text: impl Into<Bytes>) -> Response {
-    whole(TEXT, text)
+    buffered(TEXT, text)
 }
 
 /// Serialises one of the [`types`](super::types) as a JSON response.
 pub(super) fn json(value: &impl Serialize) -> Response {
     match serde_json::to_vec(value) {
-        Ok(bytes) => whole(JSON, bytes),
+        Ok(bytes) => buffered(JSON, bytes),
         Err(error) => ApiError::internal(format!("the response cannot be serialised as JSON: {error}")).into(),
     }
 }
 
-pub(super) fn whole(content_type: &'static str, body: impl Into<Bytes>) -> Response {
+pub(super) fn buffered(content_type: &'static str, body: impl Into<Bytes>) -> Response {
     response(content_type, Full::new(body.into()).boxed_unsync())
 }
 

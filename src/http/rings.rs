@@ -14,7 +14,7 @@ use crate::config::parse_duration;
 use crate::node::{Node, RingHandle};
 
 /// How long a request waits for a change to appear in the ring.
-const PATIENCE: Duration = Duration::from_secs(10);
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn list(call: Call) -> Result<Response, ApiError> {
     Ok(json(&Rings { rings: call.node().rings().iter().map(RingHandle::status).collect() }))
@@ -73,12 +73,12 @@ pub(super) async fn shard(call: Call) -> Result<Response, ApiError> {
 }
 
 /// Makes this node's instance read-only.
-pub(super) async fn take_reads_only(call: Call) -> Result<Response, ApiError> {
+pub(super) async fn make_read_only(call: Call) -> Result<Response, ApiError> {
     set_read_only(call, true).await
 }
 
 /// Makes this node's instance writable again.
-pub(super) async fn take_writes(call: Call) -> Result<Response, ApiError> {
+pub(super) async fn make_writable(call: Call) -> Result<Response, ApiError> {
     set_read_only(call, false).await
 }
 
@@ -86,7 +86,7 @@ async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError
     call.allow_only(&[])?;
     let ring = ring(call.node(), call.name("name"))?;
     // The change goes through the store. If the store is unreachable, it is applied after this request has timed out.
-    let done = tokio::time::timeout(PATIENCE, ring.set_read_only(read_only)).await;
+    let done = tokio::time::timeout(VISIBILITY_TIMEOUT, ring.set_read_only(read_only)).await;
     let done = done.map_err(|_| {
         ApiError::unavailable("the change is not in the ring yet; it takes effect once the store accepts the write")
     })?;

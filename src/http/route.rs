@@ -34,7 +34,7 @@ pub struct Route {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     /// Needs an allowed `Host`, and authorisation for changes.
-    Usual,
+    Standard,
     /// Skips the `Host` check.
     Probe,
     /// Accepts a form without authorisation.
@@ -43,7 +43,7 @@ enum Kind {
 
 macro_rules! kind {
     () => {
-        Kind::Usual
+        Kind::Standard
     };
     (probe) => {
         Kind::Probe
@@ -94,7 +94,7 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/rings/{name}/lookup" "the owners of a key" { GET rings::lookup }
     "/api/v1/rings/{name}/shard" "the instances in a tenant's shard" { GET rings::shard }
     "/api/v1/rings/{name}/read-only" "make this node's instance read-only (PUT) or writable (DELETE)" {
-        PUT rings::take_reads_only, DELETE rings::take_writes
+        PUT rings::make_read_only, DELETE rings::make_writable
     }
     "/api/v1/rings/{name}/forget/{id*}" "remove an instance that will not come back" { POST rings::forget }
     "/partition-ring/{name}" "partition ring page; JSON as /api/v1/partition-rings/{name}" {
@@ -127,7 +127,7 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/drills/{actor*}" "inject a fault into an actor" { POST actors::drill }
     "/config" "effective configuration with secrets hidden, as a page or JSON" { GET pages::settings::config }
     "/runtime_config" "last loaded runtime configuration, as a page or JSON" { GET pages::settings::runtime_config }
-    "/login" "log in with the admin token" { GET pages::login::ask, POST pages::login::log_in } login
+    "/login" "log in with the admin token" { GET pages::login::show, POST pages::login::log_in } login
     "/logout" "log out" { POST pages::login::log_out }
     "/assets/{file}" "the pages' style sheet, script and icon" { GET pages::assets::show }
     "/api/v1/events" "this node's events, as server-sent events" { GET events::list }

@@ -19,12 +19,12 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// The server's TLS settings.
 #[derive(Clone, Default)]
-pub(super) struct Security {
+pub(super) struct ServerTls {
     #[cfg(feature = "https")]
     acceptor: Option<Arc<Acceptor>>,
 }
 
-impl Security {
+impl ServerTls {
     /// Loads `http.tls_cert_path` and `http.tls_key_path`. An error names the unusable file and the reason.
     #[cfg(feature = "https")]
     pub(super) fn from_config(config: &HttpConfig) -> Result<Self, String> {
@@ -45,7 +45,7 @@ impl Security {
     }
 
     /// Returns `true` if TLS is enabled.
-    pub(super) fn is_on(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         #[cfg(feature = "https")]
         return self.acceptor.is_some();
         #[cfg(not(feature = "https"))]

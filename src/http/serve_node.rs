@@ -10,10 +10,10 @@ use crate::task;
 
 /// How long to retry a port that is in use. A node that has just stopped in this process releases its port a little
 /// later.
-const PORT_COMES_BACK: Duration = Duration::from_secs(1);
+const BIND_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval between those retries.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl NodeBuilder {
     /// Starts the node like [`NodeBuilder::start`], and serves its pages, API and metrics at `http.listen`, if set.
@@ -43,10 +43,10 @@ impl NodeBuilder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub async fn serve(self) -> Result<Node, ServeError> {
-        let patient_until = Instant::now() + PORT_COMES_BACK;
+        let patient_until = Instant::now() + BIND_RETRY_TIMEOUT;
         let server = loop {
             match Server::from_config(&self.config().http).await {
-                Err(ServeError::PortInUse { .. }) if Instant::now() < patient_until => sleep(LOOK_AGAIN).await,
+                Err(ServeError::PortInUse { .. }) if Instant::now() < patient_until => sleep(BIND_RETRY_INTERVAL).await,
                 server => break server?,
             }
         };

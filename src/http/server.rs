@@ -15,11 +15,11 @@ use tokio::net::TcpListener;
 use super::admin::Admin;
 use super::api::Api;
 use super::caller::{Caller, OverTls};
-use super::connection::{self, Patience, Peer};
+use super::connection::{self, Peer, ServerLimits};
 use super::error::ApiError;
 use super::response::Response;
 use super::route::is_probe;
-use super::security::Security;
+use super::security::ServerTls;
 use super::token::AdminError;
 use crate::actors::certificates::Monitor;
 use crate::config::{Config, ConfigReport, HttpConfig};
@@ -27,7 +27,7 @@ use crate::node::{Node, StartError};
 use crate::task;
 
 /// How long requests in progress may continue after shutdown begins.
-const GRACE: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// An error from starting the HTTP server.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ pub enum ServeError {
 pub struct Server {
     listener: TcpListener,
     local: SocketAddr,
-    security: Security,
+    security: ServerTls,
     admin: Option<Admin>,
 }
 
@@ -94,7 +94,7 @@ pub async fn bind(listen: SocketAddr) -> Result<Server, ServeError> {
     };
     let listener = TcpListener::bind(listen).await.map_err(explain)?;
     let local = listener.local_addr().map_err(explain)?;
-    Ok(Server { listener, local, security: Security::default(), admin: None })
+    Ok(Server { listener, local, security: ServerTls::default(), admin: None })
 }
 
 /// Binds an address and serves until `shutdown` completes. See [`bind`] and [`Server::run`].
@@ -119,7 +119,7 @@ impl Server {
     pub async fn from_config(config: &HttpConfig) -> Result<Option<Self>, ServeError> {
         let Some(listen) = config.listen_address() else { return Ok(None) };
         let admin = Admin::from_config(config)?;
-        let security = Security::from_config(config).map_err(ServeError::Tls)?;
+        let security = ServerTls::from_config(config).map_err(ServeError::Tls)?;
         Ok(Some(Self { security, admin: Some(admin), ..bind(listen).await? }))
     }
 
@@ -136,7 +136,7 @@ impl Server {
             report.refuse("http.admin_token_file", error.to_string().replacen("http.admin_token_file ", "", 1));
         }
         if report.can_read(&[("http.tls_cert_path", &http.tls_cert_path), ("http.tls_key_path", &http.tls_key_path)]) {
-            match Security::from_config(http).map(|security| security.files()) {
+            match ServerTls::from_config(http).map(|security| security.files()) {
                 Ok(Some(files)) => Monitor::http(files, http).check("http", &mut report),
                 Ok(None) => {}
                 Err(reason) => report.refuse("http.tls_cert_path", reason),
@@ -168,7 +168,7 @@ impl Server {
             Some(admin) => admin,
             None => Admin::from_config(&node.config().http)?,
         };
-        let scheme = if self.security.is_on() { "https" } else { "http" };
+        let scheme = if self.security.is_enabled() { "https" } else { "http" };
         tracing::info!(address = %self.local, url = %format!("{scheme}://{}/", self.local), "HTTP is listening");
         if let Some(url) = advertised(&node, self.local, scheme) {
             let node = node.clone();
@@ -184,20 +184,20 @@ impl Server {
         };
         let api = Api::with_admin(node, admin);
         let (answering, listener) = (api.clone(), self.local.ip());
-        let over_tls = self.security.is_on();
+        let over_tls = self.security.is_enabled();
         let answer = move |client, mut request: Request<Incoming>| {
             if over_tls {
                 request.extensions_mut().insert(OverTls);
             }
-            answer(answering.clone(), listener, client, request)
+            handle_request(answering.clone(), listener, client, request)
         };
         let crowd = api.clone();
-        let crowded = move || crowd.crowded();
-        let (patience, closing) = (Patience::default(), api.shared.streams.closing.clone());
+        let crowded = move || crowd.report_connection_limit();
+        let (patience, closing) = (ServerLimits::default(), api.shared.streams.closing.clone());
         tokio::select! {
             () = connection::serve(self.listener, self.security, patience, closing, crowded, answer) => {}
             () = monitor => {}
-            () = async { shutdown.await; api.close(); tokio::time::sleep(GRACE).await } => {}
+            () = async { shutdown.await; api.close(); tokio::time::sleep(SHUTDOWN_GRACE).await } => {}
         }
         Ok(())
     }
@@ -225,7 +225,7 @@ fn advertised(node: &Node, listener: SocketAddr, scheme: &str) -> Option<String>
     }
 }
 
-async fn answer(api: Api, listener: IpAddr, client: Peer, mut request: Request<Incoming>) -> Response {
+async fn handle_request(api: Api, listener: IpAddr, client: Peer, mut request: Request<Incoming>) -> Response {
     if client.reserved && !is_probe(request.uri().path()) {
         let busy = "all connections are in use, and only /live, /ready and /metrics are being served; try again later";
         return ApiError::unavailable(busy).with_header(CONNECTION, HeaderValue::from_static("close")).into();

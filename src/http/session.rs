@@ -16,10 +16,10 @@ use subtle::ConstantTimeEq;
 use super::token::Digest;
 
 /// Name of the cookie.
-const NAME: &str = "annulus_session";
+const COOKIE_NAME: &str = "annulus_session";
 
 /// How long a session lasts.
-const LASTS: Duration = Duration::from_secs(8 * 3600);
+const LIFETIME: Duration = Duration::from_secs(8 * 3600);
 
 /// The permissions of a page's visitor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) enum Visitor {
         mark: Option<String>,
     },
     /// Must log in with the admin token to change state.
-    Stranger,
+    Anonymous,
     /// Cannot change state, for the given reason.
     Guest(String),
 }
@@ -38,31 +38,32 @@ pub(super) enum Visitor {
 /// Returns the `Set-Cookie` value that starts a session. The cookie is limited to the current directory, `HttpOnly` and
 /// `SameSite=Strict`. It is also `Secure` if the login used TLS.
 pub(super) fn begin(token: &Digest, now: Now, over_tls: bool) -> String {
-    let until = now.unix_secs().saturating_add_unsigned(LASTS.as_secs());
+    let until = now.unix_secs().saturating_add_unsigned(LIFETIME.as_secs());
     let signature = sign(token, "session", &until.to_string());
     let secure = if over_tls { "; Secure" } else { "" };
-    format!("{NAME}={until}.{signature}; Max-Age={}; HttpOnly; SameSite=Strict{secure}", LASTS.as_secs())
+    format!("{COOKIE_NAME}={until}.{signature}; Max-Age={}; HttpOnly; SameSite=Strict{secure}", LIFETIME.as_secs())
 }
 
 /// Returns the `Set-Cookie` value that ends a session.
 pub(super) fn end() -> String {
-    format!("{NAME}=; Max-Age=0; HttpOnly; SameSite=Strict")
+    format!("{COOKIE_NAME}=; Max-Age=0; HttpOnly; SameSite=Strict")
 }
 
 /// Returns the CSRF token of the request's session, if it has a valid, unexpired one.
-pub(super) fn mark(token: &Digest, headers: &HeaderMap, now: Now) -> Option<String> {
+pub(super) fn csrf_token(token: &Digest, headers: &HeaderMap, now: Now) -> Option<String> {
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut values =
-        cookies.flat_map(|all| all.split(';')).filter_map(|one| one.trim().strip_prefix(NAME)?.strip_prefix('='));
+    let mut values = cookies
+        .flat_map(|all| all.split(';'))
+        .filter_map(|one| one.trim().strip_prefix(COOKIE_NAME)?.strip_prefix('='));
     values.find_map(|value| {
         let (until, signature) = value.split_once('.')?;
         let lasts = until.parse::<i64>().ok()? > now.unix_secs();
-        (lasts && same(signature, &sign(token, "session", until))).then(|| sign(token, "mark", value))
+        (lasts && constant_time_eq(signature, &sign(token, "session", until))).then(|| sign(token, "mark", value))
     })
 }
 
 /// Compares two strings in constant time.
-pub(super) fn same(given: &str, expected: &str) -> bool {
+pub(super) fn constant_time_eq(given: &str, expected: &str) -> bool {
     given.as_bytes().ct_eq(expected.as_bytes()).into()
 }
 
@@ -93,13 +94,13 @@ mod tests {
         assert!(begin(&token, now, true).ends_with("; Secure") && !cookie.contains("Secure"));
         let value = cookie.split(';').next().unwrap();
         let seen = cookies(&format!("a=b; {value}; c=d"));
-        let session = mark(&token, &seen, now).unwrap();
-        assert_eq!(mark(&token, &seen, now), Some(session.clone()), "the mark is stable within a session");
+        let session = csrf_token(&token, &seen, now).unwrap();
+        assert_eq!(csrf_token(&token, &seen, now), Some(session.clone()), "the mark is stable within a session");
         assert!(!value.contains(&session), "the cookie does not reveal the mark");
-        assert_eq!(mark(&other, &seen, now), None);
+        assert_eq!(csrf_token(&other, &seen, now), None);
         let later = |by: Duration| Now { unix: now.unix + by, ..now };
-        assert!(mark(&token, &seen, later(LASTS - Duration::from_secs(60))).is_some());
-        assert_eq!(mark(&token, &seen, later(LASTS)), None);
+        assert!(csrf_token(&token, &seen, later(LIFETIME - Duration::from_secs(60))).is_some());
+        assert_eq!(csrf_token(&token, &seen, later(LIFETIME)), None);
     }
 
     #[test]
@@ -113,8 +114,8 @@ mod tests {
             format!("{until}.{}", sign(&token, "mark", "x")),
             String::new(),
         ] {
-            assert_eq!(mark(&token, &cookies(&format!("{NAME}={forged}")), now), None, "{forged}");
+            assert_eq!(csrf_token(&token, &cookies(&format!("{COOKIE_NAME}={forged}")), now), None, "{forged}");
         }
-        assert_eq!(mark(&token, &HeaderMap::new(), now), None);
+        assert_eq!(csrf_token(&token, &HeaderMap::new(), now), None);
     }
 }

@@ -7,7 +7,7 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::Mutex;
 
 use super::admin::Admin;
-use super::other_node::OtherNodes;
+use super::other_node::PeerClient;
 use super::stream::Streams;
 use super::types::Fleet;
 use crate::node::Node;
@@ -18,14 +18,14 @@ pub(super) struct ApiShared {
     pub(super) node: Node,
     pub(super) admin: Admin,
     pub(super) streams: Streams,
-    pub(super) fleet: LastLook,
+    pub(super) fleet: FleetCache,
 }
 
 /// The cached result of the last fleet query. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct LastLook {
-    pub(super) others: OtherNodes,
-    pub(super) said: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
+pub(super) struct FleetCache {
+    pub(super) client: PeerClient,
+    pub(super) cached: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
     /// Held while a query is running.
-    pub(super) asking: Arc<Mutex<()>>,
+    pub(super) query_lock: Arc<Mutex<()>>,
 }

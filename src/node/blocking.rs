@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 use crate::env::Env;
 
 /// A waker that unparks a thread.
-struct Parked(Thread);
+struct ThreadWaker(Thread);
 
-impl Wake for Parked {
+impl Wake for ThreadWaker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
 }
 
-/// Polls a future on this thread, and returns `None` if it takes more than `longest`. The future must not need a
+/// Polls a future on this thread, and returns `None` if it takes more than `timeout`. The future must not need a
 /// runtime.
-pub(super) fn wait<T>(env: &Env, longest: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let waker = Waker::from(Arc::new(Parked(std::thread::current())));
+pub(super) fn wait<T>(env: &Env, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let waker = Waker::from(Arc::new(ThreadWaker(std::thread::current())));
     let (mut context, mut work) = (Context::from_waker(&waker), pin!(work));
     let begun: Instant = env.instant();
     loop {
@@ -28,7 +28,7 @@ pub(super) fn wait<T>(env: &Env, longest: Duration, work: impl Future<Output = T
             return Some(done);
         }
         let left =
-            longest.checked_sub(env.instant().saturating_duration_since(begun)).filter(|left| !left.is_zero())?;
+            timeout.checked_sub(env.instant().saturating_duration_since(begun)).filter(|left| !left.is_zero())?;
         std::thread::park_timeout(left);
     }
 }

@@ -10,14 +10,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
-use super::on_node::OnNode;
+use super::on_node::NodeBoundStore;
 use super::{Node, cbor_codec};
-use crate::actors::heartbeat::hand_over::Lives;
+use crate::actors::heartbeat::hand_over::InstanceOptions;
 use crate::actors::heartbeat::range_change::RangeChange;
-use crate::actors::supervisor::LastWord;
+use crate::actors::supervisor::ExitGuard;
 use crate::actors::system::error::StartError;
-use crate::actors::system::own_address::look_up;
-use crate::actors::system::{Extras, System};
+use crate::actors::system::own_address::resolve_advertise_addr;
+use crate::actors::system::{StartOptions, System};
 use crate::config::Config;
 use crate::env::Env;
 use crate::stores::memory::Memory;
@@ -36,7 +36,7 @@ pub struct NodeBuilder {
     delegate_versions: [u8; 3],
     dns_server: Option<SocketAddr>,
     http_by_host: bool,
-    lives: Lives,
+    instance_options: InstanceOptions,
     revision: String,
 }
 
@@ -52,7 +52,7 @@ impl NodeBuilder {
             delegate_versions: [0; 3],
             dns_server: None,
             http_by_host: false,
-            lives: Lives::default(),
+            instance_options: InstanceOptions::default(),
             revision: String::new(),
         }
     }
@@ -167,7 +167,7 @@ impl NodeBuilder {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.lives.hand_overs.insert(ring.into(), Arc::new(move |change| Box::pin(hand_over(change))));
+        self.instance_options.hand_overs.insert(ring.into(), Arc::new(move |change| Box::pin(hand_over(change))));
         self
     }
 
@@ -178,7 +178,7 @@ impl NodeBuilder {
     /// size. The function is called for every such lookup, on the caller's thread, so it should only read memory. Its
     /// result may change over time.
     pub fn shard_sizes(mut self, size: impl Fn(&str, &str) -> usize + Send + Sync + 'static) -> Self {
-        self.lives.shard_sizes = Some(Arc::new(size));
+        self.instance_options.shard_sizes = Some(Arc::new(size));
         self
     }
 
@@ -187,7 +187,7 @@ impl NodeBuilder {
     /// The application defines both numbers. Other nodes read them from
     /// [`RingInstance::versions`](annulus_core::ring::RingInstance::versions).
     pub fn feature_version(mut self, feature: u64, version: u64) -> Self {
-        self.lives.versions.insert(feature, version);
+        self.instance_options.versions.insert(feature, version);
         self
     }
 
@@ -259,7 +259,7 @@ impl NodeBuilder {
         Ok(())
     }
 
-    fn prepared(mut self) -> Result<(Config, Extras), StartError> {
+    fn prepared(mut self) -> Result<(Config, StartOptions), StartError> {
         if self.meta.len() > annulus_core::swim::MAX_APPLICATION_META {
             let most = annulus_core::swim::MAX_APPLICATION_META;
             let reason = format!("has {} bytes, and at most {most} are allowed", self.meta.len());
@@ -269,7 +269,7 @@ impl NodeBuilder {
         crate::config::consul_environment::apply(&mut self.config.kv, |name| std::env::var_os(name))?;
         self.config.validate()?;
         let is_joined = |name: &String| self.config.ring(name).is_some_and(|ring| ring.join);
-        if let Some(name) = self.lives.hand_overs.keys().find(|name| !is_joined(name)) {
+        if let Some(name) = self.instance_options.hand_overs.keys().find(|name| !is_joined(name)) {
             let reason = format!("names ring {name:?}, which this node does not join");
             return Err(StartError::config("NodeBuilder::hand_over", reason));
         }
@@ -278,7 +278,7 @@ impl NodeBuilder {
                           leave the setting empty and mount http::Api in your own server";
             return Err(StartError::config("http.listen", reason));
         }
-        let extras = Extras {
+        let extras = StartOptions {
             env: self.env,
             codecs: self.codecs,
             memory: self.memory,
@@ -287,7 +287,7 @@ impl NodeBuilder {
             delegate_versions: self.delegate_versions,
             advertised_name: None,
             dns_server: self.dns_server,
-            lives: self.lives,
+            instance_options: self.instance_options,
             revision: self.revision,
         };
         Ok((self.config, extras))
@@ -299,14 +299,14 @@ fn died_at_start() -> StartError {
 }
 
 /// Runs the node's thread. It has its own current-thread runtime, so actors never share a thread with the application.
-fn run(mut config: Config, mut extras: Extras, report: impl FnOnce(Result<Node, StartError>)) {
+fn run(mut config: Config, mut extras: StartOptions, report: impl FnOnce(Result<Node, StartError>)) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return report(Err(StartError::Thread(error))),
     };
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async move {
-        match look_up(&mut config).await {
+        match resolve_advertise_addr(&mut config).await {
             Ok(name) => extras.advertised_name = name,
             Err(error) => return report(Err(error)),
         }
@@ -321,14 +321,14 @@ fn run(mut config: Config, mut extras: Extras, report: impl FnOnce(Result<Node, 
 }
 
 /// Starts the actors on this thread. The returned future completes when the node ends, and dropping it ends the node.
-fn launch(config: Config, extras: Extras) -> Result<(Node, impl Future<Output = ()>), StartError> {
+fn launch(config: Config, extras: StartOptions) -> Result<(Node, impl Future<Output = ()>), StartError> {
     let (commands, received) = mpsc::unbounded_channel();
     let system = System::start(config, extras)?;
-    let store = OnNode::wrap(system.store.clone(), system.handle.clone(), system.tree.exit());
-    let last_word = LastWord::new(system.tree.clone());
+    let store = NodeBoundStore::wrap(system.store.clone(), system.handle.clone(), system.tree.exit());
+    let exit_guard = ExitGuard::new(system.tree.clone());
     let node = Node { system: system.clone(), commands, store };
     let running = async move {
-        let _spoken_when_this_is_gone = last_word;
+        let _spoken_when_this_is_gone = exit_guard;
         system.run(received).await;
     };
     Ok((node, running))

@@ -11,13 +11,13 @@ use rand::seq::SliceRandom as _;
 use tokio::sync::mpsc;
 
 use super::Node;
-use crate::actors::gossip::confirmations::Kept;
+use crate::actors::gossip::confirmations::Confirmation;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::protocol::SayInShort;
 use crate::task;
 
 /// Interval between rounds of confirmation requests.
-const AGAIN: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The write concern for [`Node::confirm`]: which nodes must have a write for it to count as confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
 }
 
 /// The confirmations received so far for one write.
-struct Count {
+struct Tally {
     concern: Concern,
     /// The zone of every live member.
     zones: BTreeMap<String, String>,
@@ -98,7 +98,7 @@ struct Count {
     by: BTreeMap<String, Witness>,
 }
 
-impl Count {
+impl Tally {
     fn is_enough(&self) -> bool {
         let has = |node: &String| *node == self.own || self.by.contains_key(node);
         match self.concern {
@@ -158,16 +158,17 @@ impl Node {
             return Ok(Vec::new());
         }
         let (count, witnesses) = self.witnesses(concern);
-        let (id, kept) = gossip.confirmations.enter();
-        let sending = Sending { gossip: gossip.clone(), message: gossip.to_keep(key, delta, id), witnesses, kept };
+        let (id, kept) = gossip.confirmations.register();
+        let sending =
+            PendingWrite { gossip: gossip.clone(), message: gossip.store_request(key, delta, id), witnesses, kept };
         let silent: Vec<String> = count.zones.keys().filter(|node| **node != count.own).cloned().collect();
         // Timers run on the node's runtime, because the caller's executor may not be tokio.
-        let waiting = task::spawn_on(&self.system.handle, sending.until_enough(count, within));
+        let waiting = task::spawn_on(&self.system.handle, sending.await_confirmations(count, within));
         waiting.await.unwrap_or(Err(Unconfirmed { concern, by: Vec::new(), silent }))
     }
 
     /// Returns an empty tally of all live members, and the members that can confirm, shuffled and interleaved by zone.
-    fn witnesses(&self, concern: Concern) -> (Count, Vec<NodeName>) {
+    fn witnesses(&self, concern: Concern) -> (Tally, Vec<NodeName>) {
         let rings = self.rings();
         let zone_of = |name: &str| {
             let instance = rings.iter().find_map(|ring| ring.snapshot().instance(name).map(|one| one.zone.to_string()));
@@ -195,23 +196,23 @@ impl Node {
         }
         in_turn.sort_by_key(|(turn, _)| *turn);
         let able = in_turn.into_iter().map(|(_, node)| node).collect();
-        (Count { concern, zones, own, by: BTreeMap::new() }, able)
+        (Tally { concern, zones, own, by: BTreeMap::new() }, able)
     }
 }
 
 /// A write that is being sent to other nodes for confirmation.
-struct Sending {
+struct PendingWrite {
     gossip: Arc<GossipShared>,
     message: Option<Bytes>,
     witnesses: Vec<NodeName>,
-    kept: mpsc::UnboundedReceiver<Kept>,
+    kept: mpsc::UnboundedReceiver<Confirmation>,
 }
 
-impl Sending {
-    async fn until_enough(self, mut count: Count, within: Duration) -> Result<Vec<Witness>, Unconfirmed> {
+impl PendingWrite {
+    async fn await_confirmations(self, mut count: Tally, within: Duration) -> Result<Vec<Witness>, Unconfirmed> {
         let Self { gossip, message, mut witnesses, mut kept } = self;
         let deadline = tokio::time::Instant::now() + within;
-        let (mut again, mut next) = (tokio::time::interval(AGAIN), 0);
+        let (mut again, mut next) = (tokio::time::interval(RETRY_INTERVAL), 0);
         while !count.is_enough() {
             tokio::select! {
                 _ = again.tick() => {
@@ -220,7 +221,7 @@ impl Sending {
                     // because packets can be lost.
                     for _ in 0..witnesses.len().min(count.missing()) {
                         let Some((message, to)) = message.clone().zip(witnesses.get(next % witnesses.len())) else { break };
-                        gossip.say(SayInShort::To(to.clone(), message));
+                        gossip.send_compact(SayInShort::To(to.clone(), message));
                         next += 1;
                     }
                 }
@@ -240,7 +241,7 @@ impl Sending {
     }
 }
 
-impl Count {
+impl Tally {
     /// Returns an estimate of how many more confirmations are needed, at least 1.
     fn missing(&self) -> usize {
         let wanted = match self.concern {

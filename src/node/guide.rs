@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Node;
 use crate::actors::ask::ask_once;
 pub use crate::actors::guide::order::GuideOrder;
-use crate::actors::protocol::Aim;
+use crate::actors::protocol::SetGoal;
 
 /// The status of a guided migration as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,7 +139,7 @@ impl Node {
     /// # Errors
     /// Returns [`GuideError`] if guided migration is disabled, or the order is refused or not answered.
     pub async fn guide(&self, order: GuideOrder) -> Result<(), GuideError> {
-        self.aim(Aim { order, strict: false }).await
+        self.aim(SetGoal { order, strict: false }).await
     }
 
     /// Like [`Node::guide`], but accepts [`Stage::Sealed`] only once the fleet has flipped and is not rolling back, and
@@ -148,10 +148,10 @@ impl Node {
     /// # Errors
     /// Returns [`GuideError::Refused`] for a premature order, and otherwise fails like [`Node::guide`].
     pub async fn guide_strict(&self, order: GuideOrder) -> Result<(), GuideError> {
-        self.aim(Aim { order, strict: true }).await
+        self.aim(SetGoal { order, strict: true }).await
     }
 
-    async fn aim(&self, aim: Aim) -> Result<(), GuideError> {
+    async fn aim(&self, aim: SetGoal) -> Result<(), GuideError> {
         let (_, guide) = self.system.guide.as_ref().ok_or(GuideError::Off)?;
         let answer = ask_once(guide.clone(), aim).await;
         answer.map_err(|_| GuideError::Unanswered)?.map_err(GuideError::Refused)

@@ -4,7 +4,7 @@ use annulus_core::wire::Key;
 use serde::{Deserialize, Serialize};
 
 use super::Node;
-use crate::actors::ask::{Unanswered, ask_once};
+use crate::actors::ask::{AskError, ask_once};
 use crate::actors::keys::KeyChangeError;
 use crate::actors::protocol::ChangeKeys;
 
@@ -74,8 +74,8 @@ impl Node {
     async fn change_keys(&self, change: ChangeKeys) -> Result<(), KeyChangeError> {
         let Some(membership) = &self.system.membership else { return Err(KeyChangeError::NoGossip) };
         ask_once(membership.clone(), change).await.unwrap_or_else(|unanswered| match unanswered {
-            Unanswered::Died => Err(KeyChangeError::Interrupted),
-            Unanswered::Closed => Err(KeyChangeError::Closed),
+            AskError::Died => Err(KeyChangeError::Interrupted),
+            AskError::Closed => Err(KeyChangeError::Closed),
         })
     }
 }

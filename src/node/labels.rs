@@ -11,7 +11,7 @@ use annulus_core::wire::{Label, PacketOptions};
 use serde::{Deserialize, Serialize};
 
 use super::{LabelError, Node};
-use crate::actors::ask::{Unanswered, ask_once};
+use crate::actors::ask::{AskError, ask_once};
 use crate::actors::keys::{LabelCheck, WireOptions};
 use crate::actors::members::Members;
 use crate::actors::protocol::CheckLabel;
@@ -102,8 +102,8 @@ impl Node {
         let to = to.unwrap_or_else(|| options.label.clone());
         let check = match ask_once(membership.clone(), CheckLabel(to.clone())).await {
             Ok(answer) => answer.map_err(LabelError::Unchecked)?,
-            Err(Unanswered::Closed) => return Err(LabelError::Closed),
-            Err(Unanswered::Died) => {
+            Err(AskError::Closed) => return Err(LabelError::Closed),
+            Err(AskError::Died) => {
                 let reason = "the membership actor crashed during the check; try again";
                 return Err(LabelError::Unchecked(reason.to_owned()));
             }
@@ -131,7 +131,7 @@ fn plan(own: &PacketOptions, to: &Label, check: &LabelCheck, heard: &BTreeMap<St
     let accept: BTreeSet<&str> = check.accept.iter().map(String::as_str).collect();
     let sends = |label: &Label| if label.is_empty() { "sends no label".to_owned() } else { format!("sends {label}") };
     // Members that joined after the check began were not pinged, so they count as silent.
-    let silent = |name: &str| (!accept.contains(name)).then(|| format!("does not answer under {}", named(to)));
+    let silent = |name: &str| (!accept.contains(name)).then(|| format!("does not answer under {}", display_name(to)));
     let (step, in_the_way) = if own.label != *to {
         if own.accepts(to) {
             let silent = heard.keys().filter_map(|name| Some((name.clone(), silent(name)?)));
@@ -153,24 +153,24 @@ fn plan(own: &PacketOptions, to: &Label, check: &LabelCheck, heard: &BTreeMap<St
         LabelStep::Accept => format!(
             "accept the new label: on every node, add {} to memberlist.accepted_labels or set \
              cluster_label_verification_disabled",
-            named(to)
+            display_name(to)
         ),
         LabelStep::Send => {
             format!(
                 "send the new label: set memberlist.cluster_label to {}, and keep accepting {}",
-                named(to),
-                named(&own.label)
+                display_name(to),
+                display_name(&own.label)
             )
         }
         LabelStep::Verify => "accept only the new label: clear memberlist.accepted_labels and unset \
              cluster_label_verification_disabled"
             .to_owned(),
-        LabelStep::Done => format!("nothing to do: this node sends {} and accepts no other", named(to)),
+        LabelStep::Done => format!("nothing to do: this node sends {} and accepts no other", display_name(to)),
     };
     LabelPlan { to: text(to), step, safe: in_the_way.is_empty(), change, in_the_way }
 }
 
-fn named(label: &Label) -> String {
+fn display_name(label: &Label) -> String {
     if label.is_empty() { "no label".to_owned() } else { format!("the label {label}") }
 }
 

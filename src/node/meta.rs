@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::Node;
-use crate::actors::ask::{Unanswered, ask};
+use crate::actors::ask::{AskError, ask};
 use crate::actors::meta::MetaError;
 use crate::actors::protocol::SetMeta;
 
 /// Maximum attempts if the membership actor restarts during the request.
-const ATTEMPTS: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 impl Node {
     /// Replaces the application metadata that the node gossips, at most 481 bytes.
@@ -22,7 +22,7 @@ impl Node {
     /// [`MetaError::Interrupted`].
     pub async fn set_meta(&self, meta: impl Into<Bytes>) -> Result<(), MetaError> {
         let meta = meta.into();
-        self.say(|| SetMeta::Application(meta.clone())).await
+        self.send_meta_change(|| SetMeta::Application(meta.clone())).await
     }
 
     /// Announces the URL of this node's HTTP API, for applications that mount the API in their own server.
@@ -40,15 +40,15 @@ impl Node {
     #[cfg(feature = "http")]
     pub async fn announce_api(&self, url: impl Into<String>) -> Result<(), MetaError> {
         let url = Some(url.into()).filter(|url| !url.is_empty());
-        self.say(|| SetMeta::Api(url.clone())).await
+        self.send_meta_change(|| SetMeta::Api(url.clone())).await
     }
 
-    async fn say(&self, change: impl Fn() -> SetMeta) -> Result<(), MetaError> {
+    async fn send_meta_change(&self, change: impl Fn() -> SetMeta) -> Result<(), MetaError> {
         let Some(membership) = &self.system.membership else { return Err(MetaError::NoGossip) };
-        let answer = ask(membership.clone(), ATTEMPTS, change).await;
+        let answer = ask(membership.clone(), MAX_ATTEMPTS, change).await;
         answer.unwrap_or_else(|unanswered| match unanswered {
-            Unanswered::Died => Err(MetaError::Interrupted),
-            Unanswered::Closed => Err(MetaError::Closed),
+            AskError::Died => Err(MetaError::Interrupted),
+            AskError::Closed => Err(MetaError::Closed),
         })
     }
 }

@@ -27,7 +27,7 @@ pub use self::exposition::{Exposition, MetricsFormat};
 use self::view::NodeView;
 use super::Node;
 use crate::actors::system::System;
-use crate::histogram::Spread;
+use crate::histogram::HistogramSnapshot;
 
 /// The definition of one metric.
 struct Metric {
@@ -50,9 +50,9 @@ struct Sample {
 
 #[derive(Clone, Debug)]
 enum Value {
-    Whole(i64),
-    Real(f64),
-    Spread(Spread),
+    Integer(i64),
+    Float(f64),
+    Histogram(HistogramSnapshot),
 }
 
 impl Node {
@@ -177,13 +177,13 @@ impl Collector for Page {
 impl Value {
     fn encode(&self, kind: MetricType, line: &mut MetricEncoder<'_>) -> fmt::Result {
         match (kind, self) {
-            (MetricType::Counter, Self::Whole(value)) => {
+            (MetricType::Counter, Self::Integer(value)) => {
                 line.encode_counter::<NoLabelSet, u64, u64>(&value.unsigned_abs(), None)
             }
-            (MetricType::Counter, Self::Real(value)) => line.encode_counter::<NoLabelSet, f64, u64>(value, None),
-            (_, Self::Whole(value)) => line.encode_gauge(value),
-            (_, Self::Real(value)) => line.encode_gauge(value),
-            (_, Self::Spread(Spread { buckets, sum, count })) => {
+            (MetricType::Counter, Self::Float(value)) => line.encode_counter::<NoLabelSet, f64, u64>(value, None),
+            (_, Self::Integer(value)) => line.encode_gauge(value),
+            (_, Self::Float(value)) => line.encode_gauge(value),
+            (_, Self::Histogram(HistogramSnapshot { buckets, sum, count })) => {
                 line.encode_histogram::<NoLabelSet>(*sum, *count, buckets, None)
             }
         }
@@ -192,31 +192,31 @@ impl Value {
 
 impl From<i64> for Value {
     fn from(value: i64) -> Self {
-        Self::Whole(value)
+        Self::Integer(value)
     }
 }
 
 impl From<u64> for Value {
     fn from(value: u64) -> Self {
-        Self::Whole(i64::try_from(value).unwrap_or(i64::MAX))
+        Self::Integer(i64::try_from(value).unwrap_or(i64::MAX))
     }
 }
 
 impl From<u32> for Value {
     fn from(value: u32) -> Self {
-        Self::Whole(value.into())
+        Self::Integer(value.into())
     }
 }
 
 impl From<usize> for Value {
     fn from(value: usize) -> Self {
-        Self::Whole(i64::try_from(value).unwrap_or(i64::MAX))
+        Self::Integer(i64::try_from(value).unwrap_or(i64::MAX))
     }
 }
 
 impl From<bool> for Value {
     fn from(value: bool) -> Self {
-        Self::Whole(value.into())
+        Self::Integer(value.into())
     }
 }
 
@@ -226,14 +226,14 @@ impl From<&AtomicU64> for Value {
     }
 }
 
-impl From<Spread> for Value {
-    fn from(spread: Spread) -> Self {
-        Self::Spread(spread)
+impl From<HistogramSnapshot> for Value {
+    fn from(spread: HistogramSnapshot) -> Self {
+        Self::Histogram(spread)
     }
 }
 
 impl From<f64> for Value {
     fn from(value: f64) -> Self {
-        Self::Real(value)
+        Self::Float(value)
     }
 }

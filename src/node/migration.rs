@@ -11,7 +11,7 @@ use annulus_core::migration::{
 use serde::{Deserialize, Serialize};
 
 use super::{CompareError, Exit, Node, wait};
-use crate::actors::ask::{Unanswered, ask_once};
+use crate::actors::ask::{AskError, ask_once};
 use crate::actors::mirror::history::MigrationHistory;
 use crate::actors::protocol::{CompareStores, RestoreNow};
 use crate::actors::shadow::ShadowStatus;
@@ -56,16 +56,16 @@ pub struct Preflight {
 type Figure = fn(&Preflight) -> String;
 
 /// Values that must be equal on all nodes, each with its gate and the message for a mismatch.
-const ALIKE: [(Figure, &str, &str); 5] = [
-    (|node| node.primary.to_string(), AGREEMENT, "the nodes read different stores"),
-    (|node| node.to.to_string(), AGREEMENT, "the nodes would flip to different stores"),
-    (|node| node.runtime_config_hash.clone(), AGREEMENT, "the nodes have different runtime configurations"),
+const MUST_MATCH: [(Figure, &str, &str); 5] = [
+    (|node| node.primary.to_string(), AGREEMENT_GATE, "the nodes read different stores"),
+    (|node| node.to.to_string(), AGREEMENT_GATE, "the nodes would flip to different stores"),
+    (|node| node.runtime_config_hash.clone(), AGREEMENT_GATE, "the nodes have different runtime configurations"),
     (|node| node.version.clone(), "versions", "the nodes run different versions"),
-    (|node| format!("{:?}", node.rings), AGREEMENT, "the nodes see different rings"),
+    (|node| format!("{:?}", node.rings), AGREEMENT_GATE, "the nodes see different rings"),
 ];
 
 /// The gate that closes when the nodes would not flip alike.
-const AGREEMENT: &str = "agreement";
+const AGREEMENT_GATE: &str = "agreement";
 
 impl Preflight {
     /// Combines the nodes' results into the fleet's verdict, as `annulus migrate preflight` does.
@@ -83,9 +83,9 @@ impl Preflight {
         };
         for node in nodes.iter().filter(|node| !node.runtime_config_healthy) {
             let what = "its runtime configuration cannot be read, so the node would miss the flip";
-            close(AGREEMENT, format!("{}: {what}", node.node));
+            close(AGREEMENT_GATE, format!("{}: {what}", node.node));
         }
-        for (of, gate, what) in ALIKE {
+        for (of, gate, what) in MUST_MATCH {
             let mut by_value = BTreeMap::<String, Vec<&str>>::new();
             for node in nodes {
                 by_value.entry(of(node)).or_default().push(&node.node);
@@ -100,7 +100,7 @@ impl Preflight {
 
     /// Returns the names of all gates that [`Preflight::verdict`] or a guided migration can override.
     pub fn gate_names() -> impl Iterator<Item = &'static str> {
-        annulus_core::guide::gates().chain([AGREEMENT])
+        annulus_core::guide::gates().chain([AGREEMENT_GATE])
     }
 }
 
@@ -149,8 +149,8 @@ impl Node {
     pub async fn parity(&self) -> Option<Result<Arc<ParityReport>, CompareError>> {
         Some(match ask_once(self.system.mirror_actor.clone()?, CompareStores).await {
             Ok(compared) => compared.map_err(CompareError::Unreadable),
-            Err(Unanswered::Died) => Err(CompareError::Interrupted),
-            Err(Unanswered::Closed) => Err(CompareError::Closed),
+            Err(AskError::Died) => Err(CompareError::Interrupted),
+            Err(AskError::Closed) => Err(CompareError::Closed),
         })
     }
 

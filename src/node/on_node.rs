@@ -19,14 +19,14 @@ use tracing::Instrument as _;
 use crate::actors::exit::Exit;
 use crate::task;
 
-pub(super) struct OnNode {
+pub(super) struct NodeBoundStore {
     inner: SharedStore,
     handle: Handle,
     /// How the node ended, once it has.
     exit: watch::Receiver<Option<Exit>>,
 }
 
-impl OnNode {
+impl NodeBoundStore {
     pub(super) fn wrap(inner: SharedStore, handle: Handle, exit: watch::Receiver<Option<Exit>>) -> SharedStore {
         Arc::new(Self { inner, handle, exit })
     }
@@ -58,7 +58,7 @@ impl OnNode {
     }
 }
 
-impl Store for OnNode {
+impl Store for NodeBoundStore {
     fn kind(&self) -> StoreKind {
         self.inner.kind()
     }

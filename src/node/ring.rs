@@ -26,7 +26,7 @@ use crate::actors::heartbeat::shared::{HeartbeatShared, OwnInstance};
 use crate::actors::mirror::shared::MirrorShared;
 use crate::actors::protocol::SetReadOnly;
 #[cfg(feature = "routing")]
-use crate::actors::ring_watcher::routed::RoutedTo;
+use crate::actors::ring_watcher::routed::RouteOutcome;
 use crate::actors::ring_watcher::shared::RingShared;
 use crate::actors::shadow::ShadowRing;
 use crate::actors::system::System;
@@ -86,7 +86,7 @@ impl RingHandle {
         let _traced = self.traced(key);
         let answer = self.snapshot.load_full().into_get(key, operation);
         if let Some(shadow) = &self.shadow {
-            shadow.saw(key, operation, &answer.as_ref().map(ReplicationSet::replicas).map_err(Clone::clone));
+            shadow.record_lookup(key, operation, &answer.as_ref().map(ReplicationSet::replicas).map_err(Clone::clone));
         }
         answer
     }
@@ -137,7 +137,9 @@ impl RingHandle {
         let snapshot = self.snapshot.load_full();
         if let Some(shadow) = &self.shadow {
             // Each comparison costs another lookup, and 16 keys are enough to show whether the stores agree.
-            keys.iter().take(16).for_each(|key| shadow.saw(*key, operation, &snapshot.replicas(*key, operation)));
+            keys.iter()
+                .take(16)
+                .for_each(|key| shadow.record_lookup(*key, operation, &snapshot.replicas(*key, operation)));
         }
         snapshot.batch(operation, keys, call)
     }
@@ -197,7 +199,7 @@ impl RingHandle {
 
     /// Counts a request that was routed by this ring.
     #[cfg(feature = "routing")]
-    pub(crate) fn routed(&self, to: RoutedTo) {
+    pub(crate) fn routed(&self, to: RouteOutcome) {
         self.shared.routed.count(to);
     }
 
@@ -334,13 +336,13 @@ impl RingHandle {
         match (outcome, &self.mirror) {
             (CasOutcome::Written { .. }, _) => Ok(true),
             (CasOutcome::Unchanged, None) => Ok(false),
-            (CasOutcome::Unchanged, Some(mirror)) => forget_in_other(mirror, &self.shared.key, id).await,
+            (CasOutcome::Unchanged, Some(mirror)) => forget_in_secondary(mirror, &self.shared.key, id).await,
         }
     }
 }
 
 /// Writes a tombstone for an instance to the secondary store, if the instance exists there.
-async fn forget_in_other(mirror: &MirrorShared, key: &str, id: &str) -> Result<bool, StoreError> {
+async fn forget_in_secondary(mirror: &MirrorShared, key: &str, id: &str) -> Result<bool, StoreError> {
     let other = mirror.side(mirror.views.borrow().primary.other());
     let found = other.get_latest(key).await?;
     let ring = found.as_ref().and_then(|entry| entry.value.downcast_ref::<Desc>());

@@ -4,17 +4,17 @@ use tokio::sync::watch;
 
 use crate::actors::exit::{Exit, ended};
 
-/// Waits until `look` returns a value. Calls it immediately, and again after each published update.
+/// Waits until `check` returns a value. Calls it immediately, and again after each published update.
 ///
 /// # Errors
 /// Returns the node's [`Exit`] if the node shuts down first.
 pub(super) async fn until<N, T>(
     mut published: watch::Receiver<N>,
     mut exit: watch::Receiver<Option<Exit>>,
-    look: impl Fn() -> Option<T>,
+    check: impl Fn() -> Option<T>,
 ) -> Result<T, Exit> {
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return Ok(found);
         }
         tokio::select! {

@@ -25,7 +25,7 @@ use super::forward::ForwardedBody;
 use super::{RouteLayer, Routed, Router};
 
 /// The number of body chunks buffered between the server and the client, which may run on different threads.
-const PARTS: usize = 4;
+const BUFFERED_CHUNKS: usize = 4;
 
 impl<S, K, B> Transform<S, ServiceRequest> for RouteLayer<K>
 where
@@ -42,7 +42,7 @@ where
 
     fn new_transform(&self, inner: S) -> Self::Future {
         // Each worker gets its own connection pool, so a blocking handler cannot stall other workers' connections.
-        let router = Router { forwarder: self.router.forwarder.apart(), ..Router::clone(&self.router) };
+        let router = Router { forwarder: self.router.forwarder.with_own_pool(), ..Router::clone(&self.router) };
         ready(Ok(Routed { inner, router: Arc::new(router), key: self.key.clone() }))
     }
 }
@@ -67,15 +67,15 @@ where
             Ok(head) => head,
             Err(error) => return Box::pin(ready(Err(ErrorBadRequest(error)))),
         };
-        match self.router.away((self.key)(&head), &head) {
+        match self.router.destination((self.key)(&head), &head) {
             None => {
                 let answer = self.inner.call(request);
                 Box::pin(async move { Ok(answer.await?.map_into_left_body()) })
             }
             Some(away) => {
-                let (router, body) = (self.router.clone(), Piped::from(request.take_payload(), &head));
+                let (router, body) = (self.router.clone(), PipedBody::from(request.take_payload(), &head));
                 Box::pin(async move {
-                    let answer = translated(router.answer(away, head, body).await);
+                    let answer = convert_response(router.answer(away, head, body).await);
                     Ok(request.into_response(answer).map_into_right_body())
                 })
             }
@@ -95,7 +95,7 @@ fn head(request: &HttpRequest) -> Result<Parts, ::http::Error> {
     Ok(head.body(())?.into_parts().0)
 }
 
-fn translated(answer: Response<ForwardedBody>) -> HttpResponse<BoxBody> {
+fn convert_response(answer: Response<ForwardedBody>) -> HttpResponse<BoxBody> {
     let (head, body) = answer.into_parts();
     let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY);
     let mut response = HttpResponse::build(status);
@@ -112,14 +112,14 @@ fn translated(answer: Response<ForwardedBody>) -> HttpResponse<BoxBody> {
 }
 
 /// A request body that is read on its connection's thread and passed through a channel to a client on any thread.
-struct Piped {
+struct PipedBody {
     parts: mpsc::Receiver<io::Result<Bytes>>,
     length: Option<u64>,
 }
 
-impl Piped {
+impl PipedBody {
     fn from(mut payload: Payload, head: &Parts) -> Self {
-        let (sender, parts) = mpsc::channel(PARTS);
+        let (sender, parts) = mpsc::channel(BUFFERED_CHUNKS);
         // RFC 9112 §6.3: without either header a request has no body. In HTTP/2 it may have one without them.
         let may_have = match head.version {
             Version::HTTP_2 => !head.method.is_safe(),
@@ -144,7 +144,7 @@ fn length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-impl Body for Piped {
+impl Body for PipedBody {
     type Data = Bytes;
     type Error = io::Error;
 

@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use crate::actors::ring_watcher::routed::RoutedTo;
+use crate::actors::ring_watcher::routed::RouteOutcome;
 
 /// A type-erased error.
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -34,10 +34,10 @@ pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type ForwardedBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// The connect timeout. It is short so that a dead instance uses little of the deadline.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Hop-by-hop headers, which must not be forwarded (RFC 9110 §7.6.1).
-const OF_CONNECTION: [HeaderName; 8] = [
+const HOP_BY_HOP: [HeaderName; 8] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
     PROXY_AUTHENTICATE,
@@ -49,7 +49,7 @@ const OF_CONNECTION: [HeaderName; 8] = [
 ];
 
 /// The TCP keepalive time and user timeout. They detect pooled connections to a node that has vanished.
-const SILENT: Duration = Duration::from_secs(10);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Forwards requests, with a limit on the number in flight.
 #[derive(Clone)]
@@ -69,22 +69,22 @@ impl Default for Forwarder {
 
 fn client() -> Client<HttpConnector, ForwardedBody> {
     let mut connector = HttpConnector::new();
-    connector.set_connect_timeout(Some(CONNECT));
-    connector.set_keepalive(Some(SILENT));
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    connector.set_keepalive(Some(KEEPALIVE_TIMEOUT));
     connector.set_nodelay(true);
     #[cfg(target_os = "linux")]
-    connector.set_tcp_user_timeout(Some(SILENT));
+    connector.set_tcp_user_timeout(Some(KEEPALIVE_TIMEOUT));
     Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector)
 }
 
 impl Forwarder {
-    pub(super) fn allow(&mut self, most: usize) {
+    pub(super) fn set_max_in_flight(&mut self, most: usize) {
         self.slots = Arc::new(Semaphore::new(most.min(Semaphore::MAX_PERMITS)));
     }
 
     /// Returns a clone with its own connection pool, for a thread that other threads must not stall.
     #[cfg(feature = "actix-web")]
-    pub(super) fn apart(&self) -> Self {
+    pub(super) fn with_own_pool(&self) -> Self {
         Self { client: client(), ..self.clone() }
     }
 
@@ -94,35 +94,37 @@ impl Forwarder {
         owners: &[Arc<str>],
         mut head: Parts,
         body: B,
-    ) -> (Response<ForwardedBody>, RoutedTo)
+    ) -> (Response<ForwardedBody>, RouteOutcome)
     where
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
         let mut until = after(self.deadline);
-        without_connection(&mut head.headers);
+        remove_hop_by_hop(&mut head.headers);
         let (moved, mut moves) = watch::channel(());
         let is_small = body.size_hint().upper().is_some_and(|upper| upper <= self.most_buffered);
         let bodies = match is_small {
-            false => Again::Unread(Arc::new(Mutex::new(Some(body.map_err(Into::into).boxed_unsync()))), moved),
+            false => RetryBody::Unread(Arc::new(Mutex::new(Some(body.map_err(Into::into).boxed_unsync()))), moved),
             // Enforce the limit, because a body can be larger than its size hint.
             true => {
                 let most = usize::try_from(self.most_buffered).unwrap_or(usize::MAX);
                 match tokio::time::timeout_at(until, Limited::new(body, most).collect()).await {
-                    Ok(Ok(body)) => Again::Whole(body.to_bytes()),
+                    Ok(Ok(body)) => RetryBody::Buffered(body.to_bytes()),
                     Ok(Err(error)) => {
                         let reason = format!("failed to read the request body: {error}");
-                        return (refusal(StatusCode::BAD_REQUEST, reason), RoutedTo::Unanswered);
+                        return (error_response(StatusCode::BAD_REQUEST, reason), RouteOutcome::Unanswered);
                     }
-                    Err(_) => return (late(), RoutedTo::Unanswered),
+                    Err(_) => return (timeout_response(), RouteOutcome::Unanswered),
                 }
             }
         };
         let Ok(slot) = self.slots.clone().try_acquire_owned() else {
-            let mut answer =
-                refusal(StatusCode::SERVICE_UNAVAILABLE, "too many forwarded requests are in flight; retry later");
+            let mut answer = error_response(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "too many forwarded requests are in flight; retry later",
+            );
             answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
-            return (answer, RoutedTo::Overloaded);
+            return (answer, RouteOutcome::Overloaded);
         };
         let (may_repeat, mut reasons) = (head.method.is_idempotent(), Vec::new());
         for (attempt, owner) in owners.iter().enumerate() {
@@ -134,25 +136,25 @@ impl Forwarder {
             let sent = self.client.request(request).instrument(tracing::debug_span!("forward", to = %owner));
             let left = u32::try_from(owners.len() - attempt).unwrap_or(u32::MAX);
             // If a retry is possible, split the remaining time so that a hanging owner cannot use all of it.
-            let leaves_time = left > 1 && may_repeat && matches!(bodies, Again::Whole(_));
+            let leaves_time = left > 1 && may_repeat && matches!(bodies, RetryBody::Buffered(_));
             let end = match leaves_time {
                 true => Instant::now() + until.saturating_duration_since(Instant::now()) / left,
                 false => until,
             };
-            match self.in_time(sent, end, &mut moves, &mut until).await {
+            match self.await_response(sent, end, &mut moves, &mut until).await {
                 None if leaves_time => reasons.push(format!("{owner} did not respond in time")),
-                None => return (late(), RoutedTo::Unanswered),
+                None => return (timeout_response(), RouteOutcome::Unanswered),
                 Some(Ok(answer)) => {
                     // 502 or 503 means that the owner is leaving or its proxy cannot reach it. Retry if possible.
-                    let is_last = left == 1 || !may_repeat || !bodies.is_there();
-                    if is_last || !is_gone(answer.status()) {
-                        let outcome = if attempt == 0 { RoutedTo::Forwarded } else { RoutedTo::Retried };
+                    let is_last = left == 1 || !may_repeat || !bodies.is_available();
+                    if is_last || !is_not_serving(answer.status()) {
+                        let outcome = if attempt == 0 { RouteOutcome::Forwarded } else { RouteOutcome::Retried };
                         return (boxed(answer, slot), outcome);
                     }
                     reasons.push(format!("{owner}: {}", answer.status()));
                 }
                 Some(Err(error)) => {
-                    reasons.push(format!("{owner}: {}", Causes(&error)));
+                    reasons.push(format!("{owner}: {}", RootCause(&error)));
                     // A request that failed to connect was never processed, so it is always safe to retry.
                     if !may_repeat && !error.is_connect() {
                         break;
@@ -161,11 +163,11 @@ impl Forwarder {
             }
         }
         let reason = format!("no owner of this request's key answered: {}", reasons.join("; "));
-        (refusal(StatusCode::BAD_GATEWAY, reason), RoutedTo::Unanswered)
+        (error_response(StatusCode::BAD_GATEWAY, reason), RouteOutcome::Unanswered)
     }
 
     /// Waits for the response until `end`. Progress in sending a streamed body restarts the deadline.
-    async fn in_time<T>(
+    async fn await_response<T>(
         &self,
         sent: impl Future<Output = T>,
         mut end: Instant,
@@ -188,44 +190,44 @@ impl Forwarder {
 }
 
 fn after(time: Duration) -> Instant {
-    const FAR: Duration = Duration::from_secs(1 << 30);
-    Instant::now() + time.min(FAR)
+    const FAR_FUTURE: Duration = Duration::from_secs(1 << 30);
+    Instant::now() + time.min(FAR_FUTURE)
 }
 
 /// A request body that may be reusable for another attempt.
-enum Again {
-    Whole(Bytes),
+enum RetryBody {
+    Buffered(Bytes),
     /// A streamed body, reusable until it is first read. Each read is signalled on the channel.
     Unread(Arc<Mutex<Option<ForwardedBody>>>, watch::Sender<()>),
 }
 
-impl Again {
-    fn is_there(&self) -> bool {
+impl RetryBody {
+    fn is_available(&self) -> bool {
         match self {
-            Self::Whole(_) => true,
+            Self::Buffered(_) => true,
             Self::Unread(body, _) => body.lock().is_some(),
         }
     }
 
     fn next(&self) -> Option<ForwardedBody> {
         match self {
-            Self::Whole(bytes) => Some(Full::new(bytes.clone()).map_err(Into::into).boxed_unsync()),
+            Self::Buffered(bytes) => Some(Full::new(bytes.clone()).map_err(Into::into).boxed_unsync()),
             Self::Unread(place, moved) => {
                 let body = place.lock().take()?;
-                Some(Lent { body: Some(body), place: place.clone(), moved: moved.clone() }.boxed_unsync())
+                Some(BorrowedBody { body: Some(body), place: place.clone(), moved: moved.clone() }.boxed_unsync())
             }
         }
     }
 }
 
 /// A borrowed streamed body. If it is dropped unread, it returns to its slot for the next attempt.
-struct Lent {
+struct BorrowedBody {
     body: Option<ForwardedBody>,
     place: Arc<Mutex<Option<ForwardedBody>>>,
     moved: watch::Sender<()>,
 }
 
-impl Body for Lent {
+impl Body for BorrowedBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -243,7 +245,7 @@ impl Body for Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for BorrowedBody {
     fn drop(&mut self) {
         // After the first read, `place` is a detached slot, so the body is discarded.
         *self.place.lock() = self.body.take();
@@ -252,7 +254,7 @@ impl Drop for Lent {
 
 /// Builds the request to send to `owner`.
 fn request(head: &Parts, owner: &str, body: ForwardedBody) -> Option<Request<ForwardedBody>> {
-    let uri = asked(head);
+    let uri = original_uri(head);
     let path = uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
     let to = Uri::builder().scheme(Scheme::HTTP).authority(owner).path_and_query(path).build().ok()?;
     let has_length = head.headers.contains_key(CONTENT_LENGTH) || body.size_hint().exact().is_some();
@@ -271,7 +273,7 @@ fn request(head: &Parts, owner: &str, body: ForwardedBody) -> Option<Request<For
 }
 
 /// Returns the URI that the client requested. Nested axum routers see only the rest of the path.
-fn asked(head: &Parts) -> &Uri {
+fn original_uri(head: &Parts) -> &Uri {
     #[cfg(feature = "axum")]
     if let Some(axum::extract::OriginalUri(uri)) = head.extensions.get() {
         return uri;
@@ -286,16 +288,16 @@ fn boxed(answer: Response<Incoming>, slot: OwnedSemaphorePermit) -> Response<For
         error.into()
     };
     let mut answer = answer.map(|body| body.map_err(to_any).boxed_unsync());
-    without_connection(answer.headers_mut());
+    remove_hop_by_hop(answer.headers_mut());
     answer
 }
 
 /// Returns whether this status means that the instance is not serving, so that another owner should be tried.
-fn is_gone(status: StatusCode) -> bool {
+fn is_not_serving(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE)
 }
 
-fn without_connection(headers: &mut HeaderMap) {
+fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -303,17 +305,17 @@ fn without_connection(headers: &mut HeaderMap) {
         .flat_map(|value| value.split(','))
         .filter_map(|name| name.trim().parse().ok())
         .collect();
-    for name in named.iter().chain(&OF_CONNECTION) {
+    for name in named.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
 }
 
-fn late() -> Response<ForwardedBody> {
-    refusal(StatusCode::GATEWAY_TIMEOUT, "no owner of this request's key answered in time")
+fn timeout_response() -> Response<ForwardedBody> {
+    error_response(StatusCode::GATEWAY_TIMEOUT, "no owner of this request's key answered in time")
 }
 
 /// Builds an error response.
-pub(super) fn refusal(status: StatusCode, reason: impl Into<String>) -> Response<ForwardedBody> {
+pub(super) fn error_response(status: StatusCode, reason: impl Into<String>) -> Response<ForwardedBody> {
     let body = Full::new(Bytes::from(reason.into() + "\n")).map_err(Into::into).boxed_unsync();
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
@@ -321,9 +323,9 @@ pub(super) fn refusal(status: StatusCode, reason: impl Into<String>) -> Response
 }
 
 /// Displays an error's root cause. hyper's own message is only "client error".
-struct Causes<'a>(&'a Error);
+struct RootCause<'a>(&'a Error);
 
-impl fmt::Display for Causes<'_> {
+impl fmt::Display for RootCause<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut cause = std::error::Error::source(self.0);
         let deepest = std::iter::from_fn(|| {

@@ -41,7 +41,7 @@ use self::client::{Client, Consistency, Reply};
 use super::remote::mailbox::Watches;
 use super::remote::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, stored_size};
 use super::target::Target;
-use super::timed::{Operation, Times};
+use super::timed::{Latencies, Operation};
 use super::writers::Writers;
 use crate::config::Secret;
 use crate::env::Env;
@@ -54,7 +54,7 @@ use annulus_core::kv::{
 pub const VALUE_LIMIT: usize = 512 * 1024;
 
 /// Upper bound of the first delay after a compare-and-swap conflict. It doubles up to `cas_retry_delay`.
-const FIRST_CAS_DELAY: Duration = Duration::from_millis(20);
+const INITIAL_CAS_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Connection and retry settings for a [`ConsulStore`].
 #[derive(Clone, Debug)]
@@ -189,7 +189,7 @@ struct Shared {
     codecs: Arc<Codecs>,
     watches: Arc<Watches>,
     /// Request durations, excluding the requests of watches.
-    times: Arc<Times>,
+    times: Arc<Latencies>,
 }
 
 impl Shared {
@@ -229,7 +229,7 @@ impl ConsulStore {
     }
 
     /// Returns the histograms of Consul request durations.
-    pub(crate) fn times(&self) -> Arc<Times> {
+    pub(crate) fn times(&self) -> Arc<Latencies> {
         self.shared.times.clone()
     }
 
@@ -253,7 +253,7 @@ impl ConsulStore {
         let codec = codec_for(codecs, key)?;
         let waited = StoreError::Timeout { store: StoreKind::Consul, after: config.http_client_timeout };
         let mut turn = self.writers.turn(key, config.http_client_timeout).await.ok_or(waited)?;
-        let mut backoff = Backoff::new(FIRST_CAS_DELAY, config.cas_retry_delay);
+        let mut backoff = Backoff::new(INITIAL_CAS_BACKOFF, config.cas_retry_delay);
         let attempts = config.max_cas_retries.max(1);
         for attempt in 1..=attempts {
             let reply = shared.read(key, Consistency::Leader).await?;

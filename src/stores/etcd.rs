@@ -58,7 +58,7 @@ use annulus_core::kv::{
 pub const REQUEST_LIMIT: usize = 3 * 512 * 1024;
 
 /// Upper bound of the first delay after a compare-and-swap conflict. It doubles up to `cas_retry_delay`.
-const FIRST_CAS_DELAY: Duration = Duration::from_millis(20);
+const INITIAL_CAS_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Connection and retry settings for an [`EtcdStore`].
 #[derive(Clone, Debug)]
@@ -179,7 +179,7 @@ impl EtcdStore {
 
     /// Returns the certificate files if the store uses TLS.
     pub(crate) fn tls_files(&self) -> Option<Arc<dyn crate::tls::Reload>> {
-        self.shared.client.calls().dialer.files()
+        self.shared.client.rpc().dialer.files()
     }
 
     async fn edit(&self, key: &str, mut edit: StoreEdit) -> Result<CasOutcome, StoreError> {
@@ -187,7 +187,7 @@ impl EtcdStore {
         let codec = codec_for(codecs, key)?;
         let waited = StoreError::Timeout { store: StoreKind::Etcd, after: config.request_timeout };
         let mut turn = self.writers.turn(key, config.request_timeout).await.ok_or(waited)?;
-        let mut backoff = Backoff::new(FIRST_CAS_DELAY, config.cas_retry_delay);
+        let mut backoff = Backoff::new(INITIAL_CAS_BACKOFF, config.cas_retry_delay);
         let attempts = config.max_retries.max(1);
         for attempt in 1..=attempts {
             let found = client.read(&Target::Key(key.into())).await?.pairs.into_iter().next();
@@ -289,10 +289,10 @@ impl Store for EtcdStore {
     }
 
     fn failed_servers(&self) -> Vec<FailedServer> {
-        self.shared.client.calls().failed_servers()
+        self.shared.client.rpc().failed_servers()
     }
 
     fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.shared.client.calls().ask_failed_servers())
+        Box::pin(self.shared.client.rpc().ask_failed_servers())
     }
 }

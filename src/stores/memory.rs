@@ -42,13 +42,13 @@ use crate::stores::target::Target;
 use crate::stores::writers::{Turn, Writers};
 
 /// Maximum attempts for a write that conflicts with other writers.
-const ATTEMPTS: u32 = 10;
+const MAX_ATTEMPTS: u32 = 10;
 
 /// Maximum attempts with an async callback, which leaves more time for conflicts.
-const WAITING_ATTEMPTS: u32 = 100;
+const MAX_ASYNC_ATTEMPTS: u32 = 100;
 
 /// How long a write queues behind other local writers before it competes with them.
-const TURN_PATIENCE: Duration = Duration::from_secs(5);
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long entry tombstones are kept in stored values.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(5 * 60);
@@ -137,7 +137,7 @@ impl Shared {
         self.data.lock()
     }
 
-    fn reach(&self) -> Result<MutexGuard<'_, Data>, StoreError> {
+    fn lock_if_reachable(&self) -> Result<MutexGuard<'_, Data>, StoreError> {
         let data = self.lock();
         if data.out_of_reach.is_some() {
             let reason = "simulated outage".to_owned();
@@ -154,7 +154,7 @@ impl Shared {
 
     /// Writes if the key's index is still `expected` (0: the key must not exist). Returns the new index.
     fn put(&self, key: &str, bytes: Vec<u8>, expected: u64) -> Result<Option<u64>, StoreError> {
-        let mut data = self.reach()?;
+        let mut data = self.lock_if_reachable()?;
         if data.keys.get(key).map_or(0, |cell| cell.index) != expected {
             return Ok(None);
         }
@@ -202,7 +202,7 @@ impl Client {
     }
 
     fn read(&self, key: &str) -> Result<Option<Entry>, StoreError> {
-        let cell = self.shared.reach()?.keys.get(key).cloned();
+        let cell = self.shared.lock_if_reachable()?.keys.get(key).cloned();
         if cell.is_none() {
             self.decoded.lock().remove(key);
         }
@@ -229,7 +229,7 @@ impl Client {
 
     fn update(&self, key: &str, mut step: impl FnMut(&dyn Codec, Option<&Value>, Now) -> Change) -> CasResult {
         let codec = self.codec(key)?;
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let now = self.env.now();
             let current = self.read(key)?;
             let change = step(&*codec, current.as_ref().map(|entry| &entry.value), now)?;
@@ -237,7 +237,7 @@ impl Client {
                 return Ok(outcome);
             }
         }
-        Err(StoreError::Conflict { key: key.to_owned(), attempts: ATTEMPTS })
+        Err(StoreError::Conflict { key: key.to_owned(), attempts: MAX_ATTEMPTS })
     }
 
     fn cas_now(&self, key: &str, mut f: CasFn) -> CasResult {
@@ -248,15 +248,15 @@ impl Client {
         self.update(key, |codec, current, now| joined_or_first(codec, key, current, delta, now))
     }
 
-    async fn cas_asking(&self, key: &str, mut decide: Decide) -> CasResult {
+    async fn cas_async(&self, key: &str, mut decide: Decide) -> CasResult {
         let codec = self.codec(key)?;
         // Queueing needs a timer, which may not exist outside a node's runtime.
         let turn = match tokio::runtime::Handle::try_current() {
-            Ok(_) => self.writers.turn(key, TURN_PATIENCE).await,
+            Ok(_) => self.writers.turn(key, TURN_TIMEOUT).await,
             Err(_) => None,
         };
         let mut turn = turn.unwrap_or(Turn::none());
-        for _ in 0..WAITING_ATTEMPTS {
+        for _ in 0..MAX_ASYNC_ATTEMPTS {
             let current = self.read(key)?;
             let action = turn.decide(&mut decide, current.as_ref().map(|entry| entry.value.clone())).await;
             let now = self.env.now();
@@ -265,11 +265,11 @@ impl Client {
                 return Ok(outcome);
             }
         }
-        Err(StoreError::Conflict { key: key.to_owned(), attempts: WAITING_ATTEMPTS })
+        Err(StoreError::Conflict { key: key.to_owned(), attempts: MAX_ASYNC_ATTEMPTS })
     }
 
     fn delete_now(&self, key: &str) -> Result<(), StoreError> {
-        let mut data = self.shared.reach()?;
+        let mut data = self.shared.lock_if_reachable()?;
         if data.keys.remove(key).is_some() {
             data.index += 1;
             drop(data);
@@ -323,7 +323,7 @@ impl Store for Client {
     fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
         let prefix = prefix.to_owned();
         Box::pin(async move {
-            let data = self.shared.reach()?;
+            let data = self.shared.lock_if_reachable()?;
             Ok(under(&data.keys, &prefix).map(|(key, _)| key.to_string()).collect())
         })
     }
@@ -343,7 +343,7 @@ impl Store for Client {
 
     fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
         let key = key.to_owned();
-        Box::pin(async move { self.cas_asking(&key, decide).await })
+        Box::pin(async move { self.cas_async(&key, decide).await })
     }
 
     fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {

@@ -150,7 +150,7 @@ pub(super) async fn pause(backoff: &mut Backoff) {
 /// Returns a random fraction of the next delay ("full jitter"), so that clients do not retry in step.
 #[allow(clippy::disallowed_methods, reason = "simulations do not use remote stores")]
 fn next_delay(backoff: &mut Backoff) -> Duration {
-    backoff.next_pause().mul_f64(rand::rng().random_range(0.0..=1.0))
+    backoff.next_delay().mul_f64(rand::rng().random_range(0.0..=1.0))
 }
 
 /// Returns the size in bytes that the value would have if written now.

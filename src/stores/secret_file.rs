@@ -13,18 +13,18 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::Secret;
-use crate::env::Reread;
+use crate::env::BlockingReader;
 use crate::text_file;
 
 /// Minimum interval between reads of the file.
-const READ_EVERY: Duration = Duration::from_secs(1);
+const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between warnings about an unusable file.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A secret file and its last valid content.
 pub(super) struct SecretFile {
     file: Arc<File>,
-    reading: Reread,
+    reading: BlockingReader,
 }
 
 struct File {
@@ -52,7 +52,10 @@ impl SecretFile {
         let secret =
             read(path, check).map_err(|reason| format!("cannot load {what} from {}: {reason}", path.display()))?;
         let last = Mutex::new(Last { secret, read: Instant::now(), logged: None });
-        Ok(Self { file: Arc::new(File { what, path: path.to_owned(), check, last }), reading: Reread::default() })
+        Ok(Self {
+            file: Arc::new(File { what, path: path.to_owned(), check, last }),
+            reading: BlockingReader::default(),
+        })
     }
 
     /// Returns the current secret. If a reload is due, waits briefly for it.
@@ -73,7 +76,7 @@ impl File {
     /// Returns whether a reload is due and, if so, assigns it to the caller.
     fn is_due(&self, now: Instant) -> bool {
         let mut last = self.last.lock();
-        let is_due = now.saturating_duration_since(last.read) >= READ_EVERY;
+        let is_due = now.saturating_duration_since(last.read) >= READ_INTERVAL;
         if is_due {
             last.read = now;
         }
@@ -91,7 +94,7 @@ impl File {
                 }
                 last.logged = None;
             }
-            Err(reason) if last.logged.is_none_or(|logged| now.saturating_duration_since(logged) >= LOG_EVERY) => {
+            Err(reason) if last.logged.is_none_or(|logged| now.saturating_duration_since(logged) >= LOG_INTERVAL) => {
                 last.logged = Some(now);
                 tracing::warn!(%path, reason, "cannot reload {what} from its file; keeping the previous value");
             }
@@ -160,7 +163,7 @@ mod tests {
         };
         let file = opened(&path, check).unwrap();
         std::fs::write(&path, "two").unwrap();
-        tokio::time::advance(READ_EVERY).await;
+        tokio::time::advance(READ_INTERVAL).await;
         let hangs = HANGS.lock();
         let (sent, ()) = tokio::join!(file.current(), tokio::time::advance(Duration::from_secs(10)));
         assert_eq!(sent.expose(), "one");

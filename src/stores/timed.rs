@@ -16,7 +16,7 @@ use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 
 use crate::env::Env;
-use crate::histogram::{Histogram, REQUESTS, Spread};
+use crate::histogram::{Histogram, HistogramSnapshot, REQUESTS};
 
 /// A store operation, as named by dskit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,18 +49,18 @@ const STATUS: [&str; 2] = ["200", "500"];
 
 /// Duration histograms by operation and status.
 #[derive(Debug)]
-pub(crate) struct Times([[Histogram; STATUS.len()]; Operation::ALL.len()]);
+pub(crate) struct Latencies([[Histogram; STATUS.len()]; Operation::ALL.len()]);
 
-impl Default for Times {
+impl Default for Latencies {
     fn default() -> Self {
         Self(Operation::ALL.map(|_| STATUS.map(|_| Histogram::new(REQUESTS))))
     }
 }
 
-impl Times {
+impl Latencies {
     /// Records a finished operation.
-    fn note(&self, operation: Operation, took: Duration, went_well: bool) {
-        self.0[operation as usize][usize::from(!went_well)].observe(took);
+    fn record(&self, operation: Operation, took: Duration, succeeded: bool) {
+        self.0[operation as usize][usize::from(!succeeded)].observe(took);
     }
 
     /// Awaits an operation and records its duration. A cancelled operation counts as failed, because its caller timed
@@ -71,35 +71,35 @@ impl Times {
         operation: Operation,
         work: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let mut running = Running { times: self, env, operation, begun: env.instant(), went_well: false };
+        let mut running = Timer { times: self, env, operation, started: env.instant(), succeeded: false };
         let result = work.await;
         // A callback that aborts is not a failure of the store.
-        running.went_well = matches!(result, Ok(_) | Err(StoreError::Aborted(_)));
+        running.succeeded = matches!(result, Ok(_) | Err(StoreError::Aborted(_)));
         result
     }
 
     /// Returns the operation, status and durations of each non-empty histogram.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, Spread)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, HistogramSnapshot)> {
         let of_operation = Operation::ALL.into_iter().zip(&self.0).flat_map(|(operation, by_status)| {
-            STATUS.into_iter().zip(by_status).map(move |(status, times)| (operation.as_str(), status, times.spread()))
+            STATUS.into_iter().zip(by_status).map(move |(status, times)| (operation.as_str(), status, times.snapshot()))
         });
         of_operation.filter(|(_, _, spread)| spread.count > 0)
     }
 }
 
 /// An operation in progress. Records its duration when dropped.
-struct Running<'a> {
-    times: &'a Times,
+struct Timer<'a> {
+    times: &'a Latencies,
     env: &'a Env,
     operation: Operation,
-    begun: Instant,
-    went_well: bool,
+    started: Instant,
+    succeeded: bool,
 }
 
-impl Drop for Running<'_> {
+impl Drop for Timer<'_> {
     fn drop(&mut self) {
-        let took = self.env.instant().saturating_duration_since(self.begun);
-        self.times.note(self.operation, took, self.went_well);
+        let took = self.env.instant().saturating_duration_since(self.started);
+        self.times.record(self.operation, took, self.succeeded);
     }
 }
 
@@ -124,9 +124,9 @@ pub(crate) struct Client {
 /// The latency metrics of all of a node's store requests.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    clients: Mutex<BTreeMap<Client, Arc<Times>>>,
+    clients: Mutex<BTreeMap<Client, Arc<Latencies>>>,
     /// The durations of Consul HTTP API requests.
-    consul: OnceLock<Arc<Times>>,
+    consul: OnceLock<Arc<Latencies>>,
 }
 
 impl Requests {
@@ -145,17 +145,17 @@ impl Requests {
 
     /// Registers the Consul store's own request metrics. A node has at most one Consul store.
     #[cfg(feature = "consul")]
-    pub(crate) fn add_consul(&self, times: Arc<Times>) {
+    pub(crate) fn add_consul(&self, times: Arc<Latencies>) {
         let _ = self.consul.set(times);
     }
 
     /// Returns the durations of Consul HTTP API requests, or `None` if the node does not use Consul.
-    pub(crate) fn consul(&self) -> Option<&Times> {
+    pub(crate) fn consul(&self) -> Option<&Latencies> {
         self.consul.get().map(|times| &**times)
     }
 
     /// Returns the metrics of each client.
-    pub(crate) fn all(&self) -> Vec<(Client, Arc<Times>)> {
+    pub(crate) fn all(&self) -> Vec<(Client, Arc<Latencies>)> {
         self.clients.lock().iter().map(|(client, times)| (client.clone(), times.clone())).collect()
     }
 }
@@ -178,7 +178,7 @@ impl NodeStore {
 struct TimedStore {
     env: Env,
     store: SharedStore,
-    times: Arc<Times>,
+    times: Arc<Latencies>,
 }
 
 impl TimedStore {
@@ -192,10 +192,10 @@ impl TimedStore {
 
     /// Records the time to a watch's first response. dskit instead records how long the watch stays open.
     fn watched(&self, operation: Operation, watch: Watch) -> Watch {
-        let (env, times, mut begun) = (self.env.clone(), self.times.clone(), Some(self.env.instant()));
+        let (env, times, mut started) = (self.env.clone(), self.times.clone(), Some(self.env.instant()));
         Box::pin(watch.inspect(move |change| {
-            if let Some(begun) = begun.take() {
-                times.note(operation, env.instant().saturating_duration_since(begun), change.fresh);
+            if let Some(started) = started.take() {
+                times.record(operation, env.instant().saturating_duration_since(started), change.fresh);
             }
         }))
     }

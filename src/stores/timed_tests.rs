@@ -44,7 +44,7 @@ async fn each_user_of_a_store_has_counts_of_its_own() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_request_is_recorded_as_failed_with_its_elapsed_time() {
-    let (times, env) = (Times::default(), Env::default());
+    let (times, env) = (Latencies::default(), Env::default());
     let hangs = times.of(&env, Operation::List, std::future::pending::<Result<(), StoreError>>());
     tokio::time::timeout(Duration::from_secs(3), hangs).await.unwrap_err();
     let unasked = times.of(&env, Operation::Get, std::future::pending::<Result<(), StoreError>>());

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// How long a callback may hold the turn. After that it competes with other writers and is rerun on a conflict.
-const TURN: Duration = Duration::from_millis(500);
+const MAX_TURN: Duration = Duration::from_millis(500);
 
 /// FIFO locks for the keys that are being written.
 #[derive(Debug, Default)]
@@ -23,9 +23,9 @@ struct Locks {
 }
 
 impl Writers {
-    /// Waits for the turn to write `key`. Returns `None` if that takes longer than `patience`.
-    pub(crate) async fn turn(&self, key: &str, patience: Duration) -> Option<Turn> {
-        let turn = tokio::time::timeout(patience, self.of(key).lock_owned()).await.ok()?;
+    /// Waits for the turn to write `key`. Returns `None` if that takes longer than `timeout`.
+    pub(crate) async fn turn(&self, key: &str, timeout: Duration) -> Option<Turn> {
+        let turn = tokio::time::timeout(timeout, self.of(key).lock_owned()).await.ok()?;
         Some(Turn(Some(turn)))
     }
 
@@ -65,7 +65,7 @@ impl Turn {
     pub(crate) async fn decide(&mut self, decide: &mut Decide, current: Option<Value>) -> CasAction {
         let mut deciding = decide(current);
         if self.0.is_some() {
-            match tokio::time::timeout(TURN, &mut deciding).await {
+            match tokio::time::timeout(MAX_TURN, &mut deciding).await {
                 Ok(action) => return action,
                 Err(_) => self.0 = None,
             }

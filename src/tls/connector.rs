@@ -28,7 +28,7 @@ pub(crate) enum Authorities {
     /// The CAs in a PEM file.
     File(PathBuf),
     /// No verification: every certificate is accepted.
-    Anybody,
+    Unverified,
 }
 
 /// Paths of the local certificate and its private key.
@@ -113,7 +113,7 @@ fn client_config(
         _ => &[],
     };
     let builder = match trusted(authorities, ca)? {
-        None => builder.dangerous().with_custom_certificate_verifier(Arc::new(NothingChecked(provider))),
+        None => builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification(provider))),
         Some(roots) => builder.with_root_certificates(roots),
     };
     let (Some(own), [cert, key]) = (own, contents) else { return Ok((builder.with_no_client_auth(), validity)) };
@@ -126,7 +126,7 @@ fn client_config(
 /// Returns the trusted roots, or `None` if verification is disabled. `ca` is the content of the CA file, if any.
 pub(super) fn trusted(authorities: &Authorities, ca: &[u8]) -> Result<Option<RootCertStore>, String> {
     Ok(Some(match authorities {
-        Authorities::Anybody => return Ok(None),
+        Authorities::Unverified => return Ok(None),
         Authorities::System { setting } => system(setting)?,
         Authorities::File(path) => {
             let mut roots = RootCertStore::empty();
@@ -153,9 +153,9 @@ fn system(setting: &str) -> Result<RootCertStore, String> {
 
 /// A verifier that accepts every certificate. Used only when verification is explicitly disabled.
 #[derive(Debug)]
-pub(super) struct NothingChecked(pub(super) Arc<CryptoProvider>);
+pub(super) struct NoVerification(pub(super) Arc<CryptoProvider>);
 
-impl ServerCertVerifier for NothingChecked {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -17,7 +17,7 @@ pub(crate) enum Fault {
     /// The peer does not use TLS.
     NoTls,
     /// The two sides share no TLS version or cipher suite.
-    NothingInCommon(String),
+    Incompatible(String),
     /// Any other TLS error, with the message from rustls.
     Other(String),
 }
@@ -28,11 +28,11 @@ pub(crate) enum BadCertificate {
     /// It is not signed by a trusted CA.
     Untrusted,
     /// Its issuer has the name of a trusted CA but a different key, as happens when a CA is regenerated.
-    AnotherOfThatName,
+    WrongIssuerKey,
     /// It is not valid for the expected name. Holds the names in the certificate, if known.
-    Misnamed(Vec<String>),
+    NameMismatch(Vec<String>),
     /// It has expired or is not yet valid.
-    NotNow(String),
+    OutsideValidity(String),
     /// Any other reason.
     Other(String),
 }
@@ -66,7 +66,7 @@ impl From<&Error> for Fault {
                 | AlertDescription::HandshakeFailure),
             ) => Self::Refused(*alert),
             Error::AlertReceived(AlertDescription::ProtocolVersion | AlertDescription::InsufficientSecurity)
-            | Error::PeerIncompatible(_) => Self::NothingInCommon(error.to_string()),
+            | Error::PeerIncompatible(_) => Self::Incompatible(error.to_string()),
             Error::InvalidMessage(_) => Self::NoTls,
             _ => Self::Other(error.to_string()),
         }
@@ -78,13 +78,13 @@ impl From<&Error> for BadCertificate {
         let Error::InvalidCertificate(why) = error else { return Self::Other(error.to_string()) };
         match why {
             CertificateError::UnknownIssuer => Self::Untrusted,
-            CertificateError::BadSignature => Self::AnotherOfThatName,
-            CertificateError::NotValidForName => Self::Misnamed(Vec::new()),
-            CertificateError::NotValidForNameContext { presented, .. } => Self::Misnamed(presented.clone()),
+            CertificateError::BadSignature => Self::WrongIssuerKey,
+            CertificateError::NotValidForName => Self::NameMismatch(Vec::new()),
+            CertificateError::NotValidForNameContext { presented, .. } => Self::NameMismatch(presented.clone()),
             CertificateError::Expired
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
-            | CertificateError::NotValidYetContext { .. } => Self::NotNow(error.to_string()),
+            | CertificateError::NotValidYetContext { .. } => Self::OutsideValidity(error.to_string()),
             _ => Self::Other(explain(error)),
         }
     }
@@ -96,15 +96,17 @@ impl BadCertificate {
     pub(crate) fn explain(&self, authorities: &str, name: &str) -> String {
         match self {
             Self::Untrusted => format!("is not signed by {authorities}"),
-            Self::AnotherOfThatName => {
+            Self::WrongIssuerKey => {
                 format!(
                     "is not signed by {authorities}: the CA that signed it has the same name as a trusted CA, but a \
                      different key"
                 )
             }
-            Self::Misnamed(names) if names.is_empty() => format!("is not valid for {name}"),
-            Self::Misnamed(names) => format!("is not valid for {name}, only for {}", names.join(", ")),
-            Self::NotNow(error) => format!("is not valid now: renew it, or correct this machine's clock ({error})"),
+            Self::NameMismatch(names) if names.is_empty() => format!("is not valid for {name}"),
+            Self::NameMismatch(names) => format!("is not valid for {name}, only for {}", names.join(", ")),
+            Self::OutsideValidity(error) => {
+                format!("is not valid now: renew it, or correct this machine's clock ({error})")
+            }
             Self::Other(error) => format!("cannot be accepted: {error}"),
         }
     }

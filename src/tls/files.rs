@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::env::Reread;
+use crate::env::BlockingReader;
 
 /// The contents of the files, in the order of their paths.
 pub(super) type Contents = Vec<Vec<u8>>;
 
 /// Builds a `T` from the contents of the files.
-type Make<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync>;
+type Build<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync>;
 
 /// A `T` that is rebuilt when its files change.
 pub(super) struct FromFiles<T> {
@@ -20,8 +20,8 @@ pub(super) struct FromFiles<T> {
     paths: Vec<PathBuf>,
     /// Whether there is nothing to reload: there are no files, or one is a pipe, which can be read only once.
     read_once: bool,
-    make: Make<T>,
-    reading: Reread,
+    make: Build<T>,
+    reading: BlockingReader,
     /// The last valid contents and the value built from them, so that unchanged files are not parsed again.
     last: Mutex<(Contents, Arc<T>)>,
 }
@@ -37,7 +37,7 @@ impl<T> FromFiles<T> {
         let made = Arc::new(make(&contents)?);
         let read_once = paths.is_empty() || paths.iter().any(|path| path.metadata().is_ok_and(|file| !file.is_file()));
         let last = Mutex::new((contents, made));
-        Ok(Self { whose, paths, read_once, make: Box::new(make), reading: Reread::default(), last })
+        Ok(Self { whose, paths, read_once, make: Box::new(make), reading: BlockingReader::default(), last })
     }
 
     /// Returns the last valid value without reading the files.

@@ -29,7 +29,7 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-use super::connector::{Authorities, NothingChecked, OwnCertificate, trusted};
+use super::connector::{Authorities, NoVerification, OwnCertificate, trusted};
 use super::fault::BadCertificate;
 use super::files::FromFiles;
 use super::pem::{certificates, private_key, unusable};
@@ -37,10 +37,10 @@ use super::reload::{Reload, Span, Validity};
 use super::validity::{first_to_expire, span};
 
 /// Maximum number of cached server sessions (about 1 KB each), and of peers with cached client sessions.
-const SESSIONS: usize = 4096;
+const MAX_SESSIONS: usize = 4096;
 
 /// Maximum number of cached session tickets per peer.
-const TICKETS: usize = 8;
+const MAX_TICKETS: usize = 8;
 
 /// TLS settings for connections between members.
 #[derive(Clone, Debug)]
@@ -59,12 +59,12 @@ pub(crate) struct MemberTlsOptions {
 
 /// Performs the TLS handshakes of a member.
 pub(crate) struct MemberTls {
-    files: FromFiles<Sides>,
+    files: FromFiles<Configs>,
     name: Option<ServerName<'static>>,
 }
 
 /// The client and server configurations, built together from the same file contents.
-struct Sides {
+struct Configs {
     client: ClientConfig,
     /// Client session caches. Keyed by address because a ticket is valid for one peer only, while all peers may share a
     /// server name.
@@ -85,7 +85,7 @@ impl MemberTls {
             paths.push(path.clone());
         }
         let expected = name.clone();
-        let make = move |contents: &[Vec<u8>]| sides(&options, expected.as_ref(), contents);
+        let make = move |contents: &[Vec<u8>]| configs(&options, expected.as_ref(), contents);
         Ok(Self { files: FromFiles::new("members", paths, make)?, name })
     }
 
@@ -94,9 +94,9 @@ impl MemberTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let sides = self.files.last();
-        let mut config = sides.client.clone();
-        config.resumption = sides.sessions_with(to);
+        let configs = self.files.last();
+        let mut config = configs.client.clone();
+        config.resumption = configs.sessions_with(to);
         let name = self.name.clone().unwrap_or_else(|| to.ip().to_canonical().into());
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
@@ -116,11 +116,11 @@ impl Reload for MemberTls {
     }
 
     fn forget_sessions(&self) {
-        self.files.replace(|sides| Sides {
-            client: sides.client.clone(),
+        self.files.replace(|configs| Configs {
+            client: configs.client.clone(),
             sessions: Mutex::default(),
-            server: Arc::new(with_sessions((*sides.server).clone())),
-            validity: sides.validity,
+            server: Arc::new(with_sessions((*configs.server).clone())),
+            validity: configs.validity,
         });
     }
 
@@ -129,23 +129,23 @@ impl Reload for MemberTls {
     }
 }
 
-impl Sides {
+impl Configs {
     fn sessions_with(&self, member: SocketAddr) -> Resumption {
         let mut sessions = self.sessions.lock();
-        if sessions.len() >= SESSIONS && !sessions.contains_key(&member) {
+        if sessions.len() >= MAX_SESSIONS && !sessions.contains_key(&member) {
             // Addresses come from gossip, so the map needs a bound. Frequently dialed peers soon get a new entry.
             sessions.clear();
         }
-        sessions.entry(member).or_insert_with(|| Resumption::in_memory_sessions(TICKETS)).clone()
+        sessions.entry(member).or_insert_with(|| Resumption::in_memory_sessions(MAX_TICKETS)).clone()
     }
 }
 
 /// Builds both configurations. `contents` holds the certificate, the key and, if configured, the CA file.
-fn sides(
+fn configs(
     options: &MemberTlsOptions,
     name: Option<&ServerName<'static>>,
     contents: &[Vec<u8>],
-) -> Result<Sides, String> {
+) -> Result<Configs, String> {
     let MemberTlsOptions { own: OwnCertificate { cert, key }, authorities, .. } = options;
     let [chain, private, ca @ ..] = contents else { return Err("expected a certificate and a key file".to_owned()) };
     let (chain, private) = (certificates(chain, cert)?, private_key(private, key)?);
@@ -154,8 +154,8 @@ fn sides(
     let provider = provider(&options.cipher_suites);
     if let Some(roots) = &roots {
         let own = name.cloned().or_else(|| options.own_address.map(|ip| ip.to_canonical().into()));
-        judge(&chain, roots, own.as_ref(), UnixTime::now(), &provider)
-            .map_err(|error| refused(options, own.as_ref(), &BadCertificate::from(&error)))?;
+        verify_chain(&chain, roots, own.as_ref(), UnixTime::now(), &provider)
+            .map_err(|error| explain_rejection(options, own.as_ref(), &BadCertificate::from(&error)))?;
     }
     let validity = Validity {
         own: first_to_expire(&chain),
@@ -172,7 +172,7 @@ fn sides(
         .map_err(|error| error.to_string())?;
     let client = match &roots {
         Some(roots) => client.with_root_certificates(roots.clone()),
-        None => client.dangerous().with_custom_certificate_verifier(Arc::new(NothingChecked(provider.clone()))),
+        None => client.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification(provider.clone()))),
     };
     let client = client.with_client_auth_cert(chain.clone(), private.clone_key()).map_err(unusable)?;
     let server = ServerConfig::builder_with_provider(provider.clone())
@@ -180,35 +180,35 @@ fn sides(
         .map_err(|error| error.to_string())?;
     let server = match roots {
         Some(roots) => {
-            server.with_client_cert_verifier(Arc::new(AsWhenDialled { roots, name: name.cloned(), provider }))
+            server.with_client_cert_verifier(Arc::new(MemberClientVerifier { roots, name: name.cloned(), provider }))
         }
         None => server.with_no_client_auth(),
     };
     let server = Arc::new(with_sessions(server.with_single_cert(chain, private).map_err(unusable)?));
-    Ok(Sides { client, sessions: Mutex::default(), server, validity })
+    Ok(Configs { client, sessions: Mutex::default(), server, validity })
 }
 
 /// Gives `server` an empty session cache.
 fn with_sessions(mut server: ServerConfig) -> ServerConfig {
-    server.session_storage = ServerSessionMemoryCache::new(SESSIONS);
+    server.session_storage = ServerSessionMemoryCache::new(MAX_SESSIONS);
     // Each connection consumes one ticket, so issue one for the next connection.
     server.send_tls13_tickets = 1;
     server
 }
 
 /// Explains why peers would reject the local certificate, and how to fix it.
-fn refused(options: &MemberTlsOptions, name: Option<&ServerName<'_>>, why: &BadCertificate) -> String {
+fn explain_rejection(options: &MemberTlsOptions, name: Option<&ServerName<'_>>, why: &BadCertificate) -> String {
     let authorities = match &options.authorities {
         Authorities::File(path) => format!("the authorities in {}", path.display()),
         Authorities::System { setting } => format!("a CA in the system trust store (set {setting} to use another CA)"),
-        Authorities::Anybody => String::new(),
+        Authorities::Unverified => String::new(),
     };
     let advice = match (why, &options.server_name) {
-        (BadCertificate::Misnamed(_), None) => {
+        (BadCertificate::NameMismatch(_), None) => {
             ". Peers connect to this node at that address: add it to the certificate, or set \
              memberlist.tls_server_name on every node to a name that all certificates contain"
         }
-        (BadCertificate::Misnamed(_), Some(_)) => " (the expected name is set by memberlist.tls_server_name)",
+        (BadCertificate::NameMismatch(_), Some(_)) => " (the expected name is set by memberlist.tls_server_name)",
         _ => "",
     };
     let why = why.explain(&authorities, &name.map(ServerName::to_str).unwrap_or_default());
@@ -230,7 +230,7 @@ fn provider(wanted: &[String]) -> Arc<CryptoProvider> {
 }
 
 /// Verifies a member's certificate chain, leaf first.
-fn judge(
+fn verify_chain(
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
     name: Option<&ServerName<'_>>,
@@ -252,7 +252,7 @@ fn authority(
 ) -> Option<Span> {
     let has_signed = |authority: &&CertificateDer<'static>| {
         let mut alone = RootCertStore::empty();
-        alone.add((*authority).clone()).is_ok() && judge(chain, &alone, None, UnixTime::now(), provider).is_ok()
+        alone.add((*authority).clone()).is_ok() && verify_chain(chain, &alone, None, UnixTime::now(), provider).is_ok()
     };
     let signers = authorities.iter().filter(has_signed);
     signers.filter_map(span).max_by_key(|span| span.until)
@@ -260,7 +260,7 @@ fn authority(
 
 /// Verifies client certificates by the same rules as server certificates.
 #[derive(Debug)]
-struct AsWhenDialled {
+struct MemberClientVerifier {
     roots: Arc<RootCertStore>,
     /// `None` skips the name check: the certificate contains the member's address, but the connection may come from a
     /// different one.
@@ -268,7 +268,7 @@ struct AsWhenDialled {
     provider: Arc<CryptoProvider>,
 }
 
-impl ClientCertVerifier for AsWhenDialled {
+impl ClientCertVerifier for MemberClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // A member has only one certificate, so it needs no hints to choose one.
         &[]
@@ -282,7 +282,7 @@ impl ClientCertVerifier for AsWhenDialled {
     ) -> Result<ClientCertVerified, Error> {
         let mut chain = vec![end_entity.clone()];
         chain.extend_from_slice(intermediates);
-        judge(&chain, &self.roots, self.name.as_ref(), now, &self.provider)?;
+        verify_chain(&chain, &self.roots, self.name.as_ref(), now, &self.provider)?;
         Ok(ClientCertVerified::assertion())
     }
 

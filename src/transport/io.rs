@@ -15,11 +15,11 @@ use tokio::time::{Instant, timeout_at};
 use super::budget::{ByteBudget, BytePermit};
 
 /// Minimum growth of the read buffer, in bytes. Larger buffers double.
-const CHUNK: usize = 4096;
-/// Initial chunk size of [`feed_until`]. It doubles, up to `LARGEST_PIECE`, while reads fill the chunk. It starts small
+const MIN_BUFFER_GROWTH: usize = 4096;
+/// Initial chunk size of [`feed_until`]. It doubles, up to `MAX_FEED_SIZE`, while reads fill the chunk. It starts small
 /// because most exchanges are short and a node may run a hundred at once.
-const FIRST_PIECE: usize = 2 * 1024;
-const LARGEST_PIECE: usize = 16 * 1024;
+const INITIAL_FEED_SIZE: usize = 2 * 1024;
+const MAX_FEED_SIZE: usize = 16 * 1024;
 
 /// Time and size limits for reading one side of an exchange.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,7 @@ impl ReadLimits {
     ///
     /// The allowance is the first-byte timeout plus the time that `received` bytes would take at the minimum rate, so
     /// one rule enforces both limits.
-    fn next_byte_by(&self, start: Instant, received: usize) -> Instant {
+    fn next_byte_deadline(&self, start: Instant, received: usize) -> Instant {
         let patience = if received > 0 && self.min_rate == 0 {
             None
         } else {
@@ -154,7 +154,7 @@ where
             return Err(ReadError::TooLarge { max: limits.max_bytes });
         }
         if buffer.capacity() == received {
-            let more = received.max(CHUNK).min(room);
+            let more = received.max(MIN_BUFFER_GROWTH).min(room);
             if !permit.try_grow(more) {
                 return Err(ReadError::Overloaded);
             }
@@ -187,7 +187,7 @@ where
     S: AsyncRead + Unpin + ?Sized,
 {
     let start = Instant::now();
-    let mut piece = BytesMut::with_capacity(FIRST_PIECE);
+    let mut piece = BytesMut::with_capacity(INITIAL_FEED_SIZE);
     let mut received = 0;
     loop {
         if received >= limits.max_bytes {
@@ -202,7 +202,7 @@ where
         if step(&piece).map_err(ReadError::Refused)? {
             return Ok(received);
         }
-        if piece.len() == piece.capacity() && piece.len() < LARGEST_PIECE {
+        if piece.len() == piece.capacity() && piece.len() < MAX_FEED_SIZE {
             piece = BytesMut::with_capacity(piece.len() * 2);
         }
         tokio::task::coop::consume_budget().await;
@@ -223,7 +223,7 @@ where
     // Enforce the size limit even if the allocator rounded up the buffer's capacity.
     let room = limits.max_bytes.saturating_sub(received);
     let mut limited = (&mut *stream).take(room as u64);
-    match timeout_at(limits.next_byte_by(start, received), limited.read_buf(buffer)).await {
+    match timeout_at(limits.next_byte_deadline(start, received), limited.read_buf(buffer)).await {
         Err(_) if Instant::now() >= limits.deadline => Err(ReadError::Deadline { received }),
         Err(_) if received == 0 => Err(ReadError::Silent),
         Err(_) => Err(ReadError::TooSlow { received }),

@@ -256,7 +256,7 @@ impl MemoryTransport {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let listener = listener.ok_or_else(refused)?;
         let (ours, theirs) = tokio::io::duplex(STREAM_BUFFER);
-        let end = |pipe, us, them| MemoryStream { pipe, hub: Arc::clone(&self.network.hub), us, them };
+        let end = |pipe, local, remote| MemoryStream { pipe, hub: Arc::clone(&self.network.hub), local, remote };
         let sender = SocketAddr::new(from.ip(), port);
         listener.backlog.try_send((end(theirs, to, from), sender)).map_err(|_| refused())?;
         Ok(end(ours, from, to))
@@ -338,13 +338,13 @@ impl Drop for MemoryTransport {
 struct MemoryStream {
     pipe: DuplexStream,
     hub: Arc<Mutex<Hub>>,
-    us: SocketAddr,
-    them: SocketAddr,
+    local: SocketAddr,
+    remote: SocketAddr,
 }
 
 impl MemoryStream {
     fn poll_link(&self, cx: &Context<'_>) -> Poll<()> {
-        self.hub.lock().poll_link(self.us, self.them, cx)
+        self.hub.lock().poll_link(self.local, self.remote, cx)
     }
 }
 

@@ -16,7 +16,7 @@ use super::udp::{self, UdpSockets};
 use super::{BoxFuture, InboundPacket, Limits, MemberAddresses, Stream, Transport, check_packet_size, closed_error};
 
 /// Number of ports to try when binding port 0. A port that is free for TCP is often in use for UDP.
-const PORT_TRIES: usize = 10;
+const MAX_PORT_ATTEMPTS: usize = 10;
 
 /// A [`Transport`] over the network: UDP for packets and TCP for streams, on one port number.
 ///
@@ -59,7 +59,7 @@ impl NetTransport {
             }
         }
         let bound = if port == 0 {
-            retry_busy_ports(PORT_TRIES, || bind_all(&distinct, 0, &limits))?
+            retry_busy_ports(MAX_PORT_ATTEMPTS, || bind_all(&distinct, 0, &limits))?
         } else {
             bind_all(&distinct, port, &limits)?
         };
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn a_port_that_is_taken_for_udp_makes_another_port_be_tried() {
         let mut calls = 0;
-        let port = retry_busy_ports(PORT_TRIES, || {
+        let port = retry_busy_ports(MAX_PORT_ATTEMPTS, || {
             calls += 1;
             if calls < 3 { Err(busy()) } else { Ok(calls) }
         });
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn after_ten_taken_ports_the_error_says_so() {
         let mut calls = 0;
-        let error = retry_busy_ports::<()>(PORT_TRIES, || {
+        let error = retry_busy_ports::<()>(MAX_PORT_ATTEMPTS, || {
             calls += 1;
             Err(busy())
         })
@@ -232,7 +232,7 @@ mod tests {
         let denied = io::Error::from(io::ErrorKind::PermissionDenied);
         let denied = BindError::from_io(IpAddr::V4(Ipv4Addr::LOCALHOST), 0, Protocol::Tcp, denied);
         let mut denied = Some(denied);
-        let error = retry_busy_ports::<()>(PORT_TRIES, || {
+        let error = retry_busy_ports::<()>(MAX_PORT_ATTEMPTS, || {
             calls += 1;
             Err(denied.take().unwrap())
         });

@@ -57,12 +57,12 @@ impl Refusal {
 
     /// Returns the error for a peer that closed the connection without giving a reason. The peer may have rejected this
     /// node, reached a connection limit, or been shutting down. A second attempt can distinguish these.
-    pub(crate) fn without_a_word(self) -> io::Error {
+    pub(crate) fn silent_close(self) -> io::Error {
         io::Error::new(io::ErrorKind::ConnectionAborted, self)
     }
 
-    /// Returns whether `error` was created by [`without_a_word`](Self::without_a_word).
-    pub(crate) fn is_without_a_word(error: &io::Error) -> bool {
+    /// Returns whether `error` was created by [`silent_close`](Self::silent_close).
+    pub(crate) fn is_silent_close(error: &io::Error) -> bool {
         Self::is(error) && error.kind() == io::ErrorKind::ConnectionAborted
     }
 

@@ -21,10 +21,10 @@ use annulus_core::rate::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
 /// Maximum number of non-members with their own bucket. Further sources share one.
-const MAX_STRANGERS: usize = 4096;
+const MAX_NON_MEMBERS: usize = 4096;
 
 /// Minimum interval between scans of the table for refilled buckets.
-const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rate limits for one kind of inbound traffic.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -113,7 +113,7 @@ struct Buckets {
     busy: HashMap<IpAddr, TokenBucket>,
     strangers: HashMap<IpAddr, TokenBucket>,
     /// The overflow bucket for non-members that do not fit in the table.
-    crowd: TokenBucket,
+    overflow: TokenBucket,
     all_strangers: TokenBucket,
     swept: Option<Instant>,
 }
@@ -140,23 +140,23 @@ impl Sources {
         let buckets = &mut *self.buckets.lock();
         let members = buckets.members.count(ip);
         if members > 0 {
-            return buckets.of_member(now, ip, member).try_acquire(now, member.times(members));
+            return buckets.member_bucket(now, ip, member).try_acquire(now, member.times(members));
         }
         let source = network_of(ip);
         if !buckets.strangers.contains_key(&source) {
-            buckets.make_room(now, stranger);
-            if buckets.strangers.len() < MAX_STRANGERS {
+            buckets.evict_refilled(now, stranger);
+            if buckets.strangers.len() < MAX_NON_MEMBERS {
                 buckets.strangers.insert(source, TokenBucket::default());
             }
         }
-        let own = buckets.strangers.get_mut(&source).unwrap_or(&mut buckets.crowd);
+        let own = buckets.strangers.get_mut(&source).unwrap_or(&mut buckets.overflow);
         own.try_acquire(now, stranger) && buckets.all_strangers.try_acquire(now, strangers)
     }
 }
 
 impl Buckets {
     /// Returns a member's bucket. Removes refilled buckets before the map would have to grow.
-    fn of_member(&mut self, now: Instant, ip: IpAddr, rate: Rate) -> &mut TokenBucket {
+    fn member_bucket(&mut self, now: Instant, ip: IpAddr, rate: Rate) -> &mut TokenBucket {
         if self.busy.len() == self.busy.capacity() && !self.busy.contains_key(&ip) {
             let members = &self.members;
             self.busy.retain(|ip, bucket| !bucket.is_full(now, rate.times(members.count(*ip))));
@@ -165,9 +165,9 @@ impl Buckets {
     }
 
     /// Removes refilled buckets if the table of non-members is full.
-    fn make_room(&mut self, now: Instant, rate: Rate) {
-        let recently = self.swept.is_some_and(|last| now.saturating_duration_since(last) < SWEEP_PAUSE);
-        if self.strangers.len() >= MAX_STRANGERS && !recently {
+    fn evict_refilled(&mut self, now: Instant, rate: Rate) {
+        let recently = self.swept.is_some_and(|last| now.saturating_duration_since(last) < SWEEP_INTERVAL);
+        if self.strangers.len() >= MAX_NON_MEMBERS && !recently {
             self.swept = Some(now);
             self.strangers.retain(|_, bucket| !bucket.is_full(now, rate));
         }
@@ -271,7 +271,7 @@ mod tests {
         for number in 0..100_000 {
             sources.allows(now, numbered(number));
         }
-        assert_eq!(sources.buckets.lock().strangers.len(), MAX_STRANGERS);
+        assert_eq!(sources.buckets.lock().strangers.len(), MAX_NON_MEMBERS);
         assert_eq!(allowed(&sources, now, ip("10.0.0.1"), 1000), 100);
         assert_eq!(allowed(&sources, now, ip("10.0.0.2"), 1000), 6, "it kept its bucket and remaining tokens");
         assert_eq!(allowed(&sources, now, numbered(3_000_000), 10), 0, "newcomers share one bucket");

@@ -79,8 +79,8 @@ impl TcpListeners {
                     add(&counters.stream_errors, 1);
                     // A peer that gave up while queued affects only that connection. Other errors, such as a lack of
                     // file descriptors or memory, persist and need a backoff.
-                    if !is_of_the_peer(&error) {
-                        tokio::time::sleep(backoff.next_pause()).await;
+                    if !is_peer_error(&error) {
+                        tokio::time::sleep(backoff.next_delay()).await;
                     }
                 }
             }
@@ -118,7 +118,7 @@ impl TcpListeners {
     }
 }
 
-pub(super) fn is_of_the_peer(error: &io::Error) -> bool {
+pub(super) fn is_peer_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionRefused

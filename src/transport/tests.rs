@@ -19,14 +19,14 @@ use super::io::{ReadError, ReadLimits, feed_until, read_until, write_all_deadlin
 use super::*;
 
 /// Fails a test that hangs; never reached otherwise, so no test depends on its length.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn soon<T>(work: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, work).await.expect("the operation timed out")
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    timeout(TEST_TIMEOUT, work).await.expect("the operation timed out")
 }
 
-fn in_time() -> Instant {
-    Instant::now() + PATIENCE
+fn test_deadline() -> Instant {
+    Instant::now() + TEST_TIMEOUT
 }
 
 /// A kind of network on which the suite runs.
@@ -112,21 +112,21 @@ impl Network for MemoryNetwork {
 async fn receive(transport: &dyn Transport, count: usize) -> Vec<InboundPacket> {
     let mut packets = Vec::new();
     while packets.len() < count {
-        soon(transport.recv_packets(&mut packets, count)).await.unwrap();
+        with_timeout(transport.recv_packets(&mut packets, count)).await.unwrap();
     }
     packets
 }
 
 /// Opens a stream and accepts it.
 async fn stream_pair(client: &dyn Transport, server: &dyn Transport) -> (Box<dyn Stream>, Box<dyn Stream>) {
-    let ours = client.connect(server.local_addr(), in_time()).await.unwrap();
-    let (theirs, _) = soon(server.accept()).await.unwrap();
+    let ours = client.connect(server.local_addr(), test_deadline()).await.unwrap();
+    let (theirs, _) = with_timeout(server.accept()).await.unwrap();
     (ours, theirs)
 }
 
 /// Whether the other side has closed this stream. Closing with unread bytes may also show as a reset.
 async fn is_hung_up(stream: &mut Box<dyn Stream>) -> bool {
-    match soon(stream.read(&mut [0; 1])).await {
+    match with_timeout(stream.read(&mut [0; 1])).await {
         Ok(read) => read == 0,
         Err(error) => error.kind() == ErrorKind::ConnectionReset,
     }

@@ -16,15 +16,15 @@ use super::turns::{any, rotated};
 use super::{InboundPacket, Limits, RETRY, canonical};
 
 /// The maximum datagram size: UDP's length field has 16 bits.
-const LARGEST_DATAGRAM: usize = 65_535;
+const MAX_DATAGRAM_SIZE: usize = 65_535;
 
 /// The smallest receive buffer worth requesting.
-const LEAST_RECEIVE_BUFFER: usize = 64 * 1024;
+const MIN_RECEIVE_BUFFER: usize = 64 * 1024;
 
 thread_local! {
     /// Datagrams are received here and then copied, so that a small packet does not keep 64 KiB alive. The buffer is
     /// not initialized, so pages that no datagram reaches use no memory.
-    static BUFFER: RefCell<Vec<u8>> = RefCell::new(Vec::with_capacity(LARGEST_DATAGRAM));
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(Vec::with_capacity(MAX_DATAGRAM_SIZE));
 }
 
 /// One UDP socket for each bound address.
@@ -47,15 +47,15 @@ pub(super) fn open(addr: SocketAddr, limits: &Limits) -> io::Result<UdpSocket> {
     }
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
-    ask_receive_buffer(limits.receive_buffer, |size| socket.set_recv_buffer_size(size));
+    request_receive_buffer(limits.receive_buffer, |size| socket.set_recv_buffer_size(size));
     UdpSocket::from_std(socket.into())
 }
 
 /// Requests a receive buffer of `wanted` bytes, halving the size until the operating system accepts it. A small buffer
 /// loses bursts, as when many nodes join, but should not prevent startup.
-fn ask_receive_buffer(wanted: usize, mut ask: impl FnMut(usize) -> io::Result<()>) {
+fn request_receive_buffer(wanted: usize, mut ask: impl FnMut(usize) -> io::Result<()>) {
     let mut size = wanted;
-    while size >= LEAST_RECEIVE_BUFFER && ask(size).is_err() {
+    while size >= MIN_RECEIVE_BUFFER && ask(size).is_err() {
         size /= 2;
     }
 }
@@ -100,11 +100,11 @@ impl UdpSockets {
                     let waits = rotated(&self.sockets, start).map(UdpSocket::readable);
                     if any(waits).await.is_err() {
                         add(&counters.packet_errors, 1);
-                        tokio::time::sleep(backoff.next_pause()).await;
+                        tokio::time::sleep(backoff.next_delay()).await;
                     }
                 }
                 Ok(_) => return,
-                Err(_) => tokio::time::sleep(backoff.next_pause()).await,
+                Err(_) => tokio::time::sleep(backoff.next_delay()).await,
             }
         }
     }
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_receive_buffer_that_is_refused_is_halved_until_it_is_accepted() {
         let mut asked = Vec::new();
-        ask_receive_buffer(2 << 20, |size| {
+        request_receive_buffer(2 << 20, |size| {
             asked.push(size);
             if size > 512 * 1024 { Err(io::ErrorKind::InvalidInput.into()) } else { Ok(()) }
         });
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn receive_buffer_requests_stop_at_64_kib() {
         let mut asked = 0;
-        ask_receive_buffer(2 << 20, |_| {
+        request_receive_buffer(2 << 20, |_| {
             asked += 1;
             Err(io::ErrorKind::InvalidInput.into())
         });

@@ -14,8 +14,8 @@ use annulus::ring::{Desc, Instance, InstanceState, RingCodec};
 use annulus::swim::MemberState;
 use annulus::{Node, NodeBuilder};
 
-use crate::dskit_peer::{DskitPeer, gossip_like_grafana, ours, theirs};
-use crate::fleet::{self, RING, RING_KEY, live_members, ring_text, until, until_seen};
+use crate::dskit_peer::{DskitPeer, annulus_view, dskit_view, gossip_like_grafana};
+use crate::fleet::{self, RING, RING_KEY, live_members, ring_text, until, until_with_state};
 
 /// The default cluster label.
 pub const LABEL: &str = "interop";
@@ -62,7 +62,7 @@ pub async fn members(nodes: &[&Node], peers: &[&DskitPeer], names: &[&str]) {
             live.sort();
             live
         };
-        until_seen(&format!("{} has the members {names:?}", node.id()), seen, async || seen() == names).await;
+        until_with_state(&format!("{} has the members {names:?}", node.id()), seen, async || seen() == names).await;
     }
     for peer in peers {
         until(&format!("dskit has the members {names:?}"), async || peer.members().await.keys().eq(names)).await;
@@ -70,21 +70,24 @@ pub async fn members(nodes: &[&Node], peers: &[&DskitPeer], names: &[&str]) {
 }
 
 /// Waits until all see one ring of exactly these instances.
-pub async fn one_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
+pub async fn wait_for_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
     for node in nodes {
         let what = format!("{} sees the instances {ids:?}", node.id());
-        until_seen(&what, || ring_text(node), async || ours(node).keys().eq(ids)).await;
+        until_with_state(&what, || ring_text(node), async || annulus_view(node).keys().eq(ids)).await;
     }
     for peer in peers {
         for node in nodes {
             let what = format!("dskit sees the ring of {} {ids:?}", node.id());
-            until(&what, async || theirs(peer).await.keys().eq(ids) && theirs(peer).await == ours(node)).await;
+            until(&what, async || {
+                dskit_view(peer).await.keys().eq(ids) && dskit_view(peer).await == annulus_view(node)
+            })
+            .await;
         }
     }
 }
 
 /// Waits until every node and peer sees the member alive at this address.
-pub async fn is_at(nodes: &[&Node], peers: &[&DskitPeer], name: &str, addr: SocketAddr) {
+pub async fn wait_for_address(nodes: &[&Node], peers: &[&DskitPeer], name: &str, addr: SocketAddr) {
     for node in nodes {
         let seen = || {
             let members = node.members();
@@ -92,7 +95,7 @@ pub async fn is_at(nodes: &[&Node], peers: &[&DskitPeer], name: &str, addr: Sock
             found.map(|member| (member.state, member.socket_addr()))
         };
         let there = Some((MemberState::Alive, Some(addr)));
-        until_seen(&format!("{} sees {name} at {addr}", node.id()), seen, async || seen() == there).await;
+        until_with_state(&format!("{} sees {name} at {addr}", node.id()), seen, async || seen() == there).await;
     }
     for peer in peers {
         let there = addr.to_string();
@@ -109,19 +112,19 @@ pub fn rings(node: &Node) -> Kv<Desc> {
 pub type Tokens = BTreeMap<String, Vec<u32>>;
 
 /// Returns the ring under a key below "collectors/", as an Annulus node sees it.
-pub async fn our_ring(node: &Node, key: &str) -> Tokens {
+pub async fn annulus_ring(node: &Node, key: &str) -> Tokens {
     let desc = rings(node).get(key).await.unwrap().unwrap_or_default();
     let live = desc.instances.iter().filter(|(_, it)| it.state != InstanceState::Left);
     live.map(|(id, it)| (id.to_string(), it.tokens.to_vec())).collect()
 }
 
 /// Returns the ring under a key below "collectors/", as dskit sees it.
-pub async fn their_ring(peer: &DskitPeer, key: &str) -> Tokens {
+pub async fn dskit_ring(peer: &DskitPeer, key: &str) -> Tokens {
     peer.ring(&format!("collectors/{key}")).await.into_iter().map(|(id, it)| (id, it.tokens)).collect()
 }
 
 /// Returns a ring with 512 tokens per instance. 800 instances take 2 MB.
-pub fn many(instances: u32) -> Tokens {
+pub fn ring_of_size(instances: u32) -> Tokens {
     let token = |instance: u32, number: u32| (instance * 512 + number).wrapping_mul(0x9E37_79B9);
     let instance = |instance: u32| {
         let mut tokens: Vec<u32> = (0..512).map(|number| token(instance, number)).collect();
@@ -132,15 +135,15 @@ pub fn many(instances: u32) -> Tokens {
 }
 
 /// Waits until every node and peer has this ring under `key`.
-pub async fn all_have(nodes: &[&Node], peers: &[&DskitPeer], key: &str, wanted: &Tokens) {
+pub async fn wait_for_tokens(nodes: &[&Node], peers: &[&DskitPeer], key: &str, wanted: &Tokens) {
     let count = wanted.len();
     for node in nodes {
         let what = format!("{} has {count} instances under {key}", node.id());
-        until(&what, async || our_ring(node, key).await == *wanted).await;
+        until(&what, async || annulus_ring(node, key).await == *wanted).await;
     }
     for peer in peers {
         let what = format!("dskit at {} has {count} instances under {key}", peer.gossip());
-        until(&what, async || their_ring(peer, key).await == *wanted).await;
+        until(&what, async || dskit_ring(peer, key).await == *wanted).await;
     }
 }
 
@@ -168,13 +171,13 @@ pub async fn write(node: &Node, key: &str, instances: &Tokens) {
 /// Writes an instance to a ring through dskit.
 pub async fn put(peer: &DskitPeer, key: &str, id: &str, tokens: &[u32]) {
     let tokens = tokens.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
-    peer.tell(&format!("/put?key=collectors/{key}&id={id}&addr=127.0.0.1:1&tokens={tokens}")).await;
+    peer.call(&format!("/put?key=collectors/{key}&id={id}&addr=127.0.0.1:1&tokens={tokens}")).await;
 }
 
 /// Returns whether a key is absent from dskit's store or marked as deleted. dskit's reads return a deleted key for a
 /// while.
 pub async fn deleted(peer: &DskitPeer, key: &str) -> bool {
-    let store = &peer.tell("/memberlist").await["Store"];
+    let store = &peer.call("/memberlist").await["Store"];
     assert!(store[RING_KEY]["Deleted"] == false, "{store}");
     let entry = &store[format!("collectors/{key}")];
     entry.is_null() || entry["Deleted"] == true
@@ -189,5 +192,5 @@ pub async fn heartbeats(node: &Node, count: i64) {
     };
     let before = beats();
     let later = || before.iter().all(|(id, at)| beats().get(id).is_none_or(|now| *now >= at + count));
-    until_seen("heartbeats go on", beats, async || later()).await;
+    until_with_state("heartbeats go on", beats, async || later()).await;
 }

@@ -68,7 +68,7 @@ impl MemberFiles {
     pub fn of(authority: &Authority) -> Self {
         let files = Self(tempfile::tempdir().unwrap());
         files.trust(&[authority]);
-        files.show(authority.certificate(&["127.0.0.1", "members"], in_days(365)));
+        files.set_certificate(authority.certificate(&["127.0.0.1", "members"], in_days(365)));
         files
     }
 
@@ -83,7 +83,7 @@ impl MemberFiles {
     }
 
     /// Replaces the certificate and its key.
-    pub fn show(&self, (certificate, key): (String, String)) {
+    pub fn set_certificate(&self, (certificate, key): (String, String)) {
         replace(&self.path("cert"), &certificate);
         replace(&self.path("key"), &key);
     }

@@ -12,11 +12,11 @@ use annulus::kv::LwwMap;
 use annulus::{JSON_PREFIX, Node, Operation};
 use serde_json::{Value, json};
 
-use crate::fleet::{Fleet, PATIENCE, RING};
+use crate::fleet::{Fleet, RING, WAIT_TIMEOUT};
 use crate::wait_until;
 
 /// Writes after which a writer goes on to the next key, so that no value grows large.
-const WRITES_A_KEY: u64 = 20;
+const WRITES_PER_KEY: u64 = 20;
 
 /// Every write that was acknowledged: key → entry → value.
 type Acknowledged = BTreeMap<String, BTreeMap<String, u64>>;
@@ -35,7 +35,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn goes_on(&self, node: &Node) -> bool {
+    fn is_active(&self, node: &Node) -> bool {
         !self.stop.load(Ordering::Acquire) && !self.retired.lock().unwrap().contains(node.id())
     }
 }
@@ -96,28 +96,28 @@ impl Workload {
     }
 
     /// Waits until a number of further operations have completed.
-    pub async fn goes_on(&self) {
+    pub async fn wait_for_progress(&self) {
         let (lookups, writes) = (self.lookups_done(), self.writes_done());
-        let more = wait_until(PATIENCE, async || {
+        let more = wait_until(WAIT_TIMEOUT, async || {
             self.lookups_done() >= lookups + 200 && (self.pause.is_none() || self.writes_done() >= writes + 20)
         })
         .await;
         assert!(more, "the workload stalled; {:?}", self.shared.writes_failed.lock().unwrap());
     }
 
-    /// Like [`Self::goes_on`], but counts only lookups. Use it while writes are unavailable.
-    pub async fn lookups_go_on(&self) {
+    /// Like [`Self::wait_for_progress`], but counts only lookups. Use it while writes are unavailable.
+    pub async fn wait_for_lookups(&self) {
         let lookups = self.lookups_done();
-        assert!(wait_until(PATIENCE, async || self.lookups_done() >= lookups + 200).await, "no lookups");
+        assert!(wait_until(WAIT_TIMEOUT, async || self.lookups_done() >= lookups + 200).await, "no lookups");
     }
 
     /// Stops the load. Asserts that every write was acknowledged and is still present, and that the fleet is complete.
     ///
     /// # Panics
     /// If a check fails.
-    pub async fn ends_well(self, fleet: &Fleet) {
+    pub async fn stop_and_verify(self, fleet: &Fleet) {
         let report = self.stop().await;
-        report.assert_flawless();
+        report.assert_no_failures();
         report.assert_nothing_lost(&fleet.nodes).await;
         fleet.complete().await;
     }
@@ -143,7 +143,7 @@ pub struct Report {
 
 impl Report {
     /// Fails the test unless every lookup found owners and every compare-and-swap was acknowledged, with some of each.
-    pub fn assert_flawless(&self) {
+    pub fn assert_no_failures(&self) {
         self.assert_lookups();
         let failed = self.shared.writes_failed.lock().unwrap();
         assert!(failed.is_empty(), "{} compare-and-swaps failed: {:#?}", failed.len(), failed.iter().take(5));
@@ -168,7 +168,7 @@ impl Report {
     pub async fn assert_nothing_lost(&self, nodes: &[Node]) {
         for node in nodes {
             let mut absent = Vec::new();
-            let found = wait_until(PATIENCE, async || {
+            let found = wait_until(WAIT_TIMEOUT, async || {
                 absent = self.missing(node).await;
                 absent.is_empty()
             })
@@ -202,7 +202,7 @@ async fn look_up(node: Node, shared: Arc<Shared>) {
     let ring = node.ring(RING).unwrap();
     let expected: BTreeSet<_> = ring.snapshot().instances().iter().map(|instance| instance.id.clone()).collect();
     let mut key = 0x9e37_79b9_u32;
-    while shared.goes_on(&node) {
+    while shared.is_active(&node) {
         for _ in 0..20 {
             key = key.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             match ring.get(key, Operation::Write) {
@@ -223,9 +223,9 @@ async fn look_up(node: Node, shared: Arc<Shared>) {
 async fn write(node: Node, shared: Arc<Shared>, pause: Duration) {
     let kv = node.kv::<LwwMap<Value>>(JSON_PREFIX);
     let mut number = 0_u64;
-    while shared.goes_on(&node) {
+    while shared.is_active(&node) {
         number += 1;
-        let key = format!("writes-{:04}", number / WRITES_A_KEY);
+        let key = format!("writes-{:04}", number / WRITES_PER_KEY);
         let entry = format!("{}-{number}", node.id());
         let (name, begun) = (entry.clone(), Instant::now());
         let outcome = kv

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::running::Running;
+use super::running::ChildGuard;
 use super::{PortLease, skip_or_fail};
 
 /// How long a server may take to start and elect itself. It needs a fraction of a second on an idle machine.
@@ -19,7 +19,7 @@ pub struct Consul {
     ports: Vec<u16>,
     /// Its `-hcl` settings.
     settings: Vec<String>,
-    child: Running,
+    child: ChildGuard,
     log: tempfile::NamedTempFile,
 }
 
@@ -51,7 +51,7 @@ impl Consul {
     ///
     /// # Panics
     /// As [`Consul::start`].
-    pub fn start_taking(bytes: usize) -> Option<Self> {
+    pub fn start_with_value_limit(bytes: usize) -> Option<Self> {
         Self::start_with(&[format!("limits {{ kv_max_value_size = {bytes} }}")])
     }
 
@@ -119,7 +119,7 @@ impl Consul {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return Err(format!("it ended with {status}: {}", self.log()));
             }
-            if self.ask("/v1/status/leader").is_ok_and(|answer| answer.contains(&leader)) {
+            if self.http_get("/v1/status/leader").is_ok_and(|answer| answer.contains(&leader)) {
                 return Ok(());
             }
             std::thread::sleep(Duration::from_millis(10));
@@ -127,7 +127,7 @@ impl Consul {
         Err(format!("it found no leader in time: {}", self.log()))
     }
 
-    fn ask(&self, path: &str) -> std::io::Result<String> {
+    fn http_get(&self, path: &str) -> std::io::Result<String> {
         self.exchange("GET", path, b"")
     }
 

@@ -37,7 +37,7 @@ impl DnsServer {
     }
 
     /// Returns the number of queries received.
-    pub fn asked(&self) -> usize {
+    pub fn query_count(&self) -> usize {
         self.asked.load(Ordering::SeqCst)
     }
 

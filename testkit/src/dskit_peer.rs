@@ -17,11 +17,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::fleet::{self, RING, RING_KEY, until};
-use crate::running::Running;
+use crate::running::ChildGuard;
 use crate::{go, skip_or_fail, wait_until};
 
 /// How long a request may take. A compare-and-swap that changes nothing takes dskit nine seconds.
-const ANSWER: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builds the peer program, once per process. Reports a skip and returns `None` if Go is not installed.
 ///
@@ -63,12 +63,12 @@ pub fn gossip_like_grafana(config: &mut Config, label: &str) {
 pub type Identities = BTreeMap<String, (Vec<u32>, i64)>;
 
 /// Returns the ring as an Annulus node sees it.
-pub fn ours(node: &Node) -> Identities {
+pub fn annulus_view(node: &Node) -> Identities {
     fleet::identities(node).into_iter().map(|(id, (tokens, registered))| (id, (tokens.to_vec(), registered))).collect()
 }
 
 /// The ring as dskit sees it, without those that left.
-pub async fn theirs(peer: &DskitPeer) -> Identities {
+pub async fn dskit_view(peer: &DskitPeer) -> Identities {
     let ring = peer.ring(RING_KEY).await.into_iter();
     ring.filter(|(_, it)| it.state != "LEFT").map(|(id, it)| (id, (it.tokens, it.registered))).collect()
 }
@@ -117,7 +117,7 @@ pub struct Instance {
 
 /// A running peer. Killed when dropped.
 pub struct DskitPeer {
-    child: Running,
+    child: ChildGuard,
     http: SocketAddr,
     gossip: SocketAddr,
     log: tempfile::NamedTempFile,
@@ -175,8 +175,8 @@ impl DskitPeer {
     ///
     /// # Errors
     /// The peer's error message, if the request failed.
-    pub async fn ask(&self, path: &str) -> Result<Value, String> {
-        let answer = tokio::time::timeout(ANSWER, self.request(path)).await;
+    pub async fn try_call(&self, path: &str) -> Result<Value, String> {
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.request(path)).await;
         let answer =
             answer.map_err(|_| format!("{path:.80}: no answer"))?.map_err(|error| format!("{path}: {error}"))?;
         let (head, body) = answer.split_once("\r\n\r\n").ok_or("no HTTP")?;
@@ -195,12 +195,12 @@ impl DskitPeer {
         Ok(answer)
     }
 
-    /// Like [`Self::ask`], but fails the test on error.
+    /// Like [`Self::try_call`], but fails the test on error.
     ///
     /// # Panics
     /// If the request fails.
-    pub async fn tell(&self, path: &str) -> Value {
-        self.ask(path).await.unwrap_or_else(|error| panic!("{error}; its log ends: {}", tail(&self.log())))
+    pub async fn call(&self, path: &str) -> Value {
+        self.try_call(path).await.unwrap_or_else(|error| panic!("{error}; its log ends: {}", tail(&self.log())))
     }
 
     /// Its page of metrics.
@@ -210,14 +210,14 @@ impl DskitPeer {
 
     /// The ring under a key, as its store has it now. Over gossip, instances that left are not in it.
     pub async fn ring(&self, key: &str) -> BTreeMap<String, Instance> {
-        let ring = self.tell(&format!("/get?key={key}")).await;
+        let ring = self.call(&format!("/get?key={key}")).await;
         let empty = serde_json::Map::new();
         ring["ingesters"].as_object().unwrap_or(&empty).iter().map(|(id, it)| (id.clone(), instance(it))).collect()
     }
 
     /// Returns the names and addresses of its alive and suspect members, including itself.
     pub async fn members(&self) -> BTreeMap<String, String> {
-        let page = self.tell("/memberlist").await;
+        let page = self.call("/memberlist").await;
         let member = |it: &Value| {
             let (name, ip) = (it["Name"].as_str().unwrap(), it["Addr"].as_str().unwrap());
             (name.to_owned(), format!("{ip}:{}", it["Port"]))
@@ -230,13 +230,13 @@ impl DskitPeer {
     /// # Errors
     /// The peer's error message, if the join failed.
     pub async fn join(&self, node: &Node) -> Result<Value, String> {
-        self.ask(&format!("/join?through={}", node.gossip_addr().unwrap())).await
+        self.try_call(&format!("/join?through={}", node.gossip_addr().unwrap())).await
     }
 
     /// Returns the sorted owners of each key. A failed lookup yields a single error text.
     pub async fn owners(&self, keys: &[u32]) -> Vec<Vec<String>> {
         let keys = keys.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
-        let answer = self.tell(&format!("/owners?keys={keys}")).await;
+        let answer = self.call(&format!("/owners?keys={keys}")).await;
         let names = |it: &Value| match it {
             Value::Array(names) => names.iter().map(|name| name.as_str().unwrap().to_owned()).collect(),
             other => vec![other.to_string()],
@@ -246,7 +246,7 @@ impl DskitPeer {
 
     /// The instances that it gives each tenant, for shards of this size.
     pub async fn shards(&self, tenants: &[String], size: usize) -> Vec<Vec<String>> {
-        let answer = self.tell(&format!("/shards?tenants={}&size={size}", tenants.join(","))).await;
+        let answer = self.call(&format!("/shards?tenants={}&size={size}", tenants.join(","))).await;
         serde_json::from_value(answer).unwrap()
     }
 
@@ -255,8 +255,8 @@ impl DskitPeer {
     /// # Panics
     /// When it does not end.
     pub async fn leave(mut self) {
-        let _ = self.ask("/leave").await;
-        let ended = wait_until(ANSWER, async || !self.child.runs()).await;
+        let _ = self.try_call("/leave").await;
+        let ended = wait_until(REQUEST_TIMEOUT, async || !self.child.is_running()).await;
         assert!(ended, "dskit-peer does not end: {}", tail(&self.log()));
     }
 }

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use super::running::Running;
+use super::running::ChildGuard;
 use super::{PortLease, skip_or_fail};
 
 /// How long a server may take to start and elect itself. It needs about a second on an idle machine.
@@ -25,7 +25,7 @@ pub struct Etcd {
     /// Clients, other servers, health (without TLS).
     ports: Vec<u16>,
     arguments: Vec<String>,
-    child: Running,
+    child: ChildGuard,
     directory: tempfile::TempDir,
     /// Sent with requests once there are accounts.
     token: Option<String>,

@@ -25,16 +25,24 @@ pub const RING: &str = "ingester";
 pub const RING_KEY: &str = "collectors/ring";
 
 /// A timeout that only a hang reaches, even on a busy machine. Tests assert nothing about shorter times.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Waits for a condition; fails the test with its name when it does not come true.
 pub async fn until(what: &str, condition: impl AsyncFnMut() -> bool) {
-    assert!(wait_until(PATIENCE, condition).await, "timed out after {PATIENCE:?} waiting until {what}");
+    assert!(wait_until(WAIT_TIMEOUT, condition).await, "timed out after {WAIT_TIMEOUT:?} waiting until {what}");
 }
 
 /// Like [`until`], but prints the last observed state on failure.
-pub async fn until_seen<T: std::fmt::Debug>(what: &str, seen: impl Fn() -> T, condition: impl AsyncFnMut() -> bool) {
-    assert!(wait_until(PATIENCE, condition).await, "timed out after {PATIENCE:?} waiting until {what}: {:?}", seen());
+pub async fn until_with_state<T: std::fmt::Debug>(
+    what: &str,
+    seen: impl Fn() -> T,
+    condition: impl AsyncFnMut() -> bool,
+) {
+    assert!(
+        wait_until(WAIT_TIMEOUT, condition).await,
+        "timed out after {WAIT_TIMEOUT:?} waiting until {what}: {:?}",
+        seen()
+    );
 }
 
 /// A configuration with short timings, for a node with this number, counted from 1.
@@ -152,14 +160,14 @@ impl Fleet {
     pub async fn complete(&self) {
         let count = self.nodes.len();
         for node in &self.nodes {
-            until_seen(
+            until_with_state(
                 &format!("the ring of {} has {count} instances", node.id()),
                 || ring_text(node),
                 async || is_complete(node, count),
             )
             .await;
             if node.gossip_addr().is_some() {
-                until_seen(
+                until_with_state(
                     &format!("{} has {count} members", node.id()),
                     || live_members(node),
                     async || live_members(node).len() == count,
@@ -178,7 +186,7 @@ impl Fleet {
     /// Waits until `store` is the primary on every node and the switch is complete.
     pub async fn primary(&self, store: StoreKind) {
         for node in &self.nodes {
-            until_seen(
+            until_with_state(
                 &format!("{} reads {store}", node.id()),
                 || node.migration(),
                 async || {
@@ -192,7 +200,7 @@ impl Fleet {
     /// Waits until the mirror of every node is on, has copied everything and has nothing left to send.
     pub async fn mirrored(&self) {
         for node in &self.nodes {
-            until_seen(
+            until_with_state(
                 &format!("the mirror of {} is complete", node.id()),
                 || node.migration(),
                 async || {
@@ -206,18 +214,18 @@ impl Fleet {
     }
 
     /// Waits until every node has written two more heartbeats, and the last one without an error.
-    pub async fn heartbeats_go_on(&self) {
+    pub async fn wait_for_heartbeats(&self) {
         let own = |node: &Node| node.ring(RING).unwrap().own().unwrap();
         // Take all baselines first, so that the waits overlap.
         let before: Vec<u64> = self.nodes.iter().map(|node| own(node).heartbeats).collect();
         for (node, before) in self.nodes.iter().zip(before) {
             let goes_on = async || own(node).heartbeats >= before + 2 && own(node).last_error.is_none();
-            until_seen(&format!("heartbeats of {} go on", node.id()), || own(node), goes_on).await;
+            until_with_state(&format!("heartbeats of {} go on", node.id()), || own(node), goes_on).await;
         }
     }
 
     /// Calls `look` on every node repeatedly for `time`.
-    pub async fn look_for(&self, time: Duration, look: impl Fn(&Node)) {
+    pub async fn poll_for(&self, time: Duration, look: impl Fn(&Node)) {
         let end = tokio::time::Instant::now() + time;
         while tokio::time::Instant::now() < end {
             self.nodes.iter().for_each(&look);
@@ -226,8 +234,8 @@ impl Fleet {
     }
 
     /// Checks for `time` that no node loses an instance and that lookups succeed.
-    pub async fn endure(&self, time: Duration) {
-        self.look_for(time, |node| {
+    pub async fn assert_stable_for(&self, time: Duration) {
+        self.poll_for(time, |node| {
             assert!(is_complete(node, self.nodes.len()), "{}: {:?}", node.id(), ring_text(node));
             node.ring(RING).unwrap().get(key_hash("any"), Operation::Write).unwrap();
         })

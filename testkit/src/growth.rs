@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 /// The largest exponent accepted as `n log n` growth. Quadratic growth has exponent 2.
-const MOST: f64 = 1.7;
+const MAX_EXPONENT: f64 = 1.7;
 
 /// The initial number of runs, and the maximum if the first results are too noisy.
 const RUNS: (usize, usize) = (3, 40);
@@ -22,25 +22,25 @@ pub fn assert_near_linear(what: &str, sizes: [usize; 3], mut prepare: impl FnMut
     for run in 1..=RUNS.1 {
         for (size, quickest) in sizes.into_iter().zip(&mut quickest) {
             let work = prepare(size);
-            let (started, before) = (Instant::now(), waited());
+            let (started, before) = (Instant::now(), run_queue_delay());
             work();
-            let waited = waited().saturating_sub(before);
-            *quickest = started.elapsed().saturating_sub(waited).min(*quickest);
+            let run_queue_delay = run_queue_delay().saturating_sub(before);
+            *quickest = started.elapsed().saturating_sub(run_queue_delay).min(*quickest);
         }
         if run >= RUNS.0 {
             exponent = fit(sizes, quickest);
-            if exponent < MOST {
+            if exponent < MAX_EXPONENT {
                 break;
             }
         }
     }
     let shown = sizes.iter().zip(quickest).map(|(size, time)| format!("{size}: {:.2} ms", time.as_secs_f64() * 1e3));
     println!("| {what} | {} | n^{exponent:.2} |", shown.collect::<Vec<_>>().join(", "));
-    assert!(exponent < MOST, "{what} grows like n^{exponent:.2}");
+    assert!(exponent < MAX_EXPONENT, "{what} grows like n^{exponent:.2}");
 }
 
 /// Returns how long this thread has waited for a CPU, if the OS reports it.
-fn waited() -> Duration {
+fn run_queue_delay() -> Duration {
     let figures = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     Duration::from_nanos(figures.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or_default())
 }

@@ -35,7 +35,7 @@ pub fn configure(config: &mut Config) {
 }
 
 /// Returns the stage of the node's latest decision, if the fleet has settled there.
-fn rests(cluster: &Cluster, node: &Node) -> Option<Stage> {
+fn settled_stage(cluster: &Cluster, node: &Node) -> Option<Stage> {
     let status = cluster.run(node.guide_status()).unwrap();
     let epoch = status.epoch.filter(|epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal && !status.leads)?;
     status
@@ -53,7 +53,7 @@ fn rests(cluster: &Cluster, node: &Node) -> Option<Stage> {
 pub fn wait_for(cluster: &Cluster, asked: usize, stage: Stage) {
     let mut seen = None;
     for _ in 0..6000 {
-        seen = rests(cluster, cluster.node(asked));
+        seen = settled_stage(cluster, cluster.node(asked));
         if seen == Some(stage) {
             return;
         }

@@ -9,11 +9,11 @@ use annulus::kv::{CasAction, CasOutcome, Codecs, KeyChange, Store, StoreError, V
 use futures_util::StreamExt as _;
 
 use crate::notes::{Notes, NotesCodec};
-use crate::trouble::{Trouble, Way};
+use crate::trouble::{LinkFault, StoreLink};
 use crate::wait_until;
 
 /// A timeout that only a hang reaches.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Codecs for notes under any key.
 pub fn codecs() -> Arc<Codecs> {
@@ -60,7 +60,7 @@ pub async fn read<S: Store + ?Sized>(store: &Arc<S>, key: &str) -> Notes {
 
 /// Returns the watch's next change.
 pub async fn next(watch: &mut Watch) -> KeyChange {
-    tokio::time::timeout(PATIENCE, watch.next()).await.expect("no change came").expect("the watch ended")
+    tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await.expect("no change came").expect("the watch ended")
 }
 
 /// The next change that satisfies the condition; those before it are passed to it as well.
@@ -96,8 +96,8 @@ pub async fn three_writers_lose_no_increment<S: Store + ?Sized>(a: &Arc<S>, b: &
 }
 
 /// Expects the note `a: x` under `key`, and a path to the server that can be closed.
-pub async fn a_watch_begins_when_the_server_appears<S: Store + ?Sized>(way: &Way, open: impl FnOnce() -> Arc<S>) {
-    way.set(Trouble::Down);
+pub async fn a_watch_begins_when_the_server_appears<S: Store + ?Sized>(way: &StoreLink, open: impl FnOnce() -> Arc<S>) {
+    way.set(LinkFault::Down);
     let store = open();
     assert!(matches!(store.get("key").await, Err(StoreError::Unavailable { .. })));
     let (mut watch, mut prefix) = (store.watch_key("key"), store.watch_prefix("k"));
@@ -142,5 +142,5 @@ pub async fn a_dropped_watch_ends_its_task<S: Store + ?Sized>(open: impl FnOnce(
     drop(store);
     assert!(Arc::strong_count(&codecs) > 1, "the watch outlives the store's handle");
     drop(watch);
-    assert!(wait_until(PATIENCE, async || Arc::strong_count(&codecs) == 1).await);
+    assert!(wait_until(WAIT_TIMEOUT, async || Arc::strong_count(&codecs) == 1).await);
 }

@@ -32,7 +32,7 @@ impl Step {
     }
 
     /// Returns the label accepted in addition to the one that is sent.
-    pub fn accepts_too(self, own: &str) -> Option<&str> {
+    pub fn also_accepts(self, own: &str) -> Option<&str> {
         match self {
             Self::AcceptNamed => Some(own),
             Self::SendNamed => Some(""),

@@ -73,13 +73,13 @@ impl LargeCluster {
             skip_repair(&mut swim, now);
             let config = GossipConfig { node: Some(local(n).name), ..GossipConfig::default() };
             let mut store = GossipStore::new(config, codecs.clone());
-            store.want_whole(false);
+            store.set_full_encoding_needed(false);
             Cores { swim, store, timer: None }
         };
         let nodes = (0..count).map(node).collect();
         let (under_way, timers, streams, arrivals) = Default::default();
         let mut cluster = Self { nodes, now, rng, under_way, timers, streams, arrivals, loss: 0.0, sent: 0 };
-        (0..count).for_each(|n| cluster.carry_out(n));
+        (0..count).for_each(|n| cluster.handle_outputs(n));
         // Until all have announced themselves.
         cluster.run(Duration::from_secs(2));
         cluster
@@ -107,7 +107,7 @@ impl LargeCluster {
 
     fn write(&mut self, n: usize, key: &str, change: &Value) {
         self.nodes[n].store.join(self.now, key, change).unwrap();
-        self.carry_out(n);
+        self.handle_outputs(n);
     }
 
     fn run(&mut self, time: Duration) {
@@ -120,7 +120,7 @@ impl LargeCluster {
             if arrival == Some(next) {
                 let (_, n, input) = self.under_way.pop_front().unwrap();
                 self.nodes[n].swim.handle(self.now, input);
-                self.carry_out(n);
+                self.handle_outputs(n);
             } else if timer == Some(next) {
                 let Reverse((at, n)) = self.timers.pop().unwrap();
                 self.wake(n, at);
@@ -137,17 +137,17 @@ impl LargeCluster {
             if node.store.next_deadline().is_some_and(|due| due <= at) {
                 node.store.handle(self.now, gossip::Input::Tick);
             }
-            self.carry_out(n);
+            self.handle_outputs(n);
         }
     }
 
     /// Handles a node's outputs, as its actors would.
-    fn carry_out(&mut self, n: usize) {
+    fn handle_outputs(&mut self, n: usize) {
         loop {
             if let Some(output) = self.nodes[n].store.poll_output() {
-                self.for_store(n, output);
+                self.handle_store_output(n, output);
             } else if let Some(output) = self.nodes[n].swim.poll_output() {
-                self.for_swim(n, output);
+                self.handle_swim_output(n, output);
             } else {
                 break;
             }
@@ -159,7 +159,7 @@ impl LargeCluster {
         }
     }
 
-    fn for_store(&mut self, n: usize, output: gossip::Output) {
+    fn handle_store_output(&mut self, n: usize, output: gossip::Output) {
         let (swim, now) = (&mut self.nodes[n].swim, self.now);
         match output {
             gossip::Output::Broadcast(broadcast) => {
@@ -177,7 +177,7 @@ impl LargeCluster {
         }
     }
 
-    fn for_swim(&mut self, n: usize, output: Output) {
+    fn handle_swim_output(&mut self, n: usize, output: Output) {
         let (Cores { swim, store, .. }, now, from) = (&mut self.nodes[n], self.now, address(n));
         match output {
             Output::SendPacket { bytes, .. } if self.rng.random_bool(self.loss) => self.sent += bytes.len() as u64,
@@ -193,7 +193,7 @@ impl LargeCluster {
                 let result = Ok(bytes.as_ref().map(|bytes| decode(bytes, StreamSide::Dialed).1));
                 self.send(to, bytes.map_or(0, |bytes| bytes.len()), Input::StreamReply { exchange, result });
             }
-            Output::NeedUserState { exchange, room, ours, .. } => {
+            Output::NeedUserState { exchange, room, own_types: ours, .. } => {
                 swim.handle(now, Input::UserState { exchange, bytes: store.local_state_within(room, ours).bytes });
             }
             Output::RemoteState { bytes, join } => store.handle(now, gossip::Input::RemoteState { bytes, join }),

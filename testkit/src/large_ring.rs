@@ -73,6 +73,6 @@ pub fn without(desc: &Desc, index: usize) -> Desc {
 
 /// When each instance wrote last, in Unix seconds.
 #[must_use]
-pub fn dates(desc: &Desc) -> Vec<i64> {
+pub fn timestamps(desc: &Desc) -> Vec<i64> {
     desc.live().map(|(_, instance)| instance.timestamp).collect()
 }

@@ -116,7 +116,7 @@ pub fn root() -> &'static Path {
 
 /// Returns the first sample whose line starts with `name`, which may include labels. Returns 0 if there is none.
 #[must_use]
-pub fn figure(metrics: &str, name: &str) -> f64 {
+pub fn metric_value(metrics: &str, name: &str) -> f64 {
     let line = metrics.lines().find(|line| line.starts_with(name));
     line.map_or(0.0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
 }

@@ -8,33 +8,33 @@ use annulus::transport::{BoxFuture, Counters, InboundPacket, MemberAddresses, Me
 type Decide<T> = Box<dyn Fn(&[u8]) -> T + Send + Sync>;
 
 /// See [the module](self). It drops nothing by default.
-pub struct Lossy {
+pub struct LossyTransport {
     inner: MemoryTransport,
     send: Decide<std::io::Result<()>>,
     let_in: Decide<bool>,
 }
 
-impl Lossy {
+impl LossyTransport {
     pub fn new(inner: MemoryTransport) -> Self {
         Self { inner, send: Box::new(|_| Ok(())), let_in: Box::new(|_| true) }
     }
 
     /// Sets a hook for outgoing packets. Its error is returned as the send error.
     #[must_use]
-    pub fn sending(mut self, send: impl Fn(&[u8]) -> std::io::Result<()> + Send + Sync + 'static) -> Self {
+    pub fn with_send_hook(mut self, send: impl Fn(&[u8]) -> std::io::Result<()> + Send + Sync + 'static) -> Self {
         self.send = Box::new(send);
         self
     }
 
     /// Sets a filter for incoming packets. A packet is dropped if it returns `false`.
     #[must_use]
-    pub fn letting_in(mut self, let_in: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
+    pub fn with_inbound_filter(mut self, let_in: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
         self.let_in = Box::new(let_in);
         self
     }
 }
 
-impl Transport for Lossy {
+impl Transport for LossyTransport {
     fn local_addr(&self) -> SocketAddr {
         self.inner.local_addr()
     }

@@ -11,7 +11,7 @@ use annulus::{Node, PartitionRingHandle, key_hash};
 use serde_json::Value;
 
 use crate::dskit_peer::{DskitPeer, gossip_like_grafana, same_owners};
-use crate::fleet::{self, RING_KEY, until, until_seen};
+use crate::fleet::{self, RING_KEY, until, until_with_state};
 
 const LABEL: &str = "partitions";
 /// The key of the partition ring.
@@ -54,17 +54,17 @@ pub fn partitions(node: &Node) -> PartitionRingHandle {
 }
 
 /// Each partition with its state and its owners.
-pub type Seen = BTreeMap<i32, (String, Vec<String>)>;
+pub type PartitionView = BTreeMap<i32, (String, Vec<String>)>;
 
 /// Returns the partitions as an Annulus node sees them.
-pub fn ours(node: &Node) -> Seen {
+pub fn annulus_view(node: &Node) -> PartitionView {
     let status = partitions(node).status().partitions.into_iter();
     status.map(|one| (one.partition, (one.state.to_string(), one.owners))).collect()
 }
 
 /// Returns the partitions as dskit sees them.
-pub async fn theirs(peer: &DskitPeer) -> Seen {
-    let answer = peer.tell("/partitions").await;
+pub async fn dskit_view(peer: &DskitPeer) -> PartitionView {
+    let answer = peer.call("/partitions").await;
     let one = |(number, one): (&String, &Value)| {
         let owners = serde_json::from_value(one["owners"].clone()).unwrap();
         (number.parse().unwrap(), (one["state"].as_str().unwrap().to_owned(), owners))
@@ -73,26 +73,26 @@ pub async fn theirs(peer: &DskitPeer) -> Seen {
 }
 
 /// Waits until all see these partitions.
-pub async fn all_see(nodes: &[&Node], peers: &[&DskitPeer], wanted: &Seen) {
+pub async fn wait_for_partitions(nodes: &[&Node], peers: &[&DskitPeer], wanted: &PartitionView) {
     for node in nodes {
         let what = format!("{} sees the partitions {wanted:?}", node.id());
-        until_seen(&what, || ours(node), async || ours(node) == *wanted).await;
+        until_with_state(&what, || annulus_view(node), async || annulus_view(node) == *wanted).await;
     }
     for peer in peers {
-        until(&format!("dskit sees the partitions {wanted:?}"), async || theirs(peer).await == *wanted).await;
+        until(&format!("dskit sees the partitions {wanted:?}"), async || dskit_view(peer).await == *wanted).await;
     }
 }
 
 /// Waits until both route keys to the same partitions, in the whole ring and in tenants' shards, then checks that they
 /// agree on the owners. The wait is needed because a Go node recreates its partition at startup, and all nodes briefly
 /// accept that.
-pub async fn route_alike(node: &Node, peer: &DskitPeer) {
+pub async fn wait_for_same_routing(node: &Node, peer: &DskitPeer) {
     let keys: Vec<u32> = (0..500_u32).map(|key| key_hash(key.to_le_bytes())).collect();
     let tenants: Vec<String> = (0..50).map(|number| format!("tenant-{number}")).collect();
     let listed = keys.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
     let asked = format!("/partitions?keys={listed}&size=2&tenants={}", tenants.join(","));
     until("both route alike", async || {
-        let (answer, ring) = (peer.tell(&asked).await, partitions(node).snapshot());
+        let (answer, ring) = (peer.call(&asked).await, partitions(node).snapshot());
         let of_keys: Vec<i32> = keys.iter().map(|key| ring.partition_for_key(*key).unwrap_or(-1)).collect();
         let shards: Vec<Vec<i32>> = tenants.iter().map(|tenant| ring.shuffle_shard(tenant, 2).partitions()).collect();
         answer["keys"] == serde_json::json!(of_keys) && answer["shards"] == serde_json::json!(shards)

@@ -27,7 +27,7 @@ impl Notes {
     }
 
     /// One note, written at a moment.
-    pub fn dated(name: &str, text: &str, at: i64) -> Self {
+    pub fn with_timestamp(name: &str, text: &str, at: i64) -> Self {
         Self(BTreeMap::from([(name.to_owned(), Note { at, text: Some(text.to_owned()) })]))
     }
 

@@ -9,13 +9,13 @@ use std::process::Stdio;
 
 use tempfile::TempDir;
 
-use crate::fleet::{PATIENCE, until};
-use crate::running::{Running, unconfigured};
+use crate::fleet::{WAIT_TIMEOUT, until};
+use crate::running::{ChildGuard, clean_command};
 
 /// The host commands that are stubbed.
-const STAND_INS: [&str; 3] = ["systemctl", "chronyc", "ufw"];
+const STUBBED_COMMANDS: [&str; 3] = ["systemctl", "chronyc", "ufw"];
 
-const STAND_IN: &str = "#!/bin/sh
+const STUB_SCRIPT: &str = "#!/bin/sh
 echo \"$(basename \"$0\") $*\" > \"$ASKED/new.$$\" && mv \"$ASKED/new.$$\" \"$ASKED/$$\"
 while [ -e \"$ASKED/$$\" ]; do sleep 0.05; done
 ";
@@ -29,7 +29,7 @@ pub struct Host {
     /// Additional environment variables for its node.
     pub environment: Vec<(String, String)>,
     directory: PathBuf,
-    agent: Option<Running>,
+    agent: Option<ChildGuard>,
 }
 
 impl Host {
@@ -67,7 +67,7 @@ impl Host {
 }
 
 /// The hosts.
-pub struct Operated {
+pub struct HostFleet {
     program: PathBuf,
     directory: TempDir,
     network: [u8; 2],
@@ -75,7 +75,7 @@ pub struct Operated {
     pub hosts: Vec<Host>,
 }
 
-impl Operated {
+impl HostFleet {
     /// No hosts yet. `program` is the `annulus` command.
     pub fn new(program: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -84,9 +84,9 @@ impl Operated {
         }
         let bin = directory.path().join("bin");
         std::os::unix::fs::symlink(program, bin.join("annulus")).unwrap();
-        for name in STAND_INS {
+        for name in STUBBED_COMMANDS {
             let path = bin.join(name);
-            std::fs::write(&path, STAND_IN).unwrap();
+            std::fs::write(&path, STUB_SCRIPT).unwrap();
             std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         }
         // Pick an unused subnet, so that these nodes cannot meet those of another test.
@@ -122,13 +122,13 @@ impl Operated {
         let program = self.program.clone();
         let host = self.host(name);
         let log = std::fs::File::create(host.file("log")).unwrap();
-        let mut command = unconfigured(program.to_str().unwrap());
+        let mut command = clean_command(program.to_str().unwrap());
         command.args(["agent", "--config", "annulus.yaml"]).envs(host.environment.iter().cloned());
         command.current_dir(&host.directory).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         host.agent = Some(command.spawn().unwrap().into());
         let host = self.host(name);
         until(&format!("{name} answers"), async || {
-            assert!(host.agent.as_mut().unwrap().runs(), "{name} has ended: {}", host.log());
+            assert!(host.agent.as_mut().unwrap().is_running(), "{name} has ended: {}", host.log());
             tokio::net::TcpStream::connect((host.ip, 8080)).await.is_ok()
         })
         .await;
@@ -139,7 +139,7 @@ impl Operated {
         let host = self.host(name);
         let Some(mut agent) = host.agent.take() else { return };
         agent.signal("TERM");
-        until(&format!("{name} has left"), async || !agent.runs()).await;
+        until(&format!("{name} has left"), async || !agent.is_running()).await;
     }
 
     /// Runs shell commands on a host and returns their output. `annulus` connects to that host's node, and addresses
@@ -148,20 +148,20 @@ impl Operated {
     ///
     /// # Panics
     /// If a command fails. The shell stops at the first failure.
-    pub async fn type_in(&mut self, name: &str, commands: &str, mut asked: impl AsyncFnMut(&str)) -> String {
+    pub async fn run_shell(&mut self, name: &str, commands: &str, mut asked: impl AsyncFnMut(&str)) -> String {
         let (bin, folder) = (self.directory.path().join("bin"), self.directory.path().join("asked"));
         let [x, y] = self.network;
         let commands = commands.replace("10.0.0.", &format!("127.{x}.{y}."));
         let host = self.host(name);
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
-        let mut shell = unconfigured("sh");
+        let mut shell = clean_command("sh");
         shell.args(["-e", "-c", &commands]).current_dir(&host.directory).stdin(Stdio::null());
         shell.env("PATH", path).env("ASKED", &folder).env("ANNULUS_NODE", host.url());
         let output = host.file("typed");
         let file = std::fs::File::create(&output).unwrap();
-        let mut shell = Running::from(shell.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());
-        let end = tokio::time::Instant::now() + PATIENCE;
-        while shell.runs() {
+        let mut shell = ChildGuard::from(shell.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());
+        let end = tokio::time::Instant::now() + WAIT_TIMEOUT;
+        while shell.is_running() {
             assert!(tokio::time::Instant::now() < end, "{commands} did not exit: {}", read(&output));
             for entry in std::fs::read_dir(&folder).unwrap().flatten() {
                 if entry.file_name().to_string_lossy().starts_with("new") {
@@ -185,7 +185,7 @@ impl Operated {
     }
 
     /// Rewrites loopback addresses in `output` to 10.0.0.N, for use in the documentation.
-    pub fn as_elsewhere(&self, output: &str) -> String {
+    pub fn with_example_addresses(&self, output: &str) -> String {
         let [x, y] = self.network;
         // Outgoing streams use 127.0.0.1 as their source address.
         output.replace(&format!("127.{x}.{y}."), "10.0.0.").replace("127.0.0.1", "10.0.0.5")

@@ -9,12 +9,12 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinHandle;
 
 /// The port. It ends when it is dropped.
-pub struct Port {
+pub struct Firewall {
     takes_packets: Arc<AtomicBool>,
     tasks: [JoinHandle<()>; 2],
 }
 
-impl Port {
+impl Firewall {
     /// Starts relaying between `outside` and `inside`.
     ///
     /// # Panics
@@ -40,7 +40,7 @@ impl Port {
     }
 }
 
-impl Drop for Port {
+impl Drop for Firewall {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
     }

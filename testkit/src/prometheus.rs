@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fleet::{PATIENCE, until};
-use crate::running::Running;
+use crate::fleet::{WAIT_TIMEOUT, until};
+use crate::running::ChildGuard;
 use crate::{skip_or_fail, wait_until};
 
 /// Finds a program: `$ANNULUS_PROMETHEUS`, `$ANNULUS_PROMTOOL`, or the download of `scripts/fetch-peers`.
@@ -47,7 +47,7 @@ pub struct Prometheus {
     directory: TempDir,
     url: String,
     client: reqwest::Client,
-    _child: Running,
+    _child: ChildGuard,
 }
 
 impl Prometheus {
@@ -82,7 +82,7 @@ impl Prometheus {
             .unwrap();
         let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build().unwrap();
         let mut prometheus = Self { url: String::new(), client, _child: child.into(), directory };
-        let answers = wait_until(PATIENCE, async || {
+        let answers = wait_until(WAIT_TIMEOUT, async || {
             let log = prometheus.log();
             let address =
                 log.lines().find(|line| line.contains("Listening on")).and_then(|line| line.split("address=").nth(1));
@@ -156,7 +156,7 @@ impl Prometheus {
 
     /// Waits until an alert stops firing. Some problems are reported for 90 seconds after they last occurred.
     pub async fn resolves(&self, alert: &str) {
-        let over = wait_until(PATIENCE * 2, async || !self.firing().await.contains(alert)).await;
+        let over = wait_until(WAIT_TIMEOUT * 2, async || !self.firing().await.contains(alert)).await;
         assert!(over, "{alert} still fires");
     }
 }

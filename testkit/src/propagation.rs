@@ -20,10 +20,10 @@ use tokio::time::Instant;
 const KEY: &str = "updates";
 
 /// Time between two updates.
-const APART: Duration = Duration::from_millis(150);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(150);
 
 /// An update that has not reached a node after this long counts as lost.
-const LONG: Duration = Duration::from_secs(30);
+const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// Propagation times in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +64,7 @@ async fn run(count: u8, updates: usize, loss: f64, seed: u64) -> Propagation {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     // Let the startup traffic subside.
-    tokio::time::sleep(LONG).await;
+    tokio::time::sleep(LOST_AFTER).await;
     network.set_loss(loss, seed);
 
     // When each node first had each update.
@@ -90,9 +90,9 @@ async fn run(count: u8, updates: usize, loss: f64, seed: u64) -> Propagation {
         };
         writer.kv::<LwwMap<Value>>(JSON_PREFIX).cas(KEY, write).await.unwrap();
         written.push(now);
-        tokio::time::sleep(APART).await;
+        tokio::time::sleep(UPDATE_INTERVAL).await;
     }
-    tokio::time::sleep(LONG).await;
+    tokio::time::sleep(LOST_AFTER).await;
 
     let millis = |from: Instant, to: Instant| (to - from).as_secs_f64() * 1000.0;
     let (mut one, mut all) = (Vec::new(), Vec::new());

@@ -34,14 +34,14 @@ pub enum Fault {
     /// closed.
     Raw { method: &'static str, bytes: Vec<u8> },
     /// Requests with this method are handled, and the connection is reset in the middle of the answer.
-    Torn { method: &'static str },
+    ResetMidResponse { method: &'static str },
     /// Requests with this method are handled, and every other answer waits until a later one has overtaken it, or for
     /// this long.
-    Overtaken { method: &'static str, at_most: Duration },
+    Reordered { method: &'static str, at_most: Duration },
     /// Requests are read and never reach the server. The connection stays open, and nothing comes back.
-    Unheard,
+    DropRequests,
     /// Requests are handled. The connection stays open, and nothing comes back.
-    Unanswered,
+    DropResponses,
 }
 
 impl Fault {
@@ -52,7 +52,7 @@ impl Fault {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Stats {
     requests: Mutex<Vec<String>>,
     /// Requests that matched the fault since it was set.
     matched: AtomicU64,
@@ -65,7 +65,7 @@ struct Seen {
 pub struct FaultProxy {
     addr: SocketAddr,
     fault: watch::Sender<Fault>,
-    seen: Arc<Seen>,
+    seen: Arc<Stats>,
     task: JoinHandle<()>,
 }
 
@@ -78,7 +78,7 @@ impl FaultProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (fault, faults) = watch::channel(Fault::None);
-        let seen = Arc::<Seen>::default();
+        let seen = Arc::<Stats>::default();
         let task = tokio::spawn(accept(listener, upstream, faults, seen.clone()));
         Self { addr, fault, seen, task }
     }
@@ -111,7 +111,7 @@ impl Drop for FaultProxy {
     }
 }
 
-async fn accept(listener: TcpListener, upstream: SocketAddr, mut faults: watch::Receiver<Fault>, seen: Arc<Seen>) {
+async fn accept(listener: TcpListener, upstream: SocketAddr, mut faults: watch::Receiver<Fault>, seen: Arc<Stats>) {
     let addr = listener.local_addr().unwrap();
     let mut listener = Some(listener);
     loop {
@@ -143,7 +143,7 @@ async fn accept(listener: TcpListener, upstream: SocketAddr, mut faults: watch::
 }
 
 /// Resolves when the fault becomes one that breaks connections (or the proxy ends).
-async fn broken(faults: &mut watch::Receiver<Fault>, seen: &Seen) {
+async fn broken(faults: &mut watch::Receiver<Fault>, seen: &Stats) {
     while faults.changed().await.is_ok() {
         if matches!(*faults.borrow_and_update(), Fault::Refuse | Fault::Cut) {
             seen.injected.fetch_add(1, Ordering::Relaxed);
@@ -177,7 +177,7 @@ async fn request(client: &mut TcpStream) -> std::io::Result<Option<(String, usiz
     Ok(Some((text, head, request)))
 }
 
-async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: &Seen) -> std::io::Result<()> {
+async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: &Stats) -> std::io::Result<()> {
     let Some((text, head, mut request)) = request(&mut client).await? else { return Ok(()) };
     seen.requests.lock().unwrap().push(text.clone());
     let method = text.split(' ').next().unwrap_or_default();
@@ -187,9 +187,9 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
             hit();
             return Ok(());
         }
-        Fault::Unheard => {
+        Fault::DropRequests => {
             hit();
-            return until_gone(&mut client).await;
+            return wait_for_disconnect(&mut client).await;
         }
         Fault::Answer { method: which, status, headers, body } if which == method => {
             hit();
@@ -204,14 +204,14 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
         }
         _ => {}
     }
-    let number = seen.matched.fetch_add(u64::from(concerns(&fault, method)), Ordering::Relaxed);
+    let number = seen.matched.fetch_add(u64::from(affects(&fault, method)), Ordering::Relaxed);
     let mut server = TcpStream::connect(upstream).await?;
     let body = request.split_off(head);
     request.truncate(head - 2);
     request.extend_from_slice(b"Connection: close\r\n\r\n");
     server.write_all(&request).await?;
     server.write_all(&body).await?;
-    if !concerns(&fault, method) {
+    if !affects(&fault, method) {
         tokio::io::copy(&mut server, &mut client).await?;
         return Ok(());
     }
@@ -228,7 +228,7 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
             hit();
             tokio::time::sleep(by).await;
         }
-        Fault::Torn { .. } => {
+        Fault::ResetMidResponse { .. } => {
             hit();
             answer.truncate(answer.len() / 2);
             client.write_all(&answer).await?;
@@ -236,20 +236,20 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
             // A zero linger time closes the connection with a reset.
             return socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO));
         }
-        Fault::Overtaken { at_most, .. } if number.is_multiple_of(2) => {
+        Fault::Reordered { at_most, .. } if number.is_multiple_of(2) => {
             hit();
             let mut overtook = seen.overtook.subscribe();
             let _ = tokio::time::timeout(at_most, overtook.changed()).await;
         }
-        Fault::Overtaken { .. } => {
+        Fault::Reordered { .. } => {
             client.write_all(&answer).await?;
             client.shutdown().await?;
             seen.overtook.send_modify(|count| *count += 1);
             return Ok(());
         }
-        Fault::Unanswered => {
+        Fault::DropResponses => {
             hit();
-            return until_gone(&mut client).await;
+            return wait_for_disconnect(&mut client).await;
         }
         _ => {}
     }
@@ -257,19 +257,19 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
 }
 
 /// Returns whether the fault affects responses to this method.
-fn concerns(fault: &Fault, method: &str) -> bool {
+fn affects(fault: &Fault, method: &str) -> bool {
     match fault {
         Fault::Late { method: which, .. }
         | Fault::SomeLate { method: which, .. }
-        | Fault::Torn { method: which }
-        | Fault::Overtaken { method: which, .. } => *which == method,
-        Fault::Unanswered => true,
+        | Fault::ResetMidResponse { method: which }
+        | Fault::Reordered { method: which, .. } => *which == method,
+        Fault::DropResponses => true,
         _ => false,
     }
 }
 
 /// Waits, without responding, until the client disconnects.
-async fn until_gone(client: &mut TcpStream) -> std::io::Result<()> {
+async fn wait_for_disconnect(client: &mut TcpStream) -> std::io::Result<()> {
     let mut rest = [0; 64];
     while client.read(&mut rest).await? > 0 {}
     Ok(())

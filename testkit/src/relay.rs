@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// How the relay treats connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Line {
+pub enum RelayMode {
     /// Relays them.
     #[default]
     Open,
@@ -25,36 +25,40 @@ pub enum Line {
     Closed,
     /// Everything comes this much later, both ways.
     Slow(Duration),
-    /// Like [`Line::Slow`], but only on every second connection, so that later traffic on the others overtakes it.
+    /// Like [`RelayMode::Slow`], but only on every second connection, so that later traffic on the others overtakes it.
     Uneven(Duration),
     /// Resets every connection in the middle of the response chunk with this number.
-    Torn(usize),
+    ResetMidResponse(usize),
     /// Half-open: data from clients is not delivered. Connections stay open.
-    Unheard,
+    DropRequests,
     /// Half-open: data from the server is not delivered. Connections stay open.
-    Unanswered,
+    DropResponses,
 }
 
-impl Line {
+impl RelayMode {
     /// Returns whether this direction is blocked. A connection whose data was blocked does not recover.
-    fn silences(self, way: Way) -> bool {
-        self == Self::Stuck || matches!((self, way), (Self::Unheard, Way::Request) | (Self::Unanswered, Way::Answer))
+    fn silences(self, way: Direction) -> bool {
+        self == Self::Stuck
+            || matches!(
+                (self, way),
+                (Self::DropRequests, Direction::Request) | (Self::DropResponses, Direction::Response)
+            )
     }
 
     fn is_silent(self) -> bool {
-        self.silences(Way::Request) || self.silences(Way::Answer)
+        self.silences(Direction::Request) || self.silences(Direction::Response)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Direction {
     Request,
-    Answer,
+    Response,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
-    line: Line,
+    line: RelayMode,
     /// Counts the closings, because the line may reopen before a connection notices.
     closed: usize,
 }
@@ -69,13 +73,13 @@ struct Hold {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Stats {
     connections: AtomicUsize,
     occurrences: watch::Sender<usize>,
     injected: AtomicUsize,
 }
 
-impl Seen {
+impl Stats {
     fn hit(&self) {
         self.injected.fetch_add(1, Ordering::Relaxed);
     }
@@ -86,7 +90,7 @@ pub struct Relay {
     addr: SocketAddr,
     state: watch::Sender<State>,
     hold: watch::Sender<Option<Hold>>,
-    seen: Arc<Seen>,
+    seen: Arc<Stats>,
     task: JoinHandle<()>,
 }
 
@@ -113,7 +117,7 @@ impl Relay {
         let addr = listener.local_addr().unwrap();
         let (state, states) = watch::channel(State::default());
         let (hold, holds) = watch::channel(hold);
-        let seen = Arc::<Seen>::default();
+        let seen = Arc::<Stats>::default();
         let task = tokio::spawn(accept(listener, upstream, states, holds, seen.clone()));
         Self { addr, state, hold, seen, task }
     }
@@ -124,17 +128,17 @@ impl Relay {
     }
 
     /// Sets how connections are treated.
-    pub fn set(&self, line: Line) {
+    pub fn set(&self, line: RelayMode) {
         self.state.send_modify(|state| {
             state.line = line;
-            state.closed += usize::from(line == Line::Closed);
+            state.closed += usize::from(line == RelayMode::Closed);
         });
     }
 
     /// Breaks all existing connections. New ones work.
     pub fn cut(&self) {
-        self.set(Line::Closed);
-        self.set(Line::Open);
+        self.set(RelayMode::Closed);
+        self.set(RelayMode::Open);
     }
 
     /// Connections so far.
@@ -173,18 +177,18 @@ async fn accept(
     upstream: SocketAddr,
     states: watch::Receiver<State>,
     holds: watch::Receiver<Option<Hold>>,
-    seen: Arc<Seen>,
+    seen: Arc<Stats>,
 ) {
     while let Ok((mut client, _)) = listener.accept().await {
         let (mut states, holds, seen) = (states.clone(), holds.clone(), seen.clone());
         let state = *states.borrow_and_update();
-        if state.line == Line::Closed {
+        if state.line == RelayMode::Closed {
             seen.hit();
             continue;
         }
         let number = seen.connections.fetch_add(1, Ordering::SeqCst);
         tokio::spawn(async move {
-            if state.line == Line::Stuck {
+            if state.line == RelayMode::Stuck {
                 seen.hit();
                 let _ = states.changed().await;
                 return;
@@ -216,24 +220,24 @@ async fn relay(
     number: usize,
     states: watch::Receiver<State>,
     holds: watch::Receiver<Option<Hold>>,
-    seen: &Seen,
+    seen: &Stats,
 ) -> std::io::Result<()> {
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();
-    let requests = pump(Way::Request, from_client, to_server, number, states.clone(), Some(holds), seen);
-    let answers = pump(Way::Answer, from_server, to_client, number, states, None, seen);
+    let requests = pump(Direction::Request, from_client, to_server, number, states.clone(), Some(holds), seen);
+    let answers = pump(Direction::Response, from_server, to_client, number, states, None, seen);
     tokio::try_join!(requests, answers).map(drop)
 }
 
 /// Copies one direction according to the line's state. Delays of consecutive chunks do not add up.
 async fn pump(
-    way: Way,
+    way: Direction,
     mut from: ReadHalf<'_>,
     to: WriteHalf<'_>,
     number: usize,
     states: watch::Receiver<State>,
     mut holds: Option<watch::Receiver<Option<Hold>>>,
-    seen: &Seen,
+    seen: &Stats,
 ) -> std::io::Result<()> {
     let (pieces, queue) = mpsc::unbounded_channel();
     let state = states.clone();
@@ -249,8 +253,8 @@ async fn pump(
                 held(&piece, holds, seen).await;
             }
             let late = match state.borrow().line {
-                Line::Slow(by) => Some(by),
-                Line::Uneven(by) if number.is_multiple_of(2) => Some(by),
+                RelayMode::Slow(by) => Some(by),
+                RelayMode::Uneven(by) if number.is_multiple_of(2) => Some(by),
                 _ => None,
             };
             seen.injected.fetch_add(usize::from(late.is_some()), Ordering::Relaxed);
@@ -263,21 +267,21 @@ async fn pump(
 }
 
 async fn give(
-    way: Way,
+    way: Direction,
     mut queue: mpsc::UnboundedReceiver<(Instant, Vec<u8>)>,
     mut to: WriteHalf<'_>,
     mut states: watch::Receiver<State>,
-    seen: &Seen,
+    seen: &Stats,
 ) -> std::io::Result<()> {
     let mut pieces = 0;
     while let Some((due, piece)) = queue.recv().await {
         tokio::time::sleep_until(due).await;
         let _ = states.wait_for(|state| !state.line.silences(way)).await;
-        pieces += usize::from(way == Way::Answer);
+        pieces += usize::from(way == Direction::Response);
         let line = states.borrow().line;
-        if let Line::Torn(at) = line
+        if let RelayMode::ResetMidResponse(at) = line
             && pieces >= at
-            && way == Way::Answer
+            && way == Direction::Response
         {
             seen.hit();
             to.write_all(&piece[..piece.len() / 2]).await?;
@@ -291,7 +295,7 @@ async fn give(
 }
 
 /// Counts the pattern, and waits while it is held.
-async fn held(piece: &[u8], holds: &mut watch::Receiver<Option<Hold>>, seen: &Seen) {
+async fn held(piece: &[u8], holds: &mut watch::Receiver<Option<Hold>>, seen: &Stats) {
     if let Some(hold) = &*holds.borrow() {
         let found = piece.windows(hold.pattern.len()).filter(|at| *at == hold.pattern).count();
         seen.occurrences.send_modify(|count| *count += found);

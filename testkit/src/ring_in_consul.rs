@@ -21,7 +21,7 @@ const STALE: Duration = Duration::from_secs(10);
 
 /// Statistics over repeated reads of the ring.
 #[derive(Debug, Default)]
-pub struct Ages {
+pub struct RingStats {
     pub looks: u64,
     /// Reads that found a stale entry.
     pub stale_looks: u64,
@@ -35,7 +35,7 @@ pub struct Ages {
     pub left: BTreeMap<String, u64>,
 }
 
-impl Ages {
+impl RingStats {
     /// Reads the ring once and updates the statistics.
     pub fn look(&mut self, consul: &Consul) -> Result<()> {
         let desc = ring(consul)?;

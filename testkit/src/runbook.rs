@@ -43,7 +43,7 @@ fn commands(block: &str) -> Vec<(String, String)> {
 
 /// Checks that `output` contains every word of `shown`. Ignores short words and words with digits, such as names,
 /// addresses and times.
-pub fn says(output: &str, shown: &str) -> Result<(), String> {
+pub fn check_output(output: &str, shown: &str) -> Result<(), String> {
     let words = |text: &str| -> Vec<String> {
         let words = text.split(|symbol: char| symbol.is_whitespace() || "():;,\"'`".contains(symbol));
         let telling = |word: &&str| word.len() > 2 && !word.contains(|symbol: char| symbol.is_ascii_digit());

@@ -24,7 +24,7 @@ pub fn example(name: &str) -> Option<PathBuf> {
 }
 
 /// Returns a command without the environment variables that could configure a node.
-pub fn unconfigured(program: &str) -> Command {
+pub fn clean_command(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if ["ANNULUS", "CONSUL_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) || name == "RUST_LOG"
@@ -51,15 +51,15 @@ pub fn libfaketime() -> Option<PathBuf> {
 }
 
 /// A running program. Killed when dropped.
-pub struct Running(Child);
+pub struct ChildGuard(Child);
 
-impl From<Child> for Running {
+impl From<Child> for ChildGuard {
     fn from(child: Child) -> Self {
         Self(child)
     }
 }
 
-impl Deref for Running {
+impl Deref for ChildGuard {
     type Target = Child;
 
     fn deref(&self) -> &Child {
@@ -67,21 +67,21 @@ impl Deref for Running {
     }
 }
 
-impl DerefMut for Running {
+impl DerefMut for ChildGuard {
     fn deref_mut(&mut self) -> &mut Child {
         &mut self.0
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-impl Running {
+impl ChildGuard {
     /// Whether it still runs.
-    pub fn runs(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
     }
 
@@ -115,7 +115,7 @@ impl Running {
     ///
     /// # Panics
     /// When it does not end in this time.
-    pub fn ends_within(&mut self, time: Duration) -> Option<i32> {
+    pub fn wait_for_exit(&mut self, time: Duration) -> Option<i32> {
         let end = Instant::now() + time;
         loop {
             if let Some(status) = self.0.try_wait().unwrap() {

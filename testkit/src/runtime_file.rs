@@ -50,7 +50,7 @@ impl RuntimeFile {
     }
 
     /// Overwrites the file in place, to simulate a partial write by an editor.
-    pub fn scribble(&self, text: &str) {
+    pub fn overwrite_in_place(&self, text: &str) {
         std::fs::write(&self.path, text).unwrap();
     }
 

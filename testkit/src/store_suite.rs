@@ -29,8 +29,8 @@ pub fn codecs() -> Arc<Codecs> {
 /// key is deleted and recreated in between.
 pub async fn run_linearizable(store_a: SharedStore, store_b: SharedStore) {
     run(store_a.clone(), store_b.clone()).await;
-    concurrent_increments_are_one_history(&store_a, &store_b).await;
-    a_write_never_reaches_a_key_that_was_created_anew(&store_a, &store_b).await;
+    concurrent_increments_are_linearizable(&store_a, &store_b).await;
+    a_stale_write_does_not_overwrite_a_recreated_key(&store_a, &store_b).await;
 }
 
 /// Runs the tests that every store must pass, and panics at the first failure. The store must have no keys under
@@ -38,16 +38,16 @@ pub async fn run_linearizable(store_a: SharedStore, store_b: SharedStore) {
 pub async fn run(store_a: SharedStore, store_b: SharedStore) {
     a_missing_key_is_absent(&store_a).await;
     a_write_is_seen_by_both_clients(&store_a, &store_b).await;
-    keeping_and_giving_up_write_nothing(&store_a).await;
+    unchanged_and_aborted_cas_write_nothing(&store_a).await;
     each_increment_sees_the_one_before(&store_a).await;
     concurrent_writers_lose_nothing(&store_a, &store_b).await;
-    what_a_writer_leaves_out_is_gone(&store_a, &store_b).await;
+    omitted_entries_are_removed(&store_a, &store_b).await;
     list_gives_the_keys_below_a_prefix_in_order(&store_a).await;
     a_deleted_key_is_gone_and_can_be_created_again(&store_a, &store_b).await;
     a_watch_begins_with_the_current_value(&store_a).await;
     a_watch_delivers_the_last_value_and_never_goes_back(&store_a, &store_b).await;
-    watches_of_two_writers_go_forward_to_the_same_end(&store_a, &store_b).await;
-    a_watch_begins_with_nothing_older_than_what_was_read(&store_a).await;
+    watches_are_monotonic_and_converge(&store_a, &store_b).await;
+    a_new_watch_is_not_older_than_a_previous_read(&store_a).await;
     a_prefix_watch_delivers_its_keys_and_no_others(&store_a, &store_b).await;
     a_join_neither_removes_nor_ages(&store_a, &store_b).await;
     the_typed_client_hides_tombstones_and_the_prefix(&store_a, &store_b).await;
@@ -121,7 +121,7 @@ async fn a_write_is_seen_by_both_clients(a: &SharedStore, b: &SharedStore) {
     await_content(a, key, expected(&[("x", 1), ("y", 2)])).await;
 }
 
-async fn keeping_and_giving_up_write_nothing(store: &SharedStore) {
+async fn unchanged_and_aborted_cas_write_nothing(store: &SharedStore) {
     let key = "suite/keep";
     let outcome = store.cas(key, Box::new(|_| CasAction::Keep)).await.expect("cas");
     assert!(matches!(outcome, CasOutcome::Unchanged), "{outcome:?}");
@@ -178,7 +178,7 @@ async fn concurrent_writers_lose_nothing(a: &SharedStore, b: &SharedStore) {
     await_content(b, key, Some(wanted)).await;
 }
 
-async fn what_a_writer_leaves_out_is_gone(a: &SharedStore, b: &SharedStore) {
+async fn omitted_entries_are_removed(a: &SharedStore, b: &SharedStore) {
     let key = "suite/remove";
     set(a, key, "stays", 1).await;
     set(a, key, "goes", 1).await;
@@ -260,7 +260,7 @@ async fn a_watch_delivers_the_last_value_and_never_goes_back(a: &SharedStore, b:
 }
 
 /// No watch goes backwards, and all watches end with the last value.
-async fn watches_of_two_writers_go_forward_to_the_same_end(a: &SharedStore, b: &SharedStore) {
+async fn watches_are_monotonic_and_converge(a: &SharedStore, b: &SharedStore) {
     const WRITES: i64 = 20;
     let key = "suite/forward";
     let follow = |store: &SharedStore| {
@@ -302,7 +302,7 @@ async fn watches_of_two_writers_go_forward_to_the_same_end(a: &SharedStore, b: &
 }
 
 /// During concurrent writes, a new watch starts immediately, and not with an outdated value.
-async fn a_watch_begins_with_nothing_older_than_what_was_read(store: &SharedStore) {
+async fn a_new_watch_is_not_older_than_a_previous_read(store: &SharedStore) {
     let key = "suite/begin";
     for number in 1..=10 {
         set(store, key, "n", number).await;
@@ -315,7 +315,7 @@ async fn a_watch_begins_with_nothing_older_than_what_was_read(store: &SharedStor
 }
 
 /// Checks that each increment sees the previous one, from either client, and that none is lost.
-pub async fn concurrent_increments_are_one_history(a: &SharedStore, b: &SharedStore) {
+pub async fn concurrent_increments_are_linearizable(a: &SharedStore, b: &SharedStore) {
     const EACH: usize = 25;
     let key = "suite/history";
     let count = |store: &SharedStore| {
@@ -352,8 +352,8 @@ pub async fn concurrent_increments_are_one_history(a: &SharedStore, b: &SharedSt
 }
 
 /// A client that read a key before it was deleted and recreated does not overwrite the new value.
-async fn a_write_never_reaches_a_key_that_was_created_anew(a: &SharedStore, b: &SharedStore) {
-    const LIVES: i64 = 25;
+async fn a_stale_write_does_not_overwrite_a_recreated_key(a: &SharedStore, b: &SharedStore) {
+    const GENERATIONS: i64 = 25;
     let key = "suite/lives";
     let done = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let writer = |store: SharedStore, done: Arc<std::sync::atomic::AtomicBool>| {
@@ -375,7 +375,7 @@ async fn a_write_never_reaches_a_key_that_was_created_anew(a: &SharedStore, b: &
         })
     };
     let writers = [writer(b.clone(), done.clone()), writer(b.clone(), done.clone())];
-    for life in 1..=LIVES {
+    for life in 1..=GENERATIONS {
         a.delete(key).await.expect("delete");
         let callback = move |old: Option<&Value>| {
             assert!(old.is_none(), "a writer recreated the deleted key");

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 const SAMPLES: usize = 11;
 
 /// How long a batch should take.
-const BATCH: Duration = Duration::from_millis(20);
+const BATCH_DURATION: Duration = Duration::from_millis(20);
 
 /// The maximum batch size. All inputs of a batch are in memory at once.
-const LARGEST_BATCH: usize = 1000;
+const MAX_BATCH_SIZE: usize = 1000;
 
 /// Returns the nanoseconds per `run`, as the median over batches. Creating and dropping the input from `prepare` is not
 /// timed. Dropping the result is timed, because a real program pays for it too.
@@ -24,7 +24,7 @@ pub fn nanos<T, R>(mut prepare: impl FnMut() -> T, mut run: impl FnMut(&mut T) -
         began.elapsed().as_nanos() as f64 / count as f64
     };
     let first = batch(1);
-    let count = ((BATCH.as_nanos() as f64 / first.max(1.0)) as usize).clamp(1, LARGEST_BATCH);
+    let count = ((BATCH_DURATION.as_nanos() as f64 / first.max(1.0)) as usize).clamp(1, MAX_BATCH_SIZE);
     median((0..SAMPLES).map(|_| batch(count)))
 }
 

@@ -7,78 +7,85 @@ use std::time::Duration;
 use annulus::config::Config;
 
 use crate::proxy::{Fault, FaultProxy};
-use crate::relay::{Line, Relay};
+use crate::relay::{Relay, RelayMode};
 
 /// A fault between the nodes and a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum LinkFault {
     /// Responses are delayed, but arrive before the timeout.
     Delay,
     /// Connections break before an answer.
     Lost,
     /// Connections are reset in the middle of a response, after the request took effect.
-    Torn,
+    ResetMidResponse,
     /// Later answers overtake earlier ones.
-    Overtaken,
+    Reordered,
     /// Half-open: requests are silently dropped.
-    Unheard,
+    DropRequests,
     /// Half-open: everything reaches the server, and nothing comes back.
-    Unanswered,
+    DropResponses,
     /// The server is gone.
     Down,
 }
 
-impl Trouble {
+impl LinkFault {
     /// All faults.
-    pub const ALL: [Self; 7] =
-        [Self::Delay, Self::Lost, Self::Torn, Self::Overtaken, Self::Unheard, Self::Unanswered, Self::Down];
+    pub const ALL: [Self; 7] = [
+        Self::Delay,
+        Self::Lost,
+        Self::ResetMidResponse,
+        Self::Reordered,
+        Self::DropRequests,
+        Self::DropResponses,
+        Self::Down,
+    ];
 
     /// Returns whether a store with this fault can become primary.
-    pub fn becoming_primary(self) -> Becoming {
+    pub fn flip_outcome(self) -> FlipOutcome {
         match self {
-            Self::Delay | Self::Overtaken => Becoming::Primary,
-            Self::Lost | Self::Unheard | Self::Unanswered | Self::Down => Becoming::Never,
+            Self::Delay | Self::Reordered => FlipOutcome::Primary,
+            Self::Lost | Self::DropRequests | Self::DropResponses | Self::Down => FlipOutcome::Never,
             // Requests take effect, but the ring may change before the client can confirm that.
-            Self::Torn => Becoming::Perhaps,
+            Self::ResetMidResponse => FlipOutcome::Perhaps,
         }
     }
 }
 
 /// Whether a store in trouble can become primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Becoming {
+pub enum FlipOutcome {
     Primary,
     Never,
     Perhaps,
 }
 
 /// The proxy or relay in front of a server.
-pub enum Way {
+pub enum StoreLink {
     Http(FaultProxy),
     Bytes(Relay),
 }
 
-impl Way {
+impl StoreLink {
     /// Injects a fault.
-    pub fn set(&self, trouble: Trouble) {
+    pub fn set(&self, trouble: LinkFault) {
         match self {
             Self::Http(proxy) => proxy.set(match trouble {
-                Trouble::Delay => Fault::Late { method: "PUT", by: Duration::from_millis(500) },
-                Trouble::Lost => Fault::Cut,
-                Trouble::Torn => Fault::Torn { method: "PUT" },
-                Trouble::Overtaken => Fault::Overtaken { method: "PUT", at_most: Duration::from_millis(500) },
-                Trouble::Unheard => Fault::Unheard,
-                Trouble::Unanswered => Fault::Unanswered,
-                Trouble::Down => Fault::Refuse,
+                LinkFault::Delay => Fault::Late { method: "PUT", by: Duration::from_millis(500) },
+                LinkFault::Lost => Fault::Cut,
+                LinkFault::ResetMidResponse => Fault::ResetMidResponse { method: "PUT" },
+                LinkFault::Reordered => Fault::Reordered { method: "PUT", at_most: Duration::from_millis(500) },
+                LinkFault::DropRequests => Fault::DropRequests,
+                LinkFault::DropResponses => Fault::DropResponses,
+                LinkFault::Down => Fault::Refuse,
             }),
             Self::Bytes(relay) => relay.set(match trouble {
                 // A longer delay would starve the slowest of the clients that compare-and-swap one key.
-                Trouble::Delay => Line::Slow(Duration::from_millis(50)),
-                Trouble::Torn => Line::Torn(5),
-                Trouble::Overtaken => Line::Uneven(Duration::from_millis(50)),
-                Trouble::Unheard => Line::Unheard,
-                Trouble::Unanswered => Line::Unanswered,
-                Trouble::Lost | Trouble::Down => Line::Closed,
+                LinkFault::Delay => RelayMode::Slow(Duration::from_millis(50)),
+                LinkFault::ResetMidResponse => RelayMode::ResetMidResponse(5),
+                LinkFault::Reordered => RelayMode::Uneven(Duration::from_millis(50)),
+                LinkFault::DropRequests => RelayMode::DropRequests,
+                LinkFault::DropResponses => RelayMode::DropResponses,
+                LinkFault::Lost | LinkFault::Down => RelayMode::Closed,
             }),
         }
     }
@@ -87,7 +94,7 @@ impl Way {
     pub fn heal(&self) {
         match self {
             Self::Http(proxy) => proxy.set(Fault::None),
-            Self::Bytes(relay) => relay.set(Line::Open),
+            Self::Bytes(relay) => relay.set(RelayMode::Open),
         }
     }
 
@@ -100,7 +107,7 @@ impl Way {
     }
 
     /// Configures a node to reach its store through this proxy or relay.
-    pub fn point(&self, config: &mut Config) {
+    pub fn configure(&self, config: &mut Config) {
         match self {
             Self::Http(proxy) => config.kv.consul.host = proxy.host(),
             Self::Bytes(relay) => config.kv.etcd.endpoints = vec![relay.host()],

@@ -13,12 +13,12 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use crate::consul::Consul;
-use crate::fleet::{PATIENCE, RING, until};
-use crate::operated::{Host, Operated};
-use crate::port::Port;
+use crate::fleet::{RING, WAIT_TIMEOUT, until};
+use crate::operated::{Host, HostFleet};
+use crate::port::Firewall;
 use crate::prometheus::{Prometheus, Target};
 use crate::runbook::{self, Runbook};
-use crate::running::unconfigured;
+use crate::running::clean_command;
 use crate::wait_until;
 
 /// The scrape job, which deliberately differs from the rules' default.
@@ -55,9 +55,9 @@ http: { listen: '', metrics_prefix: loki_ }
 ";
 
 /// A fleet and its monitoring.
-pub struct Watched {
+pub struct MonitoredFleet {
     /// The hosts: `ingester-1` to `ingester-5`, and any that a test adds.
-    pub fleet: Operated,
+    pub fleet: HostFleet,
     /// The store that the fleet migrates from.
     pub consul: Consul,
     /// The Prometheus that evaluates the alerts.
@@ -68,12 +68,12 @@ pub struct Watched {
     /// nodes lack.
     embedded: (Node, String),
     /// A host's simulated firewall, if the test added one.
-    pub port: Option<Port>,
+    pub port: Option<Firewall>,
     /// The task that sends forged announcements, if the test started one.
     pub forger: Option<JoinHandle<()>>,
 }
 
-impl Watched {
+impl MonitoredFleet {
     /// Starts everything and waits until the fleet is healthy. The rules' durations are multiplied by `scale`. Prints a
     /// message and returns `None` if a required program is missing.
     pub async fn start(program: &str, scale: &str) -> Option<Self> {
@@ -81,14 +81,14 @@ impl Watched {
         let rules = deploy(program, &["rules", "--job", JOB, "--metrics-prefix", PREFIX, "--time-scale", scale]);
         let prometheus = Prometheus::start(JOB, &rules).await?;
         let page = std::fs::read_to_string(crate::root().join("docs/runbooks.md")).unwrap();
-        let (fleet, runbooks) = (Operated::new(program), runbook::read(&page));
+        let (fleet, runbooks) = (HostFleet::new(program), runbook::read(&page));
         let embedded = embedded().await;
         let mut watched = Self { fleet, consul, prometheus, runbooks, embedded, port: None, forger: None };
         for number in 1..=5 {
             watched.add_with(&format!("ingester-{number}"), |_| {}).await;
         }
         watched.prometheus.scrape(&watched.targets());
-        watched.is_well().await;
+        watched.wait_until_healthy().await;
         Some(watched)
     }
 
@@ -134,7 +134,7 @@ impl Watched {
     }
 
     /// Waits until every node is ready and sees all instances, and no alert fires.
-    pub async fn is_well(&self) {
+    pub async fn wait_until_healthy(&self) {
         let all = format!("sum(annulus_ready{{namespace=\"{FLEET}\"}}) == count(up{{namespace=\"{FLEET}\"}})");
         until("all nodes are ready", async || !self.prometheus.query(&all).await.is_empty()).await;
         let alive = format!(
@@ -146,11 +146,11 @@ impl Watched {
             firing = self.prometheus.firing().await;
             firing.is_empty()
         };
-        assert!(wait_until(PATIENCE * 2, silent).await, "alerts fire on a healthy fleet: {firing:?}");
+        assert!(wait_until(WAIT_TIMEOUT * 2, silent).await, "alerts fire on a healthy fleet: {firing:?}");
     }
 
     /// Runs the commands that resolve an alert on `host`.
-    pub async fn type_cure(&mut self, alert: &str, host: &str) {
+    pub async fn run_remedy(&mut self, alert: &str, host: &str) {
         let cure = self.runbooks.get(alert).unwrap_or_else(|| panic!("{alert} has no runbook")).cure.clone();
         assert!(!cure.is_empty(), "the runbook of {alert} has no commands");
         let (targets, clock) = (self.targets(), self.fleet.host(host).file("clock"));
@@ -163,13 +163,13 @@ impl Watched {
             "ufw deny from 10.0.0.66" => forger.take().expect("a forger").abort(),
             other => panic!("unsupported runbook command: {other}"),
         };
-        let output = fleet.type_in(host, &cure, asked).await;
+        let output = fleet.run_shell(host, &cure, asked).await;
         println!("{alert}: typed on {host}:\n{cure}{output}");
     }
 
     /// Runs the commands that resolve an alert, and waits until it stops firing.
     pub async fn cure(&mut self, alert: &str, host: &str) {
-        self.type_cure(alert, host).await;
+        self.run_remedy(alert, host).await;
         self.prometheus.resolves(alert).await;
     }
 }
@@ -197,7 +197,7 @@ async fn embedded() -> (Node, String) {
 
 /// Returns the output of `annulus deploy`.
 pub fn deploy(program: &str, arguments: &[&str]) -> String {
-    let output = unconfigured(program).arg("deploy").args(arguments).output().unwrap();
+    let output = clean_command(program).arg("deploy").args(arguments).output().unwrap();
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }

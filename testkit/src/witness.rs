@@ -12,11 +12,11 @@ use annulus::ring::{InstanceState, Snapshot};
 use crate::fleet::RING;
 
 /// How often each node is looked at.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The state that every watched node must show at all times.
 #[derive(Clone)]
-struct Promise {
+struct Expected {
     /// Living instances.
     ids: BTreeSet<String>,
     /// The expected owners.
@@ -33,20 +33,20 @@ struct Shared {
 }
 
 /// The witness. It ends when it is dropped.
-pub struct Witness {
+pub struct RingMonitor {
     begin: Instant,
     shared: Arc<Shared>,
     task: tokio::task::JoinHandle<()>,
 }
 
-impl Witness {
+impl RingMonitor {
     /// Watches these nodes, which all see the whole ring now. From now on every instance stays, with its tokens.
     pub fn start(nodes: &[Node]) -> Self {
         let owners = nodes[0].ring(RING).unwrap().snapshot();
         let ids = owners.instances().iter().map(|instance| instance.id.to_string()).collect();
         let shared = Arc::<Shared>::default();
         shared.nodes.lock().unwrap().extend_from_slice(nodes);
-        let task = tokio::spawn(watch(shared.clone(), Promise { ids, owners }));
+        let task = tokio::spawn(watch(shared.clone(), Expected { ids, owners }));
         Self { begin: Instant::now(), shared, task }
     }
 
@@ -56,7 +56,7 @@ impl Witness {
     }
 
     /// Stops watching a node.
-    pub fn leave_out(&self, node: &Node) {
+    pub fn unwatch(&self, node: &Node) {
         self.shared.nodes.lock().unwrap().retain(|other| other.id() != node.id());
     }
 
@@ -70,7 +70,7 @@ impl Witness {
     ///
     /// # Panics
     /// If one was.
-    pub fn assert_flawless(&self) {
+    pub fn assert_no_failures(&self) {
         let broken = self.shared.broken.lock().unwrap();
         assert!(broken.is_empty(), "{} invariants were violated: {:#?}", broken.len(), broken.iter().take(10));
         let looks = self.shared.looks.lock().unwrap();
@@ -78,7 +78,7 @@ impl Witness {
     }
 }
 
-impl Drop for Witness {
+impl Drop for RingMonitor {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -86,13 +86,13 @@ impl Drop for Witness {
 
 /// A node's last observed state.
 #[derive(Default)]
-struct Seen {
+struct Observed {
     ring: Option<Arc<Snapshot>>,
     heartbeats: BTreeMap<String, i64>,
 }
 
-async fn watch(shared: Arc<Shared>, promise: Promise) {
-    let mut seen = BTreeMap::<String, Seen>::new();
+async fn watch(shared: Arc<Shared>, promise: Expected) {
+    let mut seen = BTreeMap::<String, Observed>::new();
     loop {
         let nodes = shared.nodes.lock().unwrap().clone();
         seen.retain(|id, _| nodes.iter().any(|node| node.id() == id));
@@ -106,11 +106,11 @@ async fn watch(shared: Arc<Shared>, promise: Promise) {
                 .extend(broken.into_iter().map(|what| format!("{phase}: {}: {what}", node.id())));
             *shared.looks.lock().unwrap().entry(node.id().to_owned()).or_default() += 1;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn look(node: &Node, promise: &Promise, seen: &mut Seen) -> Vec<String> {
+fn look(node: &Node, promise: &Expected, seen: &mut Observed) -> Vec<String> {
     let snapshot = node.ring(RING).unwrap().snapshot();
     // Comparing owners is expensive, so skip it if the snapshot is unchanged.
     if seen.ring.as_ref().is_some_and(|last| Arc::ptr_eq(last, &snapshot)) {

@@ -18,7 +18,7 @@ const PACKET: u8 = 1;
 
 /// All lines of a fleet.
 #[derive(Clone, Debug, Default)]
-pub struct ZoneLines(Arc<Mutex<State>>);
+pub struct ZoneRelays(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -38,18 +38,18 @@ impl State {
 
 /// The line to one member. It ends when it is dropped.
 #[derive(Debug)]
-pub struct ZoneLine {
+pub struct ZoneRelay {
     addr: SocketAddr,
     member: watch::Sender<Option<SocketAddr>>,
     task: JoinHandle<()>,
 }
 
-impl ZoneLines {
+impl ZoneRelays {
     /// A line to a member in this zone, which does not have to run yet.
     ///
     /// # Panics
     /// When no port can be bound.
-    pub async fn to(&self, zone: &str) -> ZoneLine {
+    pub async fn to(&self, zone: &str) -> ZoneRelay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         self.0.lock().unwrap().zones.insert(addr.to_string(), zone.to_owned());
@@ -61,7 +61,7 @@ impl ZoneLines {
                 tokio::spawn(async move { lines.relay(client, &zone, known).await });
             }
         });
-        ZoneLine { addr, member, task }
+        ZoneRelay { addr, member, task }
     }
 
     /// Blocks traffic between this zone and all others.
@@ -101,19 +101,19 @@ impl ZoneLines {
     }
 }
 
-impl ZoneLine {
+impl ZoneRelay {
     /// Returns the address that the member must advertise.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
     /// Sets the member's real address.
-    pub fn leads_to(&self, member: SocketAddr) {
+    pub fn set_upstream(&self, member: SocketAddr) {
         self.member.send_replace(Some(member));
     }
 }
 
-impl Drop for ZoneLine {
+impl Drop for ZoneRelay {
     fn drop(&mut self) {
         self.task.abort();
     }

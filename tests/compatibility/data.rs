@@ -18,7 +18,7 @@ use annulus::ring::{Desc, InstanceState};
 use annulus::{JSON_PREFIX, Node, NodeBuilder};
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::Etcd;
-use annulus_testkit::fleet::{self, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, two_stores, until, until_seen};
+use annulus_testkit::fleet::{self, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, two_stores, until, until_with_state};
 use annulus_testkit::releases::{recording, released};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Serialize;
@@ -172,7 +172,7 @@ async fn record(kind: StoreKind, fixture: &Path) {
         let is_done = async || node.guide_status().await.is_some_and(|it| !it.leads) && node.stage() == Some(goal);
         until("the fleet reaches the stage", is_done).await;
     }
-    fleet.heartbeats_go_on().await;
+    fleet.wait_for_heartbeats().await;
     fleet.stop().await;
 
     fs::create_dir_all(fixture).unwrap();
@@ -218,7 +218,7 @@ impl Fixture {
         let ring = node.ring(RING).unwrap();
         until("node-1 writes a heartbeat", async || ring.own().is_some_and(|own| own.heartbeats > 0)).await;
         let own = || ring.desc().instances.get("node-1").map(|own| own.tokens.to_vec());
-        until_seen("node-1 has its tokens", own, async || own() == Some(self.tokens())).await;
+        until_with_state("node-1 has its tokens", own, async || own() == Some(self.tokens())).await;
     }
 
     fn assert_ring(&self, ring: &Desc) {
@@ -327,7 +327,8 @@ async fn a_released_migration_file_restores_the_stage_without_any_store() {
             let host = silent.local_addr().unwrap().to_string();
             let (node, _disk) = fixture.start((kind, &host), &FILES[2..], false).await;
             let stage = || node.guided_move().map(|it| it.stage);
-            until_seen("the stage is restored", || node.problems(), async || stage() == Some(Stage::Shadow)).await;
+            until_with_state("the stage is restored", || node.problems(), async || stage() == Some(Stage::Shadow))
+                .await;
             assert!(node.problems().iter().all(|problem| problem.code != "migration_forgotten"));
             until("the node follows the decision", async || node.migration().unwrap().mirror_enabled).await;
             node.stop().await;

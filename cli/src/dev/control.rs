@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::cluster::{Cluster, wait_until_ready};
-use crate::log::complain;
+use crate::log::print_stderr;
 use crate::output::{Format, escape};
 
 const MAX_LINE: u64 = 16 * 1024;
@@ -99,9 +99,9 @@ pub(super) async fn serve(listener: TcpListener, cluster: &Arc<Mutex<Cluster>>) 
 
 async fn handle(mut stream: TcpStream, cluster: Arc<Mutex<Cluster>>) -> anyhow::Result<()> {
     let request: Request = receive(&mut stream, REQUEST_TIMEOUT).await?;
-    let reply: Reply = execute(&request, &cluster).await.map_err(|error| crate::sentence(&error));
+    let reply: Reply = execute(&request, &cluster).await.map_err(|error| crate::format_error(&error));
     if reply.is_ok() {
-        complain(&request.done());
+        print_stderr(&request.done());
     }
     send(&mut stream, &reply).await
 }

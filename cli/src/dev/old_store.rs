@@ -16,7 +16,7 @@ use crate::output::escape;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for the last writes of the stopped nodes to reach the server.
-const SETTLE: Duration = Duration::from_millis(250);
+const SETTLE_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum number of times that the prefix is listed and deleted.
 const DELETE_ROUNDS: usize = 5;
@@ -100,7 +100,7 @@ impl Server {
             )
         };
         for _ in 0..DELETE_ROUNDS {
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(SETTLE_DELAY).await;
             if self.delete_listed().await.with_context(failed)? == 0 {
                 return Ok(());
             }

@@ -12,7 +12,7 @@ use tokio::net::TcpSocket;
 /// How long to wait for a stopped node's thread to close its sockets.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const RETRY: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Sockets that are bound but never listen or read. Connections are refused and packets go unanswered, as after a
 /// crash. Dropping the reservation frees the ports.
@@ -27,7 +27,7 @@ impl Reservation {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         loop {
             match Self::bind(http, gossip) {
-                Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY).await,
+                Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
                 result => return result.ok(),
             }
         }

@@ -4,7 +4,7 @@
 
 use std::process::{Command, Stdio};
 
-use annulus_testkit::running::Running;
+use annulus_testkit::running::ChildGuard;
 use serde_json::Value;
 
 use crate::dev_cluster::{DEADLINE, annulus, eventually, json_of, lines};
@@ -16,8 +16,8 @@ pub(crate) const FREE_PORTS: [&str; 3] =
 const INSTANCE: [&str; 3] = ["node.id=solo", "node.address=127.0.0.1:9095", "rings.0.name=ingester"];
 
 /// Starts an agent, and returns it with its URL once its instance is in the ring.
-pub(crate) fn start_agent(mut command: Command) -> (Running, String) {
-    let mut agent = Running::from(command.args(["--log-format", "json"]).stderr(Stdio::piped()).spawn().unwrap());
+pub(crate) fn start_agent(mut command: Command) -> (ChildGuard, String) {
+    let mut agent = ChildGuard::from(command.args(["--log-format", "json"]).stderr(Stdio::piped()).spawn().unwrap());
     let log = lines(agent.stderr.take().unwrap());
     let url = loop {
         let line = log.recv_timeout(DEADLINE).expect("the agent did not log its URL");
@@ -35,7 +35,7 @@ fn assert_runs(command: Command) {
     let (mut agent, url) = start_agent(command);
     assert_eq!(json_of(annulus(&format!("ring ingester --node {url}")))["instances"][0]["id"], "solo");
     agent.signal("TERM");
-    assert_eq!(agent.ends_within(DEADLINE), Some(0));
+    assert_eq!(agent.wait_for_exit(DEADLINE), Some(0));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use annulus_testkit::fleet::until;
 use annulus_testkit::prometheus::promtool;
-use annulus_testkit::watched::{JOB, PREFIX, Watched, deploy};
+use annulus_testkit::watched::{JOB, MonitoredFleet, PREFIX, deploy};
 use annulus_testkit::{root, runbook};
 use serde_json::Value;
 
@@ -261,7 +261,7 @@ fn queries() -> Vec<(String, String)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alerts_fire_on_real_faults_and_resolve_with_the_runbook_commands() {
-    let Some(mut watched) = Watched::start(PROGRAM, "0.01").await else { return };
+    let Some(mut watched) = MonitoredFleet::start(PROGRAM, "0.01").await else { return };
 
     // A killed node, an unreadable file, and a node with the label of another cluster.
     watched.fleet.host("ingester-5").kill();

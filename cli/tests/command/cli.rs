@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use annulus_testkit::dskit_peer::DskitPeer;
 use annulus_testkit::fleet::{MIRROR, RING_KEY};
 use annulus_testkit::prometheus::{Prometheus, Target};
-use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::running::{ChildGuard, clean_command};
 use annulus_testkit::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -33,7 +33,7 @@ const PARTITIONS: &str = "partition_rings: [{ name: ingest, partitions: [7], min
 
 /// Returns the command with a clean environment.
 fn annulus(arguments: &[&str]) -> Command {
-    let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
     command.args(arguments).stdin(Stdio::null());
     command
 }
@@ -66,7 +66,7 @@ fn written(text: &str) -> (TempDir, String) {
 
 /// A running agent. Killed when dropped.
 struct Agent {
-    child: Running,
+    child: ChildGuard,
     url: String,
     /// Log lines after startup.
     log: mpsc::Receiver<String>,
@@ -152,7 +152,7 @@ impl Agent {
     }
 
     fn ends_with(&mut self) -> Option<i32> {
-        self.child.ends_within(DEADLINE)
+        self.child.wait_for_exit(DEADLINE)
     }
 }
 
@@ -666,7 +666,7 @@ async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
     let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
     let mut flip = agent.command(&["migrate", "flip"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(flip.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let _flip = Running::from(flip);
+    let _flip = ChildGuard::from(flip);
     let waiting = lines.find(|line| line.contains("steady: ")).unwrap();
     assert!(waiting.contains("the ring is steady in 5") && waiting.contains("the step times out in "), "{waiting}");
     let page = reqwest::Client::new().get(format!("{}/migration", agent.url)).header("accept", "text/html");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulus::config::dskit::{Converter, Program};
 use annulus_testkit::consul::Consul;
 use annulus_testkit::proxy::FaultProxy;
-use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::running::{ChildGuard, clean_command};
 use annulus_testkit::wait_until;
 use tempfile::TempDir;
 
@@ -18,7 +18,7 @@ fn annulus(arguments: &[&str], settings: &[&str], variables: &[(&str, &str)]) ->
     let file = directory.path().join("annulus.yaml");
     std::fs::write(&file, "kv: {store: consul}\n").unwrap();
     let common = ["node.id=n1", "node.address=10.0.0.1:9095", "http.listen=127.0.0.1:0", "rings.0.name=ring"];
-    let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
     command.args(arguments).arg("--config").arg(file);
     command.args(common.iter().chain(settings).flat_map(|setting| ["--set", *setting]));
     command.envs(variables.iter().copied()).stdin(Stdio::null());
@@ -34,7 +34,7 @@ fn config(subcommand: &str, settings: &[&str], variables: &[(&str, &str)]) -> St
     text
 }
 
-fn agent(settings: &[&str], variables: &[(&str, &str)]) -> (Running, TempDir) {
+fn agent(settings: &[&str], variables: &[(&str, &str)]) -> (ChildGuard, TempDir) {
     let (mut command, directory) = annulus(&["agent"], settings, variables);
     (command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap().into(), directory)
 }

@@ -9,7 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::running::{ChildGuard, clean_command};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -18,7 +18,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Returns the command with these arguments, a clean environment and no standard input.
 pub(crate) fn annulus(arguments: &str) -> Command {
-    let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
     command.args(arguments.split_whitespace()).stdin(Stdio::null());
     command
 }
@@ -55,7 +55,7 @@ pub(crate) fn json_of(mut command: Command) -> Value {
 }
 
 pub(crate) struct DevCluster {
-    process: Running,
+    process: ChildGuard,
     /// Standard output up to the point where the cluster was ready.
     pub(crate) printed: String,
     /// The variables of the second terminal.
@@ -86,7 +86,7 @@ impl DevCluster {
         let temporary = TempDir::new().unwrap();
         let mut command = annulus(arguments);
         let mut process =
-            Running::from(command.env("TMPDIR", temporary.path()).stdout(Stdio::piped()).spawn().unwrap());
+            ChildGuard::from(command.env("TMPDIR", temporary.path()).stdout(Stdio::piped()).spawn().unwrap());
         let stdout = lines(process.stdout.take().unwrap());
         let mut printed = String::new();
         loop {
@@ -135,7 +135,7 @@ impl DevCluster {
     pub(crate) fn stop(mut self, signal: &str) -> Option<i32> {
         assert_eq!(fs::read_dir(self.temporary.path()).unwrap().count(), 1, "expected one cluster directory");
         self.process.signal(signal);
-        let code = self.process.ends_within(DEADLINE);
+        let code = self.process.wait_for_exit(DEADLINE);
         assert_eq!(fs::read_dir(self.temporary.path()).unwrap().count(), 0, "files are left");
         code
     }

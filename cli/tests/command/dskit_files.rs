@@ -17,8 +17,8 @@ use annulus::ring::InstanceState;
 use annulus::{Node, RingHandle};
 use annulus_testkit::consul::Consul;
 use annulus_testkit::dskit_peer::DskitPeer;
-use annulus_testkit::fleet::until_seen;
-use annulus_testkit::running::unconfigured;
+use annulus_testkit::fleet::until_with_state;
+use annulus_testkit::running::clean_command;
 use annulus_testkit::{go, skip_or_fail};
 use serde_json::Value;
 
@@ -27,7 +27,7 @@ fn data() -> PathBuf {
 }
 
 fn annulus(arguments: &[&str]) -> Command {
-    let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
     command.args(arguments).stdin(Stdio::null());
     command
 }
@@ -169,11 +169,11 @@ async fn upstream_example_configs_convert_and_run_alongside_dskit() {
         let state = |ring: &RingHandle| ring.snapshot().instance(node.id()).map(|one| one.state);
         let states = || node.rings().iter().map(state).collect::<Vec<_>>();
         let active = async || states().iter().all(|state| *state == Some(InstanceState::Active));
-        until_seen(&format!("{} is in all of its rings", node.id()), states, active).await;
+        until_with_state(&format!("{} is in all of its rings", node.id()), states, active).await;
         let Some(peer) = peers.get(label).filter(|_| *joins) else { continue };
         let key = format!("{}{}", node.config().kv.prefix, node.config().rings[0].key);
         let seen = || (node.problems(), key.clone());
-        until_seen(&format!("dskit has {} in its ring", node.id()), seen, async || {
+        until_with_state(&format!("dskit has {} in its ring", node.id()), seen, async || {
             peer.ring(&key).await.get(node.id()).is_some_and(|one| one.state == "ACTIVE")
         })
         .await;

@@ -13,7 +13,7 @@ use std::process::{ChildStderr, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use annulus_testkit::running::{Running, libfaketime, unconfigured};
+use annulus_testkit::running::{ChildGuard, clean_command, libfaketime};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(40);
 
 /// An agent with a clock of its own. Killed when dropped.
 struct Agent {
-    child: Running,
+    child: ChildGuard,
     dir: TempDir,
     address: String,
     library: Option<PathBuf>,
@@ -36,15 +36,15 @@ impl Agent {
         Self { child, dir, address, library }
     }
 
-    fn spawn(dir: &TempDir, library: Option<&PathBuf>) -> (Running, String) {
-        let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+    fn spawn(dir: &TempDir, library: Option<&PathBuf>) -> (ChildGuard, String) {
+        let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
         command.args(["agent", "--log-format", "json", "--config"]).arg(dir.path().join("annulus.yaml"));
         if let Some(library) = library {
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", dir.path().join("clock"));
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
         }
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut child = Running::from(child);
+        let mut child = ChildGuard::from(child);
         match listening(BufReader::new(child.stderr.take().unwrap())) {
             Ok(address) => (child, address),
             Err(seen) => panic!("the agent is not listening:\n{seen}"),

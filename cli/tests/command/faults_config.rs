@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 
 use annulus::config::{Config, ConfigError, RingConfig, StoreKind};
 use annulus_testkit::consul::Consul;
-use annulus_testkit::running::unconfigured;
+use annulus_testkit::running::clean_command;
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// The result of `annulus config check`.
-struct Said {
+struct CheckOutput {
     ok: bool,
     answer: Value,
     stderr: String,
 }
 
-impl Said {
+impl CheckOutput {
     /// Returns the reasons for a key in the list of errors or warnings.
     fn reasons(&self, list: &str, key: &str) -> Vec<String> {
         let of_key = |found: &&Value| found["key"] == key;
@@ -30,21 +30,21 @@ impl Said {
 }
 
 /// Checks a file, with variables of the environment and further arguments.
-fn check_with(text: &str, environment: &[(&str, &str)], arguments: &[&str]) -> Said {
+fn check_with(text: &str, environment: &[(&str, &str)], arguments: &[&str]) -> CheckOutput {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("annulus.yaml");
     fs::write(&path, text.replace("$DIR", dir.path().to_str().unwrap())).unwrap();
-    let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
     command.args(["config", "check", "--output", "json", "--config"]).arg(&path).args(arguments);
     let output =
         command.envs(environment.iter().copied()).current_dir(dir.path()).stdin(Stdio::null()).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {stderr}"));
     assert_eq!(output.status.success(), answer["ok"] == true, "{stderr}");
-    Said { ok: output.status.success(), answer, stderr }
+    CheckOutput { ok: output.status.success(), answer, stderr }
 }
 
-fn check(text: &str) -> Said {
+fn check(text: &str) -> CheckOutput {
     check_with(text, &[], &[])
 }
 

@@ -18,8 +18,8 @@ use annulus::kv::LwwMap;
 use annulus::transport::MemoryNetwork;
 use annulus::{Config, Exit, Node};
 use annulus_testkit::fleet::MIRROR;
-use annulus_testkit::lossy::Lossy;
-use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::lossy::LossyTransport;
+use annulus_testkit::running::{ChildGuard, clean_command};
 use annulus_testkit::{PortLease, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -31,7 +31,7 @@ const PIPE: usize = 65_536;
 
 /// A running agent. Killed when dropped.
 struct Agent {
-    child: Running,
+    child: ChildGuard,
     url: String,
     gossip: u16,
     client: reqwest::Client,
@@ -67,15 +67,15 @@ impl Agent {
             .replace(", join_members: ['']", "");
             let path = dir.path().join("annulus.yaml");
             fs::write(&path, config).unwrap();
-            let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+            let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
             command.args(["agent", "--config", path.to_str().unwrap()]).args(setup.arguments);
             let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr()).spawn().unwrap();
             let client = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
             let mut agent =
                 Self { child: child.into(), url: format!("http://127.0.0.1:{http}"), gossip, client, _dir: dir };
-            let up = wait_until(DEADLINE, async || !agent.child.runs() || agent.get("/ready").await.0 != 0);
+            let up = wait_until(DEADLINE, async || !agent.child.is_running() || agent.get("/ready").await.0 != 0);
             assert!(up.await, "the agent does not answer");
-            if agent.child.runs() {
+            if agent.child.is_running() {
                 return agent;
             }
         }
@@ -113,7 +113,7 @@ impl Agent {
     }
 
     fn ends_with(&mut self) -> Option<i32> {
-        self.child.ends_within(DEADLINE)
+        self.child.wait_for_exit(DEADLINE)
     }
 }
 
@@ -338,7 +338,7 @@ async fn write_that_reaches_no_peer_is_not_acknowledged() {
     let deaf = Arc::new(AtomicBool::new(false));
     // Sending packets fails while `deaf` is set, although all peers are up.
     let is_deaf = deaf.clone();
-    let unsent = Lossy::new(endpoint(2)).sending(move |_| match is_deaf.load(Ordering::Relaxed) {
+    let unsent = LossyTransport::new(endpoint(2)).with_send_hook(move |_| match is_deaf.load(Ordering::Relaxed) {
         true => Err(std::io::Error::other("the network is unreachable")),
         false => Ok(()),
     });
@@ -409,7 +409,7 @@ async fn leave_message_that_reaches_no_peer_is_reported() {
     let deaf = Arc::new(AtomicBool::new(false));
     // Sending packets fails while `deaf` is set, although all peers are up.
     let is_deaf = deaf.clone();
-    let unsent = Lossy::new(endpoint(2)).sending(move |_| match is_deaf.load(Ordering::Relaxed) {
+    let unsent = LossyTransport::new(endpoint(2)).with_send_hook(move |_| match is_deaf.load(Ordering::Relaxed) {
         true => Err(std::io::Error::other("the network is unreachable")),
         false => Ok(()),
     });

@@ -10,13 +10,13 @@ use annulus_core::guide::Chain;
 use annulus_testkit::consul::certificates;
 use annulus_testkit::fleet::{Fleet, RING, id, ring_ids, two_stores, until};
 use annulus_testkit::page;
-use annulus_testkit::running::unconfigured;
+use annulus_testkit::running::clean_command;
 use serde_json::{Value, json};
 
 /// Runs the command.
 async fn annulus(arguments: &[&str]) -> Output {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-    let run = move || unconfigured(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
+    let run = move || clean_command(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
     tokio::task::spawn_blocking(run).await.unwrap()
 }
 

@@ -10,7 +10,7 @@ use annulus::Config;
 use annulus::migration::Stage;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::Etcd;
-use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::running::{ChildGuard, clean_command};
 use annulus_testkit::{PortLease, root};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -54,7 +54,7 @@ fn the_configuration_is_valid_and_has_what_a_guided_migration_needs() {
     for store in ["consul", "etcd"] {
         let (_directory, path) = written(&files(store).0);
         let check = ["config", "check", "--output", "json", "--config", &path];
-        let output = unconfigured(PROGRAM).args(check).output().unwrap();
+        let output = clean_command(PROGRAM).args(check).output().unwrap();
         let said: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!((&said["ok"], &said["warnings"]), (&json!(true), &json!([])), "{store}: {said}");
 
@@ -80,13 +80,14 @@ fn starts(store: &str, place: &str) {
     let port = PortLease::new(1).release()[0];
     let (url, listen) = (format!("http://127.0.0.1:{port}"), format!("http.listen=127.0.0.1:{port}"));
     let here = ["memberlist.bind_addr=127.0.0.1", "memberlist.bind_port=0", "memberlist.join_members=127.0.0.1:1"];
-    let mut agent = unconfigured(PROGRAM);
+    let mut agent = clean_command(PROGRAM);
     agent.args(["agent", "--log", "off", "--config", &format!("{host}/etc/annulus/annulus.yaml")]);
     agent.args(here.into_iter().chain([place, &listen]).flat_map(|set| ["--set", set]));
-    let _agent = Running::from(agent.stdin(Stdio::null()).spawn().unwrap());
+    let _agent = ChildGuard::from(agent.stdin(Stdio::null()).spawn().unwrap());
 
     let ask = |arguments: &[&str]| -> Value {
-        let output = unconfigured(PROGRAM).args(arguments).args(["--output", "json", "--node", &url]).output().unwrap();
+        let output =
+            clean_command(PROGRAM).args(arguments).args(["--output", "json", "--node", &url]).output().unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     };

@@ -9,14 +9,14 @@ use annulus::config::{PartitionRingConfig, Secret};
 use annulus::kv::StoreKind;
 use annulus_testkit::fleet::{Fleet, MIRROR, RING, RuntimeFile, restarts, two_stores, until};
 use annulus_testkit::releases::{Facts, assert_compatible, promised};
-use annulus_testkit::running::unconfigured;
+use annulus_testkit::running::clean_command;
 use annulus_testkit::{PortLease, root, wait_until};
 use serde_json::{Value, json};
 
 const KEYS: [&str; 2] = ["AAAAAAAAAAAAAAAAAAAAAA==", "AQEBAQEBAQEBAQEBAQEBAQ=="];
 
 /// How long a read is repeated until it shows every released field. Some appear only after a round of gossip.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fields whose presence and content depend on which gate happens to be closed.
 const TRANSIENT: [&str; 3] = ["closed", "objection", "warning"];
@@ -54,7 +54,7 @@ impl Client {
     async fn call(&mut self, call: &str, variable: &str, body: Option<Value>) -> Value {
         let (method, rest) = call.split_once(' ').unwrap();
         let (status, output) = if method == "annulus" {
-            let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+            let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
             command.args(rest.split(' ').map(|word| word.replace("{}", variable)));
             command.args(["--output", "json", "--node", &self.url]).current_dir(root());
             let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
@@ -84,7 +84,7 @@ impl Client {
                 self.call(call, "", None).await;
                 self.promised.difference(&self.seen).all(|fact| !fact.starts_with(&prefix))
             };
-            if !wait_until(PATIENCE, is_complete).await {
+            if !wait_until(WAIT_TIMEOUT, is_complete).await {
                 let missing = self.promised.difference(&self.seen).filter(|fact| fact.starts_with(&prefix));
                 panic!("released fields are missing; see docs/upgrades.md: {:#?}", missing.collect::<Vec<_>>());
             }

@@ -6,7 +6,7 @@
 use std::process::{Command, Output, Stdio};
 
 use annulus_core::escape::{is_hidden, printable, shell_command};
-use annulus_testkit::running::Running;
+use annulus_testkit::running::ChildGuard;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
@@ -77,7 +77,7 @@ fn a_name_is_the_same_in_every_output_and_a_reason_stays_on_its_log_line() {
         std::fs::write(&file, config.to_string()).unwrap();
         let mut command = annulus("agent --config");
         command.arg(file).args(FREE_PORTS.into_iter().flat_map(|setting| ["--set", setting]));
-        let mut agent = Running::from(command.stderr(Stdio::piped()).spawn().unwrap());
+        let mut agent = ChildGuard::from(command.stderr(Stdio::piped()).spawn().unwrap());
         let log = lines(agent.stderr.take().unwrap());
         let log_line = |part: &str| loop {
             let line = log.recv_timeout(DEADLINE).unwrap_or_else(|_| panic!("the log has no {part:?}"));

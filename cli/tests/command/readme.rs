@@ -7,7 +7,7 @@ use std::fs;
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::Etcd;
 use annulus_testkit::root;
-use annulus_testkit::running::Running;
+use annulus_testkit::running::ChildGuard;
 
 use crate::agent_settings::{FREE_PORTS, start_agent};
 use crate::dev_cluster::{DevCluster, annulus, json_of};
@@ -54,7 +54,7 @@ fn normalize(line: &str) -> String {
 #[derive(Default)]
 struct Reader {
     cluster: Option<DevCluster>,
-    agent: Option<(Running, String)>,
+    agent: Option<(ChildGuard, String)>,
     consul: Option<Consul>,
     etcd: Option<Etcd>,
 }

@@ -16,7 +16,7 @@ use annulus::config::{Config, MemberlistConfig};
 use annulus::kv::{Kv, LwwMap, StoreKind};
 use annulus::{JSON_PREFIX, Node};
 use annulus_testkit::fleet::{
-    FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, live_members, ring_text, two_stores, until, until_seen,
+    FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, live_members, ring_text, two_stores, until, until_with_state,
 };
 use annulus_testkit::interop::loopback::Loopback;
 use annulus_testkit::label_step::Step;
@@ -110,7 +110,7 @@ impl Cluster {
     async fn is_invaded_by(&self, other: &Self) {
         for node in &self.fleet.nodes {
             let seen = Mutex::new(Vec::new());
-            until_seen(
+            until_with_state(
                 &format!("{} has members, instances and a key of {}", node.id(), other.name),
                 || (seen.lock().unwrap().clone(), node.labels()),
                 async || {
@@ -138,7 +138,7 @@ impl Cluster {
         let node = self.newcomer();
         let refused = || node.labels().unwrap().refused.get(label).copied().unwrap_or_default();
         let before = refused();
-        until_seen(
+        until_with_state(
             &format!("{} refuses the label {label:?}", node.id()),
             || node.labels(),
             async || refused() >= before + MANY,
@@ -229,7 +229,7 @@ async fn unlabelled_clusters_merge_on_a_reused_address_and_the_flip_exposes_fore
     for cluster in [&a, &b] {
         for node in &cluster.fleet.nodes {
             let what = format!("{} has the members of both clusters", node.id());
-            until_seen(&what, || live_members(node), async || live_members(node).len() == 6).await;
+            until_with_state(&what, || live_members(node), async || live_members(node).len() == 6).await;
             assert!(node.labels().unwrap().refused.is_empty());
         }
     }
@@ -243,7 +243,7 @@ async fn unlabelled_clusters_merge_on_a_reused_address_and_the_flip_exposes_fore
             ring_text(node)
         );
         let seen = Mutex::new(None);
-        until_seen(
+        until_with_state(
             "the comparison shows the strangers",
             || seen.lock().unwrap().clone(),
             async || {
@@ -261,7 +261,8 @@ async fn unlabelled_clusters_merge_on_a_reused_address_and_the_flip_exposes_fore
         let closed = |gates: &[annulus::migration::Gate]| {
             gates.iter().any(|gate| gate.name == "parity" && !gate.open && gate.reason.contains("that inmemory lacks"))
         };
-        until_seen("the gate is closed", || node.migration(), async || closed(&node.migration().unwrap().gates)).await;
+        until_with_state("the gate is closed", || node.migration(), async || closed(&node.migration().unwrap().gates))
+            .await;
         assert!(!node.ring(RING).unwrap().forget("nobody").await.unwrap());
     }
     // An instance can be forgotten even if it is not in the primary's ring. Forget the dead foreign instance.
@@ -293,7 +294,7 @@ async fn labelled_clusters_stay_isolated_and_the_migration_completes_without_los
     let mut witness = Witness::new();
     let mut work = Workload::with_pause(&a.fleet.nodes, Some(Duration::from_millis(100)));
     a.fleet.mirrored().await;
-    work.goes_on().await;
+    work.wait_for_progress().await;
 
     work.retire(a.fleet.nodes[0].id()).await;
     swap_addresses(&mut a, &mut b).await;
@@ -346,7 +347,7 @@ async fn labelled_clusters_stay_isolated_and_the_migration_completes_without_los
     for (node, before) in a.fleet.nodes.iter().zip(&before) {
         assert_eq!(node.ring(RING).unwrap().snapshot().owners_changed(before), 0, "owners changed on {}", node.id());
     }
-    work.goes_on().await;
+    work.wait_for_progress().await;
     a.refuses(b.name).await;
     a.is_clean_of(&b).await;
 
@@ -365,14 +366,14 @@ async fn labelled_clusters_stay_isolated_and_the_migration_completes_without_los
         a.fleet.complete().await;
         witness.watch(std::slice::from_ref(&node), b.name);
         work.add(&node);
-        work.goes_on().await;
+        work.wait_for_progress().await;
     }
     consul.stop();
-    work.goes_on().await;
+    work.wait_for_progress().await;
     // Restarted nodes have forgotten the old address, but the others still send to it.
     a.refuses(b.name).await;
     let report = work.stop().await;
-    report.assert_flawless();
+    report.assert_no_failures();
     report.assert_nothing_lost(&a.fleet.nodes).await;
     a.is_clean_of(&b).await;
     b.is_clean_of(&a).await;
@@ -402,7 +403,7 @@ use Step::{AcceptAll, AcceptNamed, Before, SendAll, SendNamed, Verify};
 fn configure(step: Step, label: &str, memberlist: &mut MemberlistConfig) {
     memberlist.cluster_label = step.sends(label).to_owned();
     memberlist.cluster_label_verification_disabled = !step.verifies();
-    memberlist.accepted_labels = step.accepts_too(label).map(str::to_owned).into_iter().collect();
+    memberlist.accepted_labels = step.also_accepts(label).map(str::to_owned).into_iter().collect();
 }
 
 /// A test case: the local cluster's rollout step, and the direction of contact.

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use annulus_testkit::manifests::{Pod, Rendered};
-use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::running::{ChildGuard, clean_command};
 use annulus_testkit::wait_until;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::manifests::{SECRETS, restarts};
 
 /// How long anything may take that the nodes do by themselves.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Overrides with short timings for the test. Addresses are set at each start.
 const HERE: [&str; 6] = [
@@ -30,7 +30,7 @@ const HERE: [&str; 6] = [
 /// A pod that runs.
 struct Agent {
     pod: String,
-    child: Running,
+    child: ChildGuard,
     log: PathBuf,
     http: String,
     gossip: Option<String>,
@@ -99,7 +99,7 @@ impl<'a> Cluster<'a> {
         let Some(at) = self.agents.iter().position(|agent| agent.pod == pod) else { return false };
         let mut agent = self.agents.remove(at);
         agent.child.signal("TERM");
-        let status = agent.child.ends_within(PATIENCE);
+        let status = agent.child.wait_for_exit(WAIT_TIMEOUT);
         assert_eq!(status, Some(0), "{pod} did not exit cleanly: {}", agent.log());
         true
     }
@@ -123,7 +123,7 @@ impl<'a> Cluster<'a> {
         let seeds = (pod.files.values().any(|text| text.contains("join_members:")))
             .then(|| format!("memberlist.join_members={}", seeds.join(",")));
         let settings = HERE.iter().map(|one| (*one).to_owned()).chain(self.settings.clone()).chain(seeds);
-        let child = unconfigured(env!("CARGO_BIN_EXE_annulus"))
+        let child = clean_command(env!("CARGO_BIN_EXE_annulus"))
             .args(&pod.arguments)
             .args(settings.flat_map(|setting| ["--set".to_owned(), setting]))
             .envs(&pod.environment)
@@ -134,9 +134,11 @@ impl<'a> Cluster<'a> {
             .unwrap();
         let (http, gossip) = (String::new(), None);
         let mut agent = Agent { pod: pod.name.clone(), child: child.into(), log, http, gossip };
-        let up =
-            wait_until(PATIENCE, async || !agent.child.runs() || agent.listens("HTTP is listening").is_some()).await;
-        assert!(up && agent.child.runs(), "{} does not start: {}", pod.name, agent.log());
+        let up = wait_until(WAIT_TIMEOUT, async || {
+            !agent.child.is_running() || agent.listens("HTTP is listening").is_some()
+        })
+        .await;
+        assert!(up && agent.child.is_running(), "{} does not start: {}", pod.name, agent.log());
         agent.http = agent.listens("HTTP is listening").unwrap();
         // This line was logged earlier.
         agent.gossip = agent.listens("gossip is listening");
@@ -160,7 +162,7 @@ impl<'a> Cluster<'a> {
     /// Waits until every node's response satisfies `holds`.
     pub(crate) async fn until(&self, what: &str, path: &str, holds: impl Fn(&Value) -> bool) -> Vec<Value> {
         let mut seen = Vec::new();
-        let done = wait_until(PATIENCE, async || {
+        let done = wait_until(WAIT_TIMEOUT, async || {
             seen = self.ask(path).await;
             seen.iter().all(&holds)
         });
@@ -207,7 +209,7 @@ impl<'a> Cluster<'a> {
 pub(crate) fn request(method: reqwest::Method, url: &str) -> u16 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build().unwrap();
+        let client = reqwest::Client::builder().no_proxy().timeout(WAIT_TIMEOUT).build().unwrap();
         client.request(method, url).send().await.unwrap().status().as_u16()
     })
 }

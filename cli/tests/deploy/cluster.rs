@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use annulus_testkit::etcd::Etcd;
 use annulus_testkit::manifests::Pod;
-use annulus_testkit::running::Running;
+use annulus_testkit::running::ChildGuard;
 use annulus_testkit::{PortLease, root, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::agents::{Cluster, PATIENCE};
+use crate::agents::{Cluster, WAIT_TIMEOUT};
 use crate::manifests::{SECRETS, kit, kustomization};
 
 /// The kubeconfig for `kubectl` and the control plane.
@@ -30,7 +30,7 @@ contexts: [{ name: here, context: { cluster: here, user: admin } }]
 struct Kubernetes {
     programs: PathBuf,
     folder: TempDir,
-    running: Vec<Running>,
+    running: Vec<ChildGuard>,
     _etcd: Etcd,
     agents: Cluster<'static>,
 }
@@ -63,7 +63,7 @@ impl Kubernetes {
         kubernetes.run("kube-apiserver", ports[0], &server);
         let answers = async || kubernetes.kubectl(&["get", "namespace", "default"]).status.success();
         assert!(
-            wait_until(PATIENCE, answers).await,
+            wait_until(WAIT_TIMEOUT, answers).await,
             "{}",
             fs::read_to_string(kubernetes.file("kube-apiserver")).unwrap()
         );
@@ -171,7 +171,7 @@ impl Kubernetes {
 
     async fn until_ready(&mut self, count: usize) {
         let mut ready = 0;
-        let done = wait_until(PATIENCE * 2, async || {
+        let done = wait_until(WAIT_TIMEOUT * 2, async || {
             ready = self.kubelets().await;
             ready == count
         });
@@ -230,14 +230,14 @@ async fn manifests_deploy_to_kubernetes_and_roll_one_pod_at_a_time() {
     kubernetes.done(&["apply", "--server-side", "-k", changed.path().to_str().unwrap()]);
     let log = fs::File::create(kubernetes.file("roll")).unwrap();
     let mut roll = kubernetes.command(&root().join("deploy/kubernetes/roll"));
-    let mut roll = Running::from(roll.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
+    let mut roll = ChildGuard::from(roll.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
     let mut fewest = 6;
-    while roll.runs() {
+    while roll.is_running() {
         fewest = fewest.min(kubernetes.kubelets().await);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let said = fs::read_to_string(kubernetes.file("roll")).unwrap();
-    assert_eq!(roll.ends_within(PATIENCE), Some(0), "{said}");
+    assert_eq!(roll.wait_for_exit(WAIT_TIMEOUT), Some(0), "{said}");
     assert_eq!(fewest, 5, "minimum ready pods during the roll: {said}");
     assert!(pods(&kubernetes).is_disjoint(&before), "{said}");
     let accepts = |status: &Value| status["accepted"] == json!(["prod.new"]);

@@ -5,7 +5,7 @@ use std::fs;
 
 use annulus::Config;
 use annulus_testkit::root;
-use annulus_testkit::running::unconfigured;
+use annulus_testkit::running::clean_command;
 
 use crate::manifests::kit;
 
@@ -38,7 +38,7 @@ fn dockerfile_matches_the_manifests_and_the_cli() {
     // Exit code 2 would mean a usage error.
     for arguments in [&list(&of("CMD"))[..], &health[1..]] {
         let arguments = arguments.iter().map(|one| one.replace("5s", "10ms"));
-        let output = unconfigured(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
+        let output = clean_command(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
         assert_ne!(output.status.code(), Some(2), "{}", String::from_utf8_lossy(&output.stderr));
     }
     let port = Config::default().memberlist.bind_port;

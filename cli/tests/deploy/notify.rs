@@ -7,15 +7,15 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::running::{ChildGuard, clean_command};
 use tempfile::TempDir;
 
-use crate::agents::{PATIENCE, request};
+use crate::agents::{WAIT_TIMEOUT, request};
 
 /// The service manager's socket, and an agent configured to notify it.
 struct Unit {
     socket: UnixDatagram,
-    child: Running,
+    child: ChildGuard,
     http: String,
     /// All lines received so far.
     said: Vec<String>,
@@ -35,7 +35,7 @@ impl Unit {
         );
         std::fs::write(&config, text).unwrap();
         let log = folder.path().join("log");
-        let child = unconfigured(env!("CARGO_BIN_EXE_annulus"))
+        let child = clean_command(env!("CARGO_BIN_EXE_annulus"))
             .args(["agent", "--log-format", "json", "--config", config.to_str().unwrap()])
             .env("NOTIFY_SOCKET", name)
             .env("WATCHDOG_USEC", watchdog)
@@ -44,7 +44,7 @@ impl Unit {
             .stderr(std::fs::File::create(&log).unwrap())
             .spawn()
             .unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let (said, http) = (Vec::new(), String::new());
         let mut unit = Self { socket, child: child.into(), http, said, _folder: folder };
         // The HTTP server listens before the node starts, and the node listens before the first notification.
@@ -64,7 +64,7 @@ impl Unit {
     /// Reads until a line starts with `line`. Returns all lines since the last call, including that one.
     #[track_caller]
     fn until(&mut self, line: &str) -> Vec<String> {
-        let end = std::time::Instant::now() + PATIENCE;
+        let end = std::time::Instant::now() + WAIT_TIMEOUT;
         loop {
             assert!(std::time::Instant::now() < end, "{line} was not sent, only {:?}", self.said);
             if let Some(at) = self.said.iter().position(|said| said.starts_with(line)) {
@@ -84,7 +84,7 @@ impl Unit {
 
 /// Returns the HTTP address in an agent's log.
 fn listens(log: &Path) -> String {
-    let end = std::time::Instant::now() + PATIENCE;
+    let end = std::time::Instant::now() + WAIT_TIMEOUT;
     while std::time::Instant::now() < end {
         let text = std::fs::read_to_string(log).unwrap();
         let lines = text.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
@@ -120,7 +120,7 @@ fn sd_notify_reports_ready_reloading_and_stopping() {
 
     unit.child.signal("TERM");
     unit.until("STOPPING=1");
-    assert_eq!(unit.child.ends_within(PATIENCE), Some(0));
+    assert_eq!(unit.child.wait_for_exit(WAIT_TIMEOUT), Some(0));
 }
 
 #[test]

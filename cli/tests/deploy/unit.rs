@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use annulus_testkit::running::Running;
+use annulus_testkit::running::ChildGuard;
 use annulus_testkit::{root, skip_or_fail};
 use tempfile::TempDir;
 
-use crate::agents::{PATIENCE, request};
+use crate::agents::{WAIT_TIMEOUT, request};
 
 /// The maximum exposure score, out of 100. `systemd-analyze` rates scores below 20 as OK.
 const EXPOSURE: u32 = 15;
@@ -49,7 +49,7 @@ fn unit_passes_systemd_analyze_verify_and_the_security_threshold() {
 /// A private systemd, running as PID 1 in its own namespaces as in a container. It stops with the test.
 struct Systemd {
     /// The process that made the namespaces.
-    outside: Running,
+    outside: ChildGuard,
     /// Its first process.
     inside: u32,
     group: PathBuf,
@@ -122,8 +122,8 @@ impl Systemd {
             .spawn()
             .unwrap();
         let mut systemd = Self { outside: child.into(), inside: 0, group, folder };
-        let end = Instant::now() + PATIENCE;
-        while Instant::now() < end && systemd.outside.runs() {
+        let end = Instant::now() + WAIT_TIMEOUT;
+        while Instant::now() < end && systemd.outside.is_running() {
             let children = format!("/proc/{0}/task/{0}/children", systemd.outside.id());
             let children = fs::read_to_string(children).unwrap_or_default();
             systemd.inside = children.split_whitespace().next().and_then(|id| id.parse().ok()).unwrap_or(0);
@@ -157,7 +157,7 @@ impl Systemd {
 
     #[track_caller]
     fn until(&self, what: &str, holds: impl Fn(&BTreeMap<String, String>) -> bool) -> BTreeMap<String, String> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             let shown = self.show();
             if holds(&shown) {

@@ -7,14 +7,14 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use annulus_testkit::fleet::{PATIENCE, RING};
-use annulus_testkit::running::{Running, unconfigured};
+use annulus_testkit::fleet::{RING, WAIT_TIMEOUT};
+use annulus_testkit::running::{ChildGuard, clean_command};
 use annulus_testkit::wait_until;
 
 /// A process. Killed when it is dropped.
 pub(crate) struct Agent {
     pub(crate) id: String,
-    pub(crate) child: Running,
+    pub(crate) child: ChildGuard,
     log: PathBuf,
     /// Where it listens; known once it has started.
     http: String,
@@ -118,7 +118,7 @@ impl Agents {
         let path = self.directory.path().join(format!("{id}.yaml"));
         std::fs::write(&path, config).unwrap();
         let log = self.directory.path().join(format!("{id}.log"));
-        let mut command = unconfigured("sh");
+        let mut command = clean_command("sh");
         command.arg("-c").arg(format!(
             "{shell} exec '{}' agent --config '{}' --log-format json",
             self.program.display(),
@@ -138,7 +138,7 @@ impl Agents {
     /// Waits until the newest agent logs its address.
     pub(crate) async fn listening(&mut self) {
         let agent = self.list.last_mut().expect("an agent");
-        let listens = wait_until(PATIENCE, async || {
+        let listens = wait_until(WAIT_TIMEOUT, async || {
             let http = agent.logged("HTTP is listening", "address");
             let gossip = agent.logged("gossip is listening", "address");
             (agent.http, agent.gossip) = (http.unwrap_or_default(), gossip.unwrap_or_default());
@@ -168,7 +168,7 @@ impl Agents {
     pub(crate) async fn restart_first(&mut self) {
         let mut first = self.list.remove(0);
         first.child.signal("TERM");
-        let left = wait_until(PATIENCE, async || !first.child.runs()).await;
+        let left = wait_until(WAIT_TIMEOUT, async || !first.child.is_running()).await;
         assert!(left, "{} does not leave: {}", first.id, first.log());
         let id = first.id.clone();
         self.spawn(&id, self.shell);
@@ -183,7 +183,7 @@ impl Agents {
     pub(crate) async fn see(&self, ids: &[String]) {
         for agent in &self.list {
             let mut seen = Vec::new();
-            let complete = wait_until(PATIENCE * 3, async || {
+            let complete = wait_until(WAIT_TIMEOUT * 3, async || {
                 seen = agent.active(&self.client).await;
                 seen == ids && agent.is_ready(&self.client).await
             })

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use annulus_core::wire::{Label, Message, PacketOptions, Suspect, encode_message, encode_packets};
 use annulus_testkit::fleet::{FLIPPED, RING, until};
-use annulus_testkit::port::Port;
+use annulus_testkit::port::Firewall;
 use annulus_testkit::runbook;
 use annulus_testkit::running::libfaketime;
-use annulus_testkit::watched::{RUNTIME, Watched};
+use annulus_testkit::watched::{MonitoredFleet, RUNTIME};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::net::UdpSocket;
@@ -27,7 +27,7 @@ async fn every_alert_fires_on_a_real_fault_and_resolves_with_its_runbook() {
     if !is_whole() {
         return println!("the short share of this is cli/tests/command/alerts.rs");
     }
-    let Some(watched) = Watched::start(PROGRAM, "0.0167").await else { return };
+    let Some(watched) = MonitoredFleet::start(PROGRAM, "0.0167").await else { return };
     let mut duty = Duty { watched, told: BTreeSet::new(), page: read_page() };
     duty.of_nodes().await;
     duty.of_rings().await;
@@ -51,7 +51,7 @@ fn is_writing() -> bool {
 
 /// A simulated on-call engineer.
 struct Duty {
-    watched: Watched,
+    watched: MonitoredFleet,
     /// The alerts that fired so far.
     told: BTreeSet<String>,
     /// The text of the runbooks, with updated outputs.
@@ -68,13 +68,13 @@ impl Duty {
             let mut printed = String::new();
             let mut missing = Ok(());
             let says = async || {
-                printed = self.watched.fleet.type_in(host, &typed, async |asked| panic!("{asked}")).await;
-                missing = runbook::says(&printed, &shown);
+                printed = self.watched.fleet.run_shell(host, &typed, async |asked| panic!("{asked}")).await;
+                missing = runbook::check_output(&printed, &shown);
                 is_writing() || missing.is_ok()
             };
             let agrees = annulus_testkit::wait_until(Duration::from_secs(30), says).await;
             assert!(agrees, "{alert}, {command}: {missing:?}, it printed\n{printed}");
-            self.write_down(alert, &command, &self.watched.fleet.as_elsewhere(&printed));
+            self.write_down(alert, &command, &self.watched.fleet.with_example_addresses(&printed));
         }
         self.told.insert(alert.to_owned());
     }
@@ -93,7 +93,7 @@ impl Duty {
     async fn scene(&mut self, alert: &str, host: &str) {
         self.fires(alert, host).await;
         self.watched.cure(alert, host).await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
     }
 
     async fn write_runtime(&mut self, text: &str) {
@@ -111,7 +111,7 @@ impl Duty {
         self.fires("AnnulusInstanceUnhealthy", "ingester-1").await;
         self.watched.cure("AnnulusInstanceUnhealthy", "ingester-1").await;
         self.watched.cure("AnnulusNodeDown", "ingester-5").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         self.watched.fleet.stop("ingester-5").await;
         let host = self.watched.fleet.host("ingester-5");
@@ -154,10 +154,10 @@ impl Duty {
         dead.iter().for_each(|name| self.watched.fleet.host(name).kill());
         self.fires("AnnulusLookupsFail", "ingester-1").await;
         for name in dead {
-            self.watched.type_cure("AnnulusLookupsFail", name).await;
+            self.watched.run_remedy("AnnulusLookupsFail", name).await;
         }
         self.watched.prometheus.resolves("AnnulusLookupsFail").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         // A suspended process accepts connections but never responds.
         self.watched.consul.pause();
@@ -165,7 +165,7 @@ impl Duty {
         self.fires("AnnulusWatchStale", "ingester-1").await;
         self.watched.cure("AnnulusWatchStale", "ingester-1").await;
         self.watched.cure("AnnulusStoreFailure", "ingester-1").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         // Start a node with a new name and a dead instance's tokens. Wait until that instance is unhealthy first,
         // because tokens that conflict with a live instance are regenerated.
@@ -177,24 +177,24 @@ impl Duty {
         self.watched.cure("AnnulusInstanceOwnsNothing", "ingester-1").await;
         self.watched.fleet.stop("ingester-6").await;
         self.watched.fleet.start("ingester-4").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         let deactivate = "annulus partitions state ingest 1 inactive";
-        self.watched.fleet.type_in("ingester-1", deactivate, async |asked| panic!("{asked}")).await;
+        self.watched.fleet.run_shell("ingester-1", deactivate, async |asked| panic!("{asked}")).await;
         self.scene("AnnulusPartitionUnavailable", "ingester-1").await;
 
         self.watched.add_with("ingester-7", |_| {}).await;
         self.watched.restart_with("ingester-7", "id: ingester-7", "id: ingester-5").await;
         self.fires("AnnulusDuplicateId", "ingester-7").await;
         self.watched.cure("AnnulusDuplicateId", "ingester-7").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
     }
 
     async fn of_gossip(&mut self) {
         self.watched.add_with("stranger-1", |_| {}).await;
         self.fires("AnnulusGossipMembersTooHigh", "ingester-1").await;
         self.watched.cure("AnnulusGossipMembersTooHigh", "stranger-1").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         let seeds = self.watched.seeds();
         self.watched.restart_with("ingester-5", &seeds, "[]").await;
@@ -205,11 +205,11 @@ impl Duty {
             let host = if alert == "AnnulusForeignLabel" { "ingester-1" } else { "ingester-5" };
             self.fires(alert, host).await;
             self.watched.cure(alert, "ingester-5").await;
-            self.watched.is_well().await;
+            self.watched.wait_until_healthy().await;
         }
 
         let ip = self.watched.fleet.ip(5);
-        self.watched.port = Some(Port::start((ip, 7000).into(), (ip, 7946).into()).await);
+        self.watched.port = Some(Firewall::start((ip, 7000).into(), (ip, 7946).into()).await);
         self.watched
             .restart_with("ingester-5", "cluster_label: prod", "cluster_label: prod, advertise_port: 7000")
             .await;
@@ -217,7 +217,7 @@ impl Duty {
         self.watched.cure("AnnulusUdpBlocked", "ingester-5").await;
         self.watched.restart_with("ingester-5", ", advertise_port: 7000", "").await;
         self.watched.port = None;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         let to = (self.watched.fleet.ip(1), 7946);
         self.watched.forger = Some(tokio::spawn(async move {
@@ -249,12 +249,12 @@ impl Duty {
         self.watched.restart_with("ingester-5", "cluster_label: prod", "cluster_label: prodd").await;
         self.fires("AnnulusGateClosed", "ingester-1").await;
         self.watched.cure("AnnulusGateClosed", "ingester-5").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         // The flip.
         self.write_runtime(FLIPPED).await;
         self.phase("flipped").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         // These three alerts share one cause.
         self.watched.consul.pause();
@@ -265,14 +265,14 @@ impl Duty {
         writes.abort();
         self.watched.cure("AnnulusMirrorLag", "ingester-1").await;
         self.watched.cure("AnnulusOutboxGrowing", "ingester-1").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         self.write_runtime("multi_kv_config: { mirror_enabled: false, primary: memberlist }\n").await;
         self.fires("AnnulusRollbackUnsafe", "ingester-1").await;
         for number in 1..=5 {
-            self.watched.type_cure("AnnulusRollbackUnsafe", &format!("ingester-{number}")).await;
+            self.watched.run_remedy("AnnulusRollbackUnsafe", &format!("ingester-{number}")).await;
         }
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
 
         // A node starts with the old configuration and dies, so only Consul has its instance.
         self.watched
@@ -300,7 +300,7 @@ impl Duty {
             self.fires(alert, "ingester-1").await;
             self.watched.cure(alert, "ingester-1").await;
             lookups.abort();
-            self.watched.is_well().await;
+            self.watched.wait_until_healthy().await;
         }
 
         let large = serde_json::json!({ "a": "x".repeat(480_000) }).to_string();
@@ -312,7 +312,7 @@ impl Duty {
         self.fires("AnnulusFlipStuck", "ingester-1").await;
         self.watched.cure("AnnulusFlipStuck", "ingester-1").await;
         self.phase("dual").await;
-        self.watched.is_well().await;
+        self.watched.wait_until_healthy().await;
     }
 
     async fn phase(&self, phase: &str) {

@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::sized;
 use annulus_testkit::checker::Workload;
-use annulus_testkit::fleet::{FLIPPED, Fleet, RuntimeFile, id, live_members, two_stores, until_seen};
+use annulus_testkit::fleet::{FLIPPED, Fleet, RuntimeFile, id, live_members, two_stores, until_with_state};
 
 const PRIMARY: [(StoreKind, &str); 2] = [
     (StoreKind::InMemory, "multi_kv_config: { mirror_enabled: true, primary: inmemory }\n"),
@@ -47,7 +47,7 @@ async fn chaos_of_actors_nodes_and_flips_loses_nothing() {
             drill(fleet.nodes.choose(&mut rng).unwrap(), &mut rng);
             drills += 1;
         }
-        workload.goes_on().await;
+        workload.wait_for_progress().await;
         if rng.random_bool(0.5) {
             now = 1 - now;
             runtime.write(PRIMARY[now].1);
@@ -61,7 +61,7 @@ async fn chaos_of_actors_nodes_and_flips_loses_nothing() {
             let node = fleet.take(&id(number));
             workload.retire(node.id()).await;
             node.leave().await;
-            until_seen(
+            until_with_state(
                 "the others see it leave",
                 || fleet.nodes.iter().map(live_members).collect::<Vec<_>>(),
                 async || fleet.nodes.iter().all(|node| live_members(node).len() == NODES - 1),
@@ -72,7 +72,7 @@ async fn chaos_of_actors_nodes_and_flips_loses_nothing() {
             workload.add(fleet.nodes.last().unwrap());
             leaves += 1;
         }
-        workload.goes_on().await;
+        workload.wait_for_progress().await;
     }
     let writes = workload.writes_done();
     let report = workload.stop().await;

@@ -44,7 +44,7 @@ async fn compactions_of_etcd_lose_no_change() {
     for node in &fleet.nodes {
         until("the last write is read", async || count(node).await == Some(rounds)).await;
     }
-    workload.lookups_go_on().await;
+    workload.wait_for_lookups().await;
     workload.stop().await.assert_lookups();
     fleet.complete().await;
     assert_same_identities(&fleet, &before);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use annulus_testkit::fleet::PATIENCE;
+use annulus_testkit::fleet::WAIT_TIMEOUT;
 use annulus_testkit::{PortLease, consul, skip_or_fail, wait_until};
 
 const SERVERS: usize = 3;
@@ -82,7 +82,7 @@ impl ConsulCluster {
     /// Waits for a leader that accepts writes, and returns its number.
     pub(crate) async fn leader(&self) -> usize {
         let mut leader = None;
-        let found = wait_until(PATIENCE, async || {
+        let found = wait_until(WAIT_TIMEOUT, async || {
             leader = self.ask_leader().await;
             leader.is_some()
         })

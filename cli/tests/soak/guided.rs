@@ -23,12 +23,12 @@ const NODES: usize = 4;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The interval between invariant checks.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a fleet without faults may take to reach its goal.
-const PATIENCE: Duration = Duration::from_secs(1800);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1800);
 
-struct Story {
+struct Scenario {
     seed: u64,
     rng: SmallRng,
     cluster: Cluster,
@@ -48,7 +48,7 @@ fn phase(node: &Node) -> Option<usize> {
     })
 }
 
-impl Story {
+impl Scenario {
     fn tell(&mut self, what: impl Into<String>) {
         let at = self.cluster.elapsed().as_secs();
         self.log.push(format!("{at} s: {}", what.into()));
@@ -64,7 +64,7 @@ impl Story {
     fn pass(&mut self, time: Duration) {
         let end = self.cluster.elapsed() + time;
         while self.cluster.elapsed() < end {
-            self.cluster.advance(LOOK);
+            self.cluster.advance(POLL_INTERVAL);
             let phases: BTreeSet<usize> = self.cluster.nodes().filter_map(phase).collect();
             if phases.last().zip(phases.first()).is_some_and(|(last, first)| last - first > 1) {
                 self.fail(&format!("nodes are more than a phase apart: {phases:?}"));
@@ -169,7 +169,7 @@ impl Story {
 
     /// Migrates to a stage without faults, and repeats the order if the migration was abandoned.
     fn end_at(&mut self, goal: Stage) {
-        let end = self.cluster.elapsed() + PATIENCE;
+        let end = self.cluster.elapsed() + WAIT_TIMEOUT;
         let node = self.anybody();
         while !self.rests_at(node, goal) {
             if self.cluster.elapsed() > end {
@@ -191,7 +191,7 @@ impl Story {
 /// Runs one fleet, and returns the number of acknowledged writes.
 fn story(seed: u64) -> usize {
     let (rng, cluster) = (SmallRng::seed_from_u64(seed), guided::fleet(NODES, seed));
-    let mut story = Story { seed, rng, cluster, log: Vec::new() };
+    let mut story = Scenario { seed, rng, cluster, log: Vec::new() };
     let (next, written) = (Rc::default(), Written::default());
     (0..NODES).for_each(|node| write_through(&story.cluster, node, &next, &written));
     let (leader, canary) = (story.anybody(), story.anybody());

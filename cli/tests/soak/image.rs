@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use annulus_testkit::fleet::PATIENCE;
-use annulus_testkit::running::Running;
+use annulus_testkit::fleet::WAIT_TIMEOUT;
+use annulus_testkit::running::ChildGuard;
 use annulus_testkit::{root, wait_until};
 
 use crate::is_whole;
@@ -59,14 +59,18 @@ async fn image_binary_is_static_and_runs_in_its_minimal_rootfs() {
 
     let log = folder.path().join("log");
     let said = || fs::read_to_string(&log).unwrap();
-    let mut agent: Running = run(&image, &settings, &["agent", "--config", "/etc/annulus/annulus.yaml"])
+    let mut agent: ChildGuard = run(&image, &settings, &["agent", "--config", "/etc/annulus/annulus.yaml"])
         .stdout(Stdio::null())
         .stderr(fs::File::create(&log).unwrap())
         .spawn()
         .unwrap()
         .into();
     let address = || Some(said().split_once("url=")?.1.split_whitespace().next()?.trim_end_matches('/').to_owned());
-    assert!(wait_until(PATIENCE, async || !agent.runs() || address().is_some()).await && agent.runs(), "{}", said());
+    assert!(
+        wait_until(WAIT_TIMEOUT, async || !agent.is_running() || address().is_some()).await && agent.is_running(),
+        "{}",
+        said()
+    );
     let node = address().unwrap();
     let ask = |arguments: &[&str]| run(&image, &settings, &[&["--node", &node], arguments].concat()).output().unwrap();
     let ready = ask(&["wait", "--for", "ready", "--timeout", "30s"]);
@@ -75,7 +79,7 @@ async fn image_binary_is_static_and_runs_in_its_minimal_rootfs() {
     let problems = String::from_utf8(ask(&["problems"]).stdout).unwrap();
     assert!(problems.contains("refused") && !problems.contains("seed_unresolved"), "{problems}");
     agent.signal("TERM");
-    assert_eq!(agent.ends_within(PATIENCE), Some(0), "{}", said());
+    assert_eq!(agent.wait_for_exit(WAIT_TIMEOUT), Some(0), "{}", said());
 
     let program = image.join("usr/bin/annulus");
     let headers = Command::new("readelf").args(["--program-headers", "--wide"]).arg(&program).output();

@@ -33,13 +33,13 @@ async fn flips_lose_no_writes_when_consul_loses_its_leader_or_quorum() {
         file.write(FLIPPED);
         consul.kill(leader);
         fleet.primary(StoreKind::Memberlist).await;
-        workload.goes_on().await;
+        workload.wait_for_progress().await;
         consul.launch(leader);
         consul.leader().await;
         fleet.mirrored().await;
         file.write(MIRROR);
         fleet.primary(StoreKind::Consul).await;
-        workload.lookups_go_on().await;
+        workload.wait_for_lookups().await;
     }
     // With two of three servers down, Consul cannot write. The fleet must still flip to gossip.
     consul.leader().await;
@@ -47,7 +47,7 @@ async fn flips_lose_no_writes_when_consul_loses_its_leader_or_quorum() {
     consul.kill(2);
     file.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
-    workload.goes_on().await;
+    workload.wait_for_progress().await;
     consul.launch(1);
     consul.launch(2);
     consul.leader().await;

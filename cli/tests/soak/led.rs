@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulus_testkit::consul::Consul;
 use annulus_testkit::etcd::Etcd;
-use annulus_testkit::running::unconfigured;
+use annulus_testkit::running::clean_command;
 use annulus_testkit::wait_until;
 use serde_json::Value;
 
@@ -17,10 +17,10 @@ use crate::sized;
 use crate::writer::Writer;
 
 /// A step may wait for ten seconds of parity, and longer when nodes die.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 async fn migrate(agent: &Agent, arguments: &[&str]) -> Output {
-    let mut command = unconfigured(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
     command.arg("migrate").args(arguments).args(["--reason", "a soak", "--node", agent.http()]);
     tokio::process::Command::from(command).output().await.unwrap()
 }
@@ -44,7 +44,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
     assert!(begun.status.success(), "{order}: {begun:?}");
     let (from, _) = stands(agents, &agents.list[1]).await.unwrap();
     let deadly = from + 1 + turn % 6;
-    let moves = wait_until(PATIENCE, async || {
+    let moves = wait_until(WAIT_TIMEOUT, async || {
         let at = stands(agents, &agents.list[1]).await;
         at.is_some_and(|(number, primary)| number >= deadly || primary == store)
     });
@@ -52,7 +52,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
     let dead = agents.ids()[..=last / 4].to_vec();
     agents.kill(&dead);
     let mut said = None;
-    let arrives = wait_until(PATIENCE, async || {
+    let arrives = wait_until(WAIT_TIMEOUT, async || {
         // The order may be refused while the dead node still counts as a participant.
         let output = migrate(&agents.list[0], &[order]).await;
         let is_there = output.status.success();
@@ -66,7 +66,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
     }
     for agent in &agents.list {
         let mut at = None;
-        let reads = wait_until(PATIENCE, async || {
+        let reads = wait_until(WAIT_TIMEOUT, async || {
             at = stands(agents, agent).await;
             at.as_ref().is_some_and(|(_, primary)| primary == store)
         });

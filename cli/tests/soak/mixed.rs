@@ -3,7 +3,7 @@
 
 use annulus::Node;
 use annulus_testkit::dskit_peer::DskitPeer;
-use annulus_testkit::mixed_fleet::{Seen, all_see, dskit, node, route_alike};
+use annulus_testkit::mixed_fleet::{PartitionView, dskit, node, wait_for_partitions, wait_for_same_routing};
 
 use crate::sized;
 
@@ -37,15 +37,15 @@ fn partition(number: usize) -> (i32, (String, Vec<String>)) {
     (number as i32, ("ACTIVE".to_owned(), vec![owner]))
 }
 
-async fn agree(members: &[Member], wanted: &Seen) {
+async fn agree(members: &[Member], wanted: &PartitionView) {
     let ours: Vec<&Node> =
         members.iter().filter_map(|it| if let Member::Ours(it) = it { Some(it) } else { None }).collect();
     let theirs: Vec<&DskitPeer> =
         members.iter().filter_map(|it| if let Member::Theirs(it) = it { Some(it) } else { None }).collect();
-    all_see(&ours, &theirs, wanted).await;
+    wait_for_partitions(&ours, &theirs, wanted).await;
     for node in ours {
         for peer in &theirs {
-            route_alike(node, peer).await;
+            wait_for_same_routing(node, peer).await;
         }
     }
 }
@@ -61,7 +61,7 @@ async fn mixed_fleets_route_identically_across_restarts() {
             let Some(member) = Member::start(number, Some(&first)).await else { return };
             members.push(member);
         }
-        let wanted: Seen = (1..=size).map(partition).collect();
+        let wanted: PartitionView = (1..=size).map(partition).collect();
         agree(&members, &wanted).await;
         for number in 2..=size {
             members.remove(1).leave().await;

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::sized;
 use annulus_testkit::fleet::{
-    Fleet, all_identities, assert_same_identities, id, live_members, member_state, until, until_seen,
+    Fleet, all_identities, assert_same_identities, id, live_members, member_state, until, until_with_state,
 };
 
 /// The maximum number of recorded packets.
@@ -129,7 +129,7 @@ async fn replayed_packets_and_forged_leave_messages_remove_no_member_permanently
         sent += packets.len();
         flood(&socket, &packets, &fleet.nodes).await;
         flood(&socket, &forged(&fleet, round), &fleet.nodes).await;
-        until_seen(
+        until_with_state(
             "all are members again",
             || fleet.nodes.iter().map(live_members).collect::<Vec<_>>(),
             async || fleet.nodes.iter().all(|node| live_members(node).len() == 4),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::agents::Agents;
 use crate::sized;
-use annulus_testkit::fleet::PATIENCE;
+use annulus_testkit::fleet::WAIT_TIMEOUT;
 use annulus_testkit::wait_until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -25,7 +25,7 @@ async fn suspended_process_removes_no_instance_when_it_resumes() {
     }
     frozen.child.resume();
     let mut looks = 0_u64;
-    let back = wait_until(PATIENCE, async || {
+    let back = wait_until(WAIT_TIMEOUT, async || {
         let mut complete = true;
         for agent in &agents.list {
             let seen = agent.active(&agents.client).await;

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
-use super::gates::{MAJORITY, Passage, SKEW, VERSIONS, closed, gates, reached};
-use super::words::few;
+use super::gates::{MAJORITY, SKEW, Transition, VERSIONS, closed, gates, reached};
+use super::words::summarize;
 use crate::kv::StoreKind;
 use crate::migration::{MigrationStatus, Objection};
 
@@ -58,7 +58,7 @@ pub struct Fleet {
 impl Fleet {
     /// Lists the nodes that block a decision: those that have not acknowledged it, and those for which `missing`
     /// returns a reason.
-    pub(super) fn waits<'a>(
+    pub(super) fn blockers<'a>(
         &'a self,
         epoch: &'a EpochId,
         missing: impl Fn(&'a str, &'a Ack) -> Option<String> + 'a,
@@ -90,7 +90,7 @@ impl Fleet {
         if gone == 0 || seen > gone || overrides.contains_key(MAJORITY) {
             return None;
         }
-        let names = few(&self.gone.iter().cloned().collect::<Vec<_>>());
+        let names = summarize(&self.gone.iter().cloned().collect::<Vec<_>>());
         Some(format!(
             "{MAJORITY}: this node sees {seen} of {} nodes and may be cut off from the rest. Run the command on a node \
              that sees a majority, or add --override {MAJORITY}=REASON if these nodes are dead: {names}",
@@ -105,18 +105,20 @@ impl Fleet {
 /// `clocks` holds the measured lower bound of each node's clock offset in milliseconds. Positive means ahead.
 pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, clocks: &BTreeMap<String, i64>) {
     // Patch versions are compatible.
-    let is_alike = |other: &str| other.split('.').take(2).eq(version.split('.').take(2));
+    let is_compatible = |other: &str| other.split('.').take(2).eq(version.split('.').take(2));
     // At the goal, evaluate the next stage so that a dry run of the next command can report its blockers.
-    let on_its_way = latest.filter(|epoch| epoch.step != Step::Rest || epoch.stage != epoch.goal);
-    let goal = on_its_way.map_or(Stage::Clean, |epoch| epoch.goal);
+    let in_progress = latest.filter(|epoch| epoch.step != Step::Rest || epoch.stage != epoch.goal);
+    let goal = in_progress.map_or(Stage::Clean, |epoch| epoch.goal);
     for (node, ack) in fleet.nodes.iter_mut().filter_map(|(node, ack)| Some((node, ack.as_mut()?))) {
-        let Some(passage) = ack.stage.toward(goal).and_then(|next| Passage::between(ack.stage, next)) else { continue };
-        if passage.waits_for(VERSIONS) && !is_alike(&ack.version) {
+        let Some(transition) = ack.stage.toward(goal).and_then(|next| Transition::between(ack.stage, next)) else {
+            continue;
+        };
+        if transition.waits_for(VERSIONS) && !is_compatible(&ack.version) {
             let objection = Objection::OtherVersion { version: ack.version.clone(), expected: version.to_owned() };
             ack.closed.insert(VERSIONS.to_owned(), objection);
         }
         let ahead_ms = clocks.get(node).copied().unwrap_or_default();
-        if passage.waits_for(SKEW) && ahead_ms.unsigned_abs() >= MAX_SKEW_MS {
+        if transition.waits_for(SKEW) && ahead_ms.unsigned_abs() >= MAX_SKEW_MS {
             ack.closed.insert(SKEW.to_owned(), Objection::ClockOff { ahead_ms, limit_ms: MAX_SKEW_MS });
         }
     }
@@ -125,14 +127,14 @@ pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, c
 impl Ack {
     /// Builds the acknowledgement of the node named `own` for a migration between `stores`.
     ///
-    /// `besides` lists closed gates that are not part of `status`. The caller fills in `leads`, `version` and
+    /// `extra_blockers` lists closed gates that are not part of `status`. The caller fills in `leads`, `version` and
     /// `unix_ms`.
     #[must_use]
     pub fn of(
         follower: &Follower,
         own: &str,
         status: &MigrationStatus,
-        besides: &[(&str, Objection)],
+        extra_blockers: &[(&str, Objection)],
         stores: (StoreKind, StoreKind),
     ) -> Self {
         let mut ack = Self {
@@ -148,16 +150,18 @@ impl Ack {
             version: String::new(),
             unix_ms: 0,
         };
-        let held = |passage: Option<Passage>| passage.map(|way| closed(status, besides, way)).unwrap_or_default();
-        let no_way_back = |stage| stage == Stage::Flipped && !held(Some(Passage::Back)).is_empty();
-        let Some(memory) = follower.memory() else {
+        let held = |transition: Option<Transition>| {
+            transition.map(|way| closed(status, extra_blockers, way)).unwrap_or_default()
+        };
+        let no_way_back = |stage| stage == Stage::Flipped && !held(Some(Transition::Back)).is_empty();
+        let Some(persisted) = follower.persisted() else {
             // Report blockers before the migration starts, so that the operator can plan it.
             let next = ack.stage.toward(Stage::Clean);
-            ack.closed = held(next.and_then(|next| Passage::between(ack.stage, next)));
+            ack.closed = held(next.and_then(|next| Transition::between(ack.stage, next)));
             ack.no_way_back = no_way_back(ack.stage);
             return ack;
         };
-        let epoch = &memory.epoch;
+        let epoch = &persisted.epoch;
         let is_ours = [stores, (stores.1, stores.0)].contains(&(epoch.from, epoch.to));
         ack.stage = match follower.target(own).filter(|_| is_ours) {
             Some(target) => reached(status, target, (epoch.from, epoch.to)),
@@ -169,26 +173,26 @@ impl Ack {
             // At the goal, evaluate the next stage for a dry run of the next command.
             Step::Rest | Step::Return => ack.stage.toward(epoch.goal).or_else(|| ack.stage.toward(Stage::Clean)),
         };
-        ack.closed = held(match follower.goes_first(own) {
-            true => Some(Passage::Soak),
-            false => next.and_then(|next| Passage::between(ack.stage, next)),
+        ack.closed = held(match follower.is_canary(own) {
+            true => Some(Transition::Soak),
+            false => next.and_then(|next| Transition::between(ack.stage, next)),
         });
         ack.no_way_back = epoch.step == Step::Rest && no_way_back(ack.stage);
-        (ack.epoch, ack.fresh) = (memory.id.clone(), memory.fresh);
+        (ack.epoch, ack.fresh) = (persisted.id.clone(), persisted.fresh);
         ack
     }
 
     /// Returns the closed gates that are not overridden.
-    pub(super) fn holding(&self, epoch: &Epoch) -> impl Iterator<Item = (&String, &Objection)> {
+    pub(super) fn blocking_gates(&self, epoch: &Epoch) -> impl Iterator<Item = (&String, &Objection)> {
         self.closed.iter().filter(|(gate, _)| !epoch.overrides.contains_key(*gate))
     }
 
-    /// Formats the result of `holding` as one message.
-    pub(super) fn objections(&self, epoch: &Epoch) -> Option<String> {
+    /// Formats the result of `blocking_gates` as one message.
+    pub(super) fn describe_blockers(&self, epoch: &Epoch) -> Option<String> {
         let describe = |(gate, reason): (&String, &Objection)| {
             format!("{gate}: {}{reason}", if reason.is_unknown() { "unknown: " } else { "" })
         };
-        let held: Vec<String> = self.holding(epoch).map(describe).collect();
+        let held: Vec<String> = self.blocking_gates(epoch).map(describe).collect();
         (!held.is_empty()).then(|| held.join("; "))
     }
 }

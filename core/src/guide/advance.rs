@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::ack::{Ack, Fleet};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::gates::OTHERS;
-use super::words::few;
+use super::words::summarize;
 use crate::migration::RuntimeMulti;
 
 /// The leader's next action.
@@ -16,85 +16,86 @@ pub enum Next {
     /// Progress is blocked. Holds a description of each blocker.
     Wait(Vec<String>),
     /// The canaries have flipped and are healthy, but their soak time has not elapsed.
-    Watch,
+    Soak,
     /// Issue this decision. The caller sets its issuer, reason and timestamp.
     Issue(Box<Epoch>),
 }
 
 /// Returns the next action, given the latest decision and the fleet's acknowledgements.
 ///
-/// `late` means that the current step has timed out. `soaked` means that the canaries have been healthy for the soak
+/// `timed_out` means that the current step has timed out. `soaked` means that the canaries have been healthy for the soak
 /// time.
 #[must_use]
-pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, late: bool, soaked: bool) -> Next {
+pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, timed_out: bool, soaked: bool) -> Next {
     let (stage, goal) = (latest.stage, latest.goal);
     if fleet.nodes.is_empty() {
         // With no nodes, every check would pass vacuously.
         return Next::Wait(vec!["no live node is visible to acknowledge the decision".to_owned()]);
     }
-    let issue = |stage, step, goal| Next::Issue(Box::new(latest.then(id, stage, step, goal)));
+    let issue = |stage, step, goal| Next::Issue(Box::new(latest.successor(id, stage, step, goal)));
     match &latest.step {
-        Step::Rest => match (stage.toward(goal), fleet.waits(id, |_, ack| away(ack, stage))) {
+        Step::Rest => match (stage.toward(goal), fleet.blockers(id, |_, ack| stage_mismatch(ack, stage))) {
             (Some(next), _) => issue(stage, Step::Prepare { next }, goal),
             (None, waits) if waits.is_empty() => Next::Done,
             // A node adopted a rival decision with this number and will never adopt this one.
-            (None, _) if late && fleet.nodes.values().flatten().any(|ack| is_rival(&ack.epoch, id)) => {
+            (None, _) if timed_out && fleet.nodes.values().flatten().any(|ack| is_conflicting(&ack.epoch, id)) => {
                 issue(stage, Step::Rest, goal)
             }
             // Unresponsive nodes are checked again before the next step.
-            (None, _) if late => Next::Done,
+            (None, _) if timed_out => Next::Done,
             (None, waits) => Next::Wait(waits),
         },
         Step::Prepare { next } => {
-            let objection = |_: &str, ack: &Ack| away(ack, stage).or_else(|| ack.objections(latest));
-            let mut waits = fleet.waits(id, objection);
-            waits.extend(by_hand(latest, *next, &fleet.others));
+            let objection = |_: &str, ack: &Ack| stage_mismatch(ack, stage).or_else(|| ack.describe_blockers(latest));
+            let mut waits = fleet.blockers(id, objection);
+            waits.extend(manual_step(latest, *next, &fleet.others));
             match waits {
                 waits if waits.is_empty() => {
                     let only = latest.canary.clone().filter(|_| (stage, *next) == (Stage::Shadow, Stage::Flipped));
                     issue(stage, Step::Commit { next: *next, only }, goal)
                 }
-                _ if late => issue(stage, Step::Rest, stage),
+                _ if timed_out => issue(stage, Step::Rest, stage),
                 waits => Next::Wait(waits),
             }
         }
         Step::Commit { next, only } => {
-            let goes = |node: &str| only.as_ref().is_none_or(|only| only.contains(node));
+            let is_included = |node: &str| only.as_ref().is_none_or(|only| only.contains(node));
             // A canary that died may have been killed by the flip.
             let gone = only.iter().flatten().filter(|node| !fleet.nodes.contains_key(*node));
             let gone: Vec<String> = gone.map(|node| format!("canary {node} is not alive")).collect();
             // Canaries must stay healthy.
-            let unwell = |ack: &Ack| only.as_ref().and_then(|_| ack.objections(latest));
-            let missing = |node: &str, ack: &Ack| match goes(node) {
-                true => away(ack, *next).or_else(|| unwell(ack)),
-                false => away(ack, stage),
+            let unhealthy = |ack: &Ack| only.as_ref().and_then(|_| ack.describe_blockers(latest));
+            let missing = |node: &str, ack: &Ack| match is_included(node) {
+                true => stage_mismatch(ack, *next).or_else(|| unhealthy(ack)),
+                false => stage_mismatch(ack, stage),
             };
-            let mut waits = fleet.waits(id, missing);
+            let mut waits = fleet.blockers(id, missing);
             // If only `fresh` nodes are missing, the commit is reissued under a new number so that they apply it.
-            let mut but_fresh = fleet.waits(id, |node, ack| missing(node, ack).filter(|_| !(goes(node) && ack.fresh)));
+            let mut but_fresh =
+                fleet.blockers(id, |node, ack| missing(node, ack).filter(|_| !(is_included(node) && ack.fresh)));
             waits.extend(gone.iter().cloned());
             but_fresh.extend(gone);
             match (waits.is_empty(), only) {
                 (true, None) => issue(*next, Step::Rest, goal),
                 (true, Some(_)) => {
                     // Check the remaining nodes again: their prepare acknowledgements are old by now.
-                    let held = fleet.waits(id, |_, ack| ack.objections(latest));
+                    let held = fleet.blockers(id, |_, ack| ack.describe_blockers(latest));
                     match soaked {
                         true if held.is_empty() => issue(stage, Step::Commit { next: *next, only: None }, goal),
-                        _ if late => issue(stage, Step::Return, stage),
+                        _ if timed_out => issue(stage, Step::Return, stage),
                         true => Next::Wait(held),
-                        false => Next::Watch,
+                        false => Next::Soak,
                     }
                 }
                 (false, _) if but_fresh.is_empty() => issue(stage, latest.step.clone(), goal),
-                (false, _) if late => issue(stage, Step::Return, stage),
+                (false, _) if timed_out => issue(stage, Step::Return, stage),
                 (false, _) => Next::Wait(waits),
             }
         }
-        Step::Return => match fleet.waits(id, |_, ack| away(ack, stage)) {
+        Step::Return => match fleet.blockers(id, |_, ack| stage_mismatch(ack, stage)) {
             waits if waits.is_empty() => issue(stage, Step::Rest, goal),
             // Reissue, in case a node adopted a rival decision with this number.
-            _ if late => issue(stage, Step::Return, goal),
+            _ if timed_out => issue(stage, Step::Return, goal),
             waits => Next::Wait(waits),
         },
     }
@@ -102,7 +103,7 @@ pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, late: bool, soak
 
 /// Returns the manual step required for members that do not follow decisions. Without it they would be two stages
 /// behind after this step, and one group would write only to a store that the other does not read.
-fn by_hand(latest: &Epoch, next: Stage, others: &BTreeSet<String>) -> Option<String> {
+fn manual_step(latest: &Epoch, next: Stage, others: &BTreeSet<String>) -> Option<String> {
     let leaves_behind = matches!(
         (latest.stage, next),
         (Stage::Shadow, Stage::Flipped) | (Stage::Flipped, Stage::Sealed) | (Stage::Dual, Stage::Wired)
@@ -112,7 +113,7 @@ fn by_hand(latest: &Epoch, next: Stage, others: &BTreeSet<String>) -> Option<Str
     }
     let RuntimeMulti { primary, mirror_enabled } = latest.stage.runtime(latest.from, latest.to);
     let (primary, mirror) = (primary.unwrap_or(latest.from), mirror_enabled.unwrap_or_default());
-    let others = few(&others.iter().cloned().collect::<Vec<_>>());
+    let others = summarize(&others.iter().cloned().collect::<Vec<_>>());
     Some(format!(
         "{OTHERS}: some members do not follow guided migrations. Set multi_kv_config: {{ mirror_enabled: {mirror}, \
          primary: {primary} }} in their runtime file, then repeat the command with --override {OTHERS}=REASON. \
@@ -121,11 +122,11 @@ fn by_hand(latest: &Epoch, next: Stage, others: &BTreeSet<String>) -> Option<Str
 }
 
 /// Returns whether `one` is a different decision with the same number as `id`.
-fn is_rival(one: &EpochId, id: &EpochId) -> bool {
+fn is_conflicting(one: &EpochId, id: &EpochId) -> bool {
     one.number == id.number && one != id
 }
 
-fn away(ack: &Ack, stage: Stage) -> Option<String> {
+fn stage_mismatch(ack: &Ack, stage: Stage) -> Option<String> {
     (ack.stage != stage).then(|| format!("is at {}, not at {stage}", ack.stage))
 }
 
@@ -133,7 +134,7 @@ fn away(ack: &Ack, stage: Stage) -> Option<String> {
 ///
 /// # Errors
 /// Returns a message if `goal` is an earlier stage and the fleet is sealed or is committing the seal.
-pub fn aim((id, latest): (&EpochId, &Epoch), goal: Stage) -> Result<Epoch, String> {
+pub fn retarget((id, latest): (&EpochId, &Epoch), goal: Stage) -> Result<Epoch, String> {
     let Epoch { stage, step, .. } = latest;
     // A commit in progress counts as done: some nodes may already have stopped writing the old store.
     let furthest = match step {
@@ -149,5 +150,5 @@ pub fn aim((id, latest): (&EpochId, &Epoch), goal: Stage) -> Result<Epoch, Strin
         Step::Commit { .. } | Step::Return => Step::Return,
         Step::Prepare { .. } | Step::Rest => Step::Rest,
     };
-    Ok(latest.then(id, *stage, step, goal))
+    Ok(latest.successor(id, *stage, step, goal))
 }

@@ -9,7 +9,7 @@ use crate::clock::Now;
 use crate::kv::Mergeable;
 
 /// Maximum number of decisions kept.
-const KEPT: usize = 100;
+const MAX_DECISIONS: usize = 100;
 
 /// The last 100 decisions of a migration. Merging two chains keeps the last 100 of their union.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ impl Chain {
     }
 
     fn prune(&mut self) {
-        while self.0.len() > KEPT {
+        while self.0.len() > MAX_DECISIONS {
             self.0.pop_first();
         }
     }
@@ -99,18 +99,18 @@ impl Chain {
 
 impl Mergeable for Chain {
     fn join(&mut self, other: &Self, now: Now) -> Option<Self> {
-        let mut news = other.delta(Some(self), now)?;
-        self.0.extend(news.0.clone());
+        let mut added = other.delta(Some(self), now)?;
+        self.0.extend(added.0.clone());
         self.prune();
-        news.0.retain(|id, _| self.0.contains_key(id));
-        (!news.0.is_empty()).then_some(news)
+        added.0.retain(|id, _| self.0.contains_key(id));
+        (!added.0.is_empty()).then_some(added)
     }
 
     fn delta(&self, base: Option<&Self>, _: Now) -> Option<Self> {
         let is_new = |id: &EpochId| base.is_none_or(|base| !base.0.contains_key(id));
-        let news: BTreeMap<_, _> =
+        let added: BTreeMap<_, _> =
             self.0.iter().filter(|(id, _)| is_new(id)).map(|(id, epoch)| (id.clone(), epoch.clone())).collect();
-        (!news.is_empty()).then_some(Self(news))
+        (!added.is_empty()).then_some(Self(added))
     }
 
     fn content(&self) -> Vec<String> {

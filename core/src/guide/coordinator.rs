@@ -16,7 +16,7 @@ pub use self::order::{NotStarted, Order, check_sequence};
 use super::ack::{Ack, Fleet, compare_nodes};
 use super::chain::Chain;
 use super::epoch::{Epoch, EpochId, Stage};
-use super::follower::{Follower, Memory};
+use super::follower::{Follower, FollowerState};
 use super::gates::reached;
 use super::lead::{Leader, Patience};
 use super::participants::Participants;
@@ -48,14 +48,14 @@ pub struct MirrorSettings {
     /// Whether a decision selected these settings, rather than the runtime file.
     pub guided: bool,
     /// Whether the old store has been retired.
-    pub given_up: bool,
+    pub retired: bool,
 }
 
 /// A decision that the node has just adopted.
 #[derive(Clone, Debug)]
 pub struct Adopted {
     /// The state to persist before the node acts on the decision or acknowledges it.
-    pub memory: Memory,
+    pub persisted: FollowerState,
     /// If the decision cancels the migration, the settings to apply once before [`Coordinator::settings`]. The node
     /// may have missed the rollback, and the runtime file may not name a primary.
     pub last_settings: Option<MirrorSettings>,
@@ -92,7 +92,7 @@ impl Coordinator {
     #[must_use]
     pub fn new(config: CoordinatorConfig, follower: Follower) -> Self {
         // Start from the saved decision, in case both stores have lost it.
-        let saved: Vec<Epoch> = follower.memory().map(|memory| memory.epoch.clone()).into_iter().collect();
+        let saved: Vec<Epoch> = follower.persisted().map(|persisted| persisted.epoch.clone()).into_iter().collect();
         Self {
             config,
             follower,
@@ -128,15 +128,15 @@ impl Coordinator {
     }
 
     /// Merges decisions from either store, and adopts the latest of them if it is new.
-    pub fn see(&mut self, chain: &Chain, now: Now) -> Option<Adopted> {
+    pub fn adopt(&mut self, chain: &Chain, now: Now) -> Option<Adopted> {
         let (id, epoch) = chain.latest()?;
         self.learn(chain, now);
         let was_guided = self.loaded && self.target().is_some();
-        if !self.follower.see(id, epoch) {
+        if !self.follower.adopt(id, epoch) {
             return None;
         }
         let last_settings = (was_guided && epoch.is_released()).then(|| MirrorSettings::of(epoch.stage, epoch));
-        Some(Adopted { memory: self.follower.memory()?.clone(), last_settings })
+        Some(Adopted { persisted: self.follower.persisted()?.clone(), last_settings })
     }
 
     /// Records that the initial read of the stores has finished or timed out. Until then the decision saved on disk may
@@ -160,7 +160,7 @@ impl Coordinator {
     /// none, the migration was cancelled, or it concerns other stores.
     #[must_use]
     pub fn target(&self) -> Option<(Stage, &Epoch)> {
-        let epoch = &self.follower.memory()?.epoch;
+        let epoch = &self.follower.persisted()?.epoch;
         Some((self.follower.target(&self.config.own).filter(|_| self.has_stores_of(epoch))?, epoch))
     }
 
@@ -187,7 +187,7 @@ impl Coordinator {
             return Some(MirrorSettings::of(stage, epoch));
         }
         let runtime = self.file.or_else(|| (!self.config.has_file).then(RuntimeMulti::default))?;
-        Some(MirrorSettings { runtime, guided: false, given_up: false })
+        Some(MirrorSettings { runtime, guided: false, retired: false })
     }
 
     /// Returns whether the runtime file conflicts with the decision in effect.
@@ -205,8 +205,8 @@ impl Coordinator {
     }
 
     /// Updates this node's acknowledgement and returns whether it must be published. Figures inside blockers change
-    /// constantly and do not count as a change. `besides` lists the closed gates that are not part of `status`.
-    pub fn acknowledge(&mut self, status: &MigrationStatus, besides: &[(&str, Objection)], now: Now) -> bool {
+    /// constantly and do not count as a change. `extra_blockers` lists the closed gates that are not part of `status`.
+    pub fn acknowledge(&mut self, status: &MigrationStatus, extra_blockers: &[(&str, Objection)], now: Now) -> bool {
         if !self.acknowledges(status) {
             return false;
         }
@@ -214,7 +214,7 @@ impl Coordinator {
             leads: self.leads,
             version: self.config.version.to_owned(),
             unix_ms: now.unix_millis(),
-            ..Ack::of(&self.follower, &self.config.own, status, besides, self.config.stores)
+            ..Ack::of(&self.follower, &self.config.own, status, extra_blockers, self.config.stores)
         };
         let is_equivalent = |last: &Ack| {
             let newer = Ack { closed: last.closed.clone(), unix_ms: last.unix_ms, ..ack.clone() };
@@ -281,7 +281,7 @@ impl Coordinator {
         if !self.leads {
             self.participants.expire(now);
         }
-        self.participants.cleans_up(&self.config.own, now)
+        self.participants.is_cleanup_owner(&self.config.own, now)
     }
 
     /// Returns whether a node is live or was recently live.
@@ -293,6 +293,6 @@ impl Coordinator {
 
 impl MirrorSettings {
     fn of(stage: Stage, epoch: &Epoch) -> Self {
-        Self { runtime: stage.runtime(epoch.from, epoch.to), guided: true, given_up: stage >= Stage::Sealed }
+        Self { runtime: stage.runtime(epoch.from, epoch.to), guided: true, retired: stage >= Stage::Sealed }
     }
 }

@@ -181,7 +181,7 @@ impl Epoch {
     }
 
     /// Returns the successor of this decision, whose ID is `id`. The issuer, reason and timestamp are copied unchanged.
-    pub(super) fn then(&self, id: &EpochId, stage: Stage, step: Step, goal: Stage) -> Self {
+    pub(super) fn successor(&self, id: &EpochId, stage: Stage, step: Step, goal: Stage) -> Self {
         // If the fleet gives up before the goal, control does not return to the runtime file.
         let releases = self.releases && goal == self.goal;
         Self {

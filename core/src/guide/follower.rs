@@ -9,16 +9,16 @@ use super::epoch::{Epoch, EpochId, Stage, Step};
 
 /// The follower state that a node persists to disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Memory {
+pub struct FollowerState {
     /// The ID of the decision that the node follows.
     pub id: EpochId,
     /// The decision that the node follows.
     pub epoch: Epoch,
-    /// Whether the decision is a commit that the node must not apply. See [`Follower::see`].
+    /// Whether the decision is a commit that the node must not apply. See [`Follower::adopt`].
     pub fresh: bool,
 }
 
-impl Hash for Memory {
+impl Hash for FollowerState {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // The ID includes a hash of the whole decision.
         (&self.id, self.fresh).hash(state);
@@ -28,20 +28,20 @@ impl Hash for Memory {
 /// Tracks the decision that a node follows and the stage that it should be in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Follower {
-    memory: Option<Arc<Memory>>,
+    persisted: Option<Arc<FollowerState>>,
 }
 
 impl Follower {
     /// Creates a follower from the state that a previous process persisted, if any.
     #[must_use]
-    pub fn resume(memory: Option<Memory>) -> Self {
-        Self { memory: memory.map(Arc::new) }
+    pub fn resume(persisted: Option<FollowerState>) -> Self {
+        Self { persisted: persisted.map(Arc::new) }
     }
 
     /// Returns the state that must be persisted before the node acknowledges the decision.
     #[must_use]
-    pub fn memory(&self) -> Option<&Memory> {
-        self.memory.as_deref()
+    pub fn persisted(&self) -> Option<&FollowerState> {
+        self.persisted.as_deref()
     }
 
     /// Handles a decision found in either store. Returns whether the node adopted it.
@@ -51,11 +51,11 @@ impl Follower {
     ///
     /// A node without persisted state may have acknowledged a rival decision before it restarted. If the first decision
     /// it finds is a commit, it stays in the current stage and reports itself as `fresh`.
-    pub fn see(&mut self, id: &EpochId, epoch: &Epoch) -> bool {
-        let is_later = self.memory().is_none_or(|known| id.number > known.id.number);
+    pub fn adopt(&mut self, id: &EpochId, epoch: &Epoch) -> bool {
+        let is_later = self.persisted().is_none_or(|known| id.number > known.id.number);
         if is_later {
-            let fresh = self.memory.is_none() && matches!(epoch.step, Step::Commit { .. });
-            self.memory = Some(Arc::new(Memory { id: id.clone(), epoch: epoch.clone(), fresh }));
+            let fresh = self.persisted.is_none() && matches!(epoch.step, Step::Commit { .. });
+            self.persisted = Some(Arc::new(FollowerState { id: id.clone(), epoch: epoch.clone(), fresh }));
         }
         is_later
     }
@@ -64,7 +64,7 @@ impl Follower {
     /// migration was cancelled.
     #[must_use]
     pub fn target(&self, own: &str) -> Option<Stage> {
-        let Memory { epoch, fresh, .. } = self.memory().filter(|memory| !memory.epoch.is_released())?;
+        let FollowerState { epoch, fresh, .. } = self.persisted().filter(|persisted| !persisted.epoch.is_released())?;
         Some(match &epoch.step {
             Step::Commit { next, only } if !fresh && only.as_ref().is_none_or(|only| only.contains(own)) => *next,
             _ => epoch.stage,
@@ -73,8 +73,8 @@ impl Follower {
 
     /// Returns whether the node named `own` is a canary of the current commit.
     #[must_use]
-    pub fn goes_first(&self, own: &str) -> bool {
-        let step = self.memory().map(|memory| &memory.epoch.step);
+    pub fn is_canary(&self, own: &str) -> bool {
+        let step = self.persisted().map(|persisted| &persisted.epoch.step);
         matches!(step, Some(Step::Commit { only: Some(only), .. }) if only.contains(own))
     }
 }

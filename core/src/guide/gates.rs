@@ -23,7 +23,7 @@ const ROLLBACK: &str = "rollback";
 
 /// A transition that gates can block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Passage {
+pub(super) enum Transition {
     Mirror,
     Shadow,
     Flip,
@@ -36,8 +36,8 @@ pub(super) enum Passage {
 }
 
 /// Every gate, with the transitions that it blocks.
-const TABLE: &[(&str, &[Passage])] = {
-    use Passage::{Back, Finish, Flip, Mirror, Seal, Shadow, Soak};
+const GATES: &[(&str, &[Transition])] = {
+    use Transition::{Back, Finish, Flip, Mirror, Seal, Shadow, Soak};
     &[
         (READY, &[Mirror, Shadow, Flip, Soak, Seal, Finish]),
         ("mirror", &[Shadow, Flip, Soak, Back]),
@@ -74,10 +74,10 @@ const TABLE: &[(&str, &[Passage])] = {
 
 /// Returns the names of all gates. Any of them can be overridden.
 pub fn gates() -> impl Iterator<Item = &'static str> {
-    TABLE.iter().map(|(name, _)| *name)
+    GATES.iter().map(|(name, _)| *name)
 }
 
-impl Passage {
+impl Transition {
     /// Returns `None` if the transition has no gates.
     pub(super) const fn between(stage: Stage, next: Stage) -> Option<Self> {
         Some(match (stage, next) {
@@ -92,7 +92,7 @@ impl Passage {
     }
 
     pub(super) fn waits_for(self, gate: &str) -> bool {
-        TABLE.iter().any(|(name, passages)| *name == gate && passages.contains(&self))
+        GATES.iter().any(|(name, transitions)| *name == gate && transitions.contains(&self))
     }
 }
 
@@ -109,16 +109,16 @@ pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreKind, 
     if is_there { target } else { Stage::ALL.into_iter().find(|stage| is(*stage)).unwrap_or(Stage::Wired) }
 }
 
-/// Returns the closed gates, from `status` and `besides`, that block `passage`.
+/// Returns the closed gates, from `status` and `extra_blockers`, that block `transition`.
 pub(super) fn closed(
     status: &MigrationStatus,
-    besides: &[(&str, Objection)],
-    passage: Passage,
+    extra_blockers: &[(&str, Objection)],
+    transition: Transition,
 ) -> BTreeMap<String, Objection> {
     let of_stores = status.gates.iter().filter_map(|gate| Some((&*gate.name, gate.objection.as_ref()?)));
-    let all = of_stores.chain(besides.iter().map(|(gate, objection)| (*gate, objection)));
-    let mut closed = all.filter(|(gate, _)| passage.waits_for(gate));
-    if passage != Passage::Back {
+    let all = of_stores.chain(extra_blockers.iter().map(|(gate, objection)| (*gate, objection)));
+    let mut closed = all.filter(|(gate, _)| transition.waits_for(gate));
+    if transition != Transition::Back {
         return closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect();
     }
     let age_ms = match status.rollback {

@@ -40,15 +40,15 @@ mod tests;
 mod words;
 
 pub use self::ack::{Ack, Fleet, compare_nodes};
-pub use self::advance::{Next, advance, aim};
+pub use self::advance::{Next, advance, retarget};
 pub use self::chain::{Break, Chain};
 pub use self::coordinator::{
     Adopted, Coordinator, CoordinatorConfig, Decision, MirrorSettings, NotStarted, Order, Proposal, check_sequence,
 };
 pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage};
-pub use self::follower::{Follower, Memory};
+pub use self::follower::{Follower, FollowerState};
 pub use self::gates::{READY, gates, reached};
 pub use self::lead::{Countdown, Leader, Patience};
-pub use self::ring_gates::{RingGates, RingSight};
+pub use self::ring_gates::{RingGates, RingObservation};
 pub use self::seal::{begins_seal, seal_or_stay};
-pub use self::words::few;
+pub use self::words::summarize;

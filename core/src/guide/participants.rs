@@ -9,7 +9,7 @@ use crate::swim::Member;
 use crate::wire::message::{MemberState, NodeName};
 
 /// How long a missing node still counts as a participant.
-const REMEMBERED: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Participants {
@@ -18,13 +18,13 @@ pub(super) struct Participants {
     /// The participants, each with the time at which it went missing, if it did.
     known: BTreeMap<NodeName, Option<Instant>>,
     /// The time of the first update.
-    begun: Option<Instant>,
+    started: Option<Instant>,
 }
 
 impl Participants {
     /// Updates the participants from `members`, which is sorted by name. Returns immediately if the list is unchanged.
     pub(super) fn update(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) {
-        self.begun.get_or_insert(now);
+        self.started.get_or_insert(now);
         if Arc::ptr_eq(&self.list, members) {
             return;
         }
@@ -53,9 +53,9 @@ impl Participants {
         self.known.iter().filter(|(_, gone)| gone.is_some()).map(|(name, _)| name.to_string()).collect()
     }
 
-    /// Removes participants that have been missing for `REMEMBERED`.
+    /// Removes participants that have been missing for `RETENTION`.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.known.retain(|_, gone| gone.is_none_or(|since| now.saturating_duration_since(since) < REMEMBERED));
+        self.known.retain(|_, gone| gone.is_none_or(|since| now.saturating_duration_since(since) < RETENTION));
     }
 
     /// Returns whether a node is live or was recently live.
@@ -65,10 +65,10 @@ impl Participants {
 
     /// Returns whether this node is responsible for cleanup. That is the first live participant by name, once it has
     /// observed the membership for long enough.
-    pub(super) fn cleans_up(&self, own: &str, now: Instant) -> bool {
+    pub(super) fn is_cleanup_owner(&self, own: &str, now: Instant) -> bool {
         let first = self.known.iter().find(|(_, gone)| gone.is_none());
         first.is_some_and(|(name, _)| name.as_str() == own)
-            && self.begun.is_some_and(|begun| now.saturating_duration_since(begun) >= REMEMBERED)
+            && self.started.is_some_and(|started| now.saturating_duration_since(started) >= RETENTION)
     }
 }
 
@@ -103,8 +103,8 @@ mod tests {
     #[test]
     fn a_dead_node_counts_for_an_hour_even_if_membership_forgets_it() {
         use MemberState::{Alive, Dead, Left, Suspect};
-        let (mut participants, begun) = (Participants::default(), Now::read().mono);
-        let at = |minutes: u64| begun + Duration::from_secs(60 * minutes);
+        let (mut participants, started) = (Participants::default(), Now::read().mono);
+        let at = |minutes: u64| started + Duration::from_secs(60 * minutes);
         let gone = |participants: &Participants| participants.missing().into_iter().collect::<Vec<_>>();
         participants
             .update(&members(&[("a", Alive), ("b", Alive), ("c", Suspect), ("d", Alive), ("mimir", Alive)]), at(0));
@@ -124,12 +124,12 @@ mod tests {
     #[test]
     fn the_first_live_node_cleans_up_after_an_hour() {
         use MemberState::{Alive, Dead};
-        let (mut participants, begun) = (Participants::default(), Now::read().mono);
-        participants.update(&members(&[("a", Alive), ("b", Alive), ("c", Alive)]), begun);
-        assert!(!participants.cleans_up("a", begun + REMEMBERED / 2), "a node may be missing only briefly");
-        let later = begun + REMEMBERED;
-        assert_eq!(["a", "b", "c"].map(|own| participants.cleans_up(own, later)), [true, false, false]);
+        let (mut participants, started) = (Participants::default(), Now::read().mono);
+        participants.update(&members(&[("a", Alive), ("b", Alive), ("c", Alive)]), started);
+        assert!(!participants.is_cleanup_owner("a", started + RETENTION / 2), "a node may be missing only briefly");
+        let later = started + RETENTION;
+        assert_eq!(["a", "b", "c"].map(|own| participants.is_cleanup_owner(own, later)), [true, false, false]);
         participants.update(&members(&[("a", Dead), ("b", Alive), ("c", Alive)]), later);
-        assert_eq!(["a", "b", "c"].map(|own| participants.cleans_up(own, later)), [false, true, false]);
+        assert_eq!(["a", "b", "c"].map(|own| participants.is_cleanup_owner(own, later)), [false, true, false]);
     }
 }

@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use super::gates::{HEALTH, ISLANDS, LOOKUPS, STEADY, WATCH, WINDOW};
-use super::words::few;
+use super::words::summarize;
 use crate::clock::Now;
 use crate::migration::{Match, Objection, Peer, match_instances, millis};
 use crate::ring::Snapshot;
 use crate::swim::Member;
 
-/// A node's observation of one ring at one moment: the input to [`RingGates::look`].
+/// A node's observation of one ring at one moment: the input to [`RingGates::evaluate`].
 #[derive(Clone, Copy, Debug)]
-pub struct RingSight<'a> {
+pub struct RingObservation<'a> {
     /// The local node's name.
     pub own: &'a str,
     /// The current ring snapshot.
@@ -23,7 +23,7 @@ pub struct RingSight<'a> {
     /// The time until all nodes follow a decision and their writes from that period have been mirrored.
     pub window: Duration,
     /// Whether the local node is a canary.
-    pub goes_first: bool,
+    pub is_canary: bool,
 }
 
 /// Evaluates the gates for one ring and keeps the history that they need.
@@ -38,12 +38,12 @@ pub struct RingGates {
     /// The number of mismatched lookups and when it last changed.
     mismatches: (u64, Option<Instant>),
     /// The heartbeat summary from before this node flipped as a canary.
-    before: Option<Beats>,
+    before: Option<HeartbeatSummary>,
 }
 
 /// A summary of a ring's heartbeats.
 #[derive(Clone, Copy, Debug)]
-struct Beats {
+struct HeartbeatSummary {
     unhealthy: usize,
     /// The age of the newest heartbeat from another instance.
     newest: Option<Duration>,
@@ -59,16 +59,16 @@ impl RingGates {
     }
 
     /// Returns all closed ring gates, regardless of the transition that they block. Visits every instance and member.
-    pub fn look(&mut self, sight: &RingSight<'_>, now: Now) -> Vec<(&'static str, Objection)> {
-        let beats = Beats::of(sight, now);
-        let before = self.before.filter(|_| sight.goes_first).unwrap_or(beats);
+    pub fn evaluate(&mut self, observation: &RingObservation<'_>, now: Now) -> Vec<(&'static str, Objection)> {
+        let beats = HeartbeatSummary::of(observation, now);
+        let before = self.before.filter(|_| observation.is_canary).unwrap_or(beats);
         self.before = Some(before);
         let gates = [
-            (ISLANDS, self.islands(sight, now)),
-            (STEADY, self.steady(sight.ring, now.mono)),
-            (LOOKUPS, self.lookups(sight.mismatches, now.mono)),
-            (WINDOW, self.window(sight)),
-            (HEALTH, self.health(sight.ring, before, beats)),
+            (ISLANDS, self.islands(observation, now)),
+            (STEADY, self.steady(observation.ring, now.mono)),
+            (LOOKUPS, self.lookups(observation.mismatches, now.mono)),
+            (WINDOW, self.window(observation)),
+            (HEALTH, self.health(observation.ring, before, beats)),
             (WATCH, self.watch(before, beats)),
         ];
         gates.into_iter().filter_map(|(gate, objection)| Some((gate, objection?))).collect()
@@ -76,16 +76,16 @@ impl RingGates {
 
     /// Detects a gossip partition, which Consul hides because all sides write heartbeats to it. An instance with fresh
     /// heartbeats that is not a member here is on another side. However small that side is, it would miss the decision.
-    fn islands(&self, sight: &RingSight<'_>, now: Now) -> Option<Objection> {
+    fn islands(&self, observation: &RingObservation<'_>, now: Now) -> Option<Objection> {
         let beating =
-            sight.ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);
+            observation.ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);
         let instances: Vec<(&str, &str)> = beating.map(|(one, _)| (&*one.id, &*one.addr)).collect();
-        let peers = Peer::live(sight.members);
+        let peers = Peer::live(observation.members);
         // The `members` gate reports ambiguous matches.
         let missing = instances.iter().zip(match_instances(&instances, &peers)).filter(|(_, to)| *to == Match::Missing);
-        let apart: Vec<String> = missing.map(|((id, _), _)| (*id).to_owned()).collect();
-        let instances = apart.len();
-        (instances > 0).then(|| Objection::Islands { ring: self.name.clone(), instances, such_as: few(&apart) })
+        let outside: Vec<String> = missing.map(|((id, _), _)| (*id).to_owned()).collect();
+        let instances = outside.len();
+        (instances > 0).then(|| Objection::Islands { ring: self.name.clone(), instances, such_as: summarize(&outside) })
     }
 
     /// Returns the time until the `steady` gate opens if the ring does not change again.
@@ -111,15 +111,19 @@ impl RingGates {
             .then(|| Objection::LookupsDiffer { ring: self.name.clone(), mismatches })
     }
 
-    fn window(&self, sight: &RingSight<'_>) -> Option<Objection> {
-        let timeout = sight.ring.options().heartbeat_timeout;
-        let (window_ms, timeout_ms) = (millis(sight.window), millis(timeout));
-        (sight.window > timeout / 4).then(|| Objection::LongWindow { ring: self.name.clone(), window_ms, timeout_ms })
+    fn window(&self, observation: &RingObservation<'_>) -> Option<Objection> {
+        let timeout = observation.ring.options().heartbeat_timeout;
+        let (window_ms, timeout_ms) = (millis(observation.window), millis(timeout));
+        (observation.window > timeout / 4).then(|| Objection::LongWindow {
+            ring: self.name.clone(),
+            window_ms,
+            timeout_ms,
+        })
     }
 
     /// Tolerates one more unhealthy instance, or 1 % of the ring if that is larger: instances fail for other reasons
     /// too.
-    fn health(&self, ring: &Snapshot, before: Beats, now: Beats) -> Option<Objection> {
+    fn health(&self, ring: &Snapshot, before: HeartbeatSummary, now: HeartbeatSummary) -> Option<Objection> {
         let (before, unhealthy) = (before.unhealthy, now.unhealthy);
         (unhealthy > before + (ring.instances().len() / 100).max(1)).then(|| Objection::MoreUnhealthy {
             ring: self.name.clone(),
@@ -129,18 +133,19 @@ impl RingGates {
     }
 
     /// Closed if other instances' heartbeats arrived from the old store but do not arrive from the new one.
-    fn watch(&self, before: Beats, now: Beats) -> Option<Objection> {
+    fn watch(&self, before: HeartbeatSummary, now: HeartbeatSummary) -> Option<Objection> {
         let (before, age) = (before.newest?, now.newest?);
         (before <= self.overdue && age > self.overdue)
             .then(|| Objection::StaleRing { ring: self.name.clone(), age_ms: millis(age) })
     }
 }
 
-impl Beats {
-    fn of(sight: &RingSight<'_>, now: Now) -> Self {
-        let others = sight.ring.heartbeats().filter(|(one, beat)| *one.id != *sight.own && !beat.dated_ahead);
+impl HeartbeatSummary {
+    fn of(observation: &RingObservation<'_>, now: Now) -> Self {
+        let others =
+            observation.ring.heartbeats().filter(|(one, beat)| *one.id != *observation.own && !beat.dated_ahead);
         Self {
-            unhealthy: sight.ring.heartbeats().filter(|(_, beat)| !beat.fresh).count(),
+            unhealthy: observation.ring.heartbeats().filter(|(_, beat)| !beat.fresh).count(),
             newest: others.map(|(_, beat)| age(beat.timestamp, now)).min(),
         }
     }

@@ -6,7 +6,7 @@
 
 use super::epoch::{Epoch, Stage, Step};
 use super::gates::LEFTOVERS;
-use super::words::few;
+use super::words::summarize;
 use crate::migration::ParityReport;
 
 /// Returns whether the stores must be compared before `next` is issued. The check must precede the first commit of the
@@ -28,7 +28,7 @@ pub fn seal_or_stay(seal: Epoch, compared: Result<&ParityReport, &str>) -> Epoch
             if keys.is_empty() {
                 return seal;
             }
-            let (old, keys) = (seal.from, few(&keys));
+            let (old, keys) = (seal.from, summarize(&keys));
             format!("some writes to {keys} exist only in {old}. Run `annulus migrate restore` to copy them")
         }
         Err(error) => format!("the stores could not be compared: {error}"),

@@ -23,7 +23,7 @@ pub const BEACONS_CODEC: &str = "propagationDelayTracker";
 const MAX_DECLARED: usize = 1 << 20;
 
 /// Number of recent beacons over which the worst delay is computed.
-const LATEST: usize = 10;
+const RECENT_BEACONS: usize = 10;
 
 /// A beacon. (dskit: `BeaconDesc`)
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -100,14 +100,14 @@ impl Codec for BeaconsCodec {
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
         let beacons: &Beacons =
-            value.downcast_ref().ok_or_else(|| bad("the value is not a set of propagation beacons"))?;
+            value.downcast_ref().ok_or_else(|| codec_error("the value is not a set of propagation beacons"))?;
         let compressed = snap::raw::Encoder::new().compress_vec(&prost::Message::encode_to_vec(beacons));
-        compressed.map_err(|error| bad(&error.to_string()))
+        compressed.map_err(|error| codec_error(&error.to_string()))
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
-        let proto = snappy::unpack(bytes, MAX_DECLARED).map_err(|reason| bad(&reason))?;
-        let beacons: Beacons = prost::Message::decode(&*proto).map_err(|error| bad(&error.to_string()))?;
+        let proto = snappy::unpack(bytes, MAX_DECLARED).map_err(|reason| codec_error(&reason))?;
+        let beacons: Beacons = prost::Message::decode(&*proto).map_err(|error| codec_error(&error.to_string()))?;
         Ok(Value::new(beacons))
     }
 
@@ -117,7 +117,7 @@ impl Codec for BeaconsCodec {
 
     fn to_json(&self, value: &Value) -> Result<serde_json::Value, CodecError> {
         let beacons: &Beacons =
-            value.downcast_ref().ok_or_else(|| bad("the value is not a set of propagation beacons"))?;
+            value.downcast_ref().ok_or_else(|| codec_error("the value is not a set of propagation beacons"))?;
         let shown = beacons.beacons.iter().map(|(id, beacon)| {
             let Beacon { published_at, deleted_at, published_by } = beacon;
             let beacon = json!({"published_at": published_at, "deleted_at": deleted_at, "published_by": published_by});
@@ -127,7 +127,7 @@ impl Codec for BeaconsCodec {
     }
 }
 
-fn bad(reason: &str) -> CodecError {
+fn codec_error(reason: &str) -> CodecError {
     CodecError::new(BEACONS_CODEC, reason)
 }
 
@@ -195,7 +195,7 @@ impl BeaconTracker {
 
     /// Returns the delay of each newly received beacon. Beacons timestamped in the future are skipped, because the
     /// clock skew exceeds their delay.
-    pub fn hear(&mut self, now: Now, known: &Beacons) -> Vec<Duration> {
+    pub fn observe(&mut self, now: Now, known: &Beacons) -> Vec<Duration> {
         let mut delays = Vec::new();
         for (id, beacon) in &known.beacons {
             if beacon.deleted_at != 0 || beacon.published_at < self.begun || !self.seen.insert(*id) {
@@ -207,7 +207,7 @@ impl BeaconTracker {
         }
         self.seen.retain(|id| known.beacons.contains_key(id));
         self.latest.extend(&delays);
-        while self.latest.len() > LATEST {
+        while self.latest.len() > RECENT_BEACONS {
             self.latest.pop_front();
         }
         delays
@@ -269,7 +269,7 @@ mod tests {
                 }
             }
             for node in &mut nodes {
-                ways.extend(node.hear(now + 3 * SECOND, &shared));
+                ways.extend(node.observe(now + 3 * SECOND, &shared));
             }
         }
         let there = shared.beacons.values().filter(|beacon| beacon.deleted_at == 0).count();

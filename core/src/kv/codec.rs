@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::RwLock;
 
 pub(super) use self::registered::KeyCodec;
-use self::registered::{Covers, Route};
+use self::registered::{KeyScope, Route};
 use super::admission::{Admitted, Known};
 use super::fault::{Faults, Label, Panicked, guarded};
-use super::roll::Roll;
+use super::roll::HeartbeatTracker;
 use super::value::{Joined, Value, ValueError};
 use crate::clock::Now;
 
@@ -99,7 +99,7 @@ pub trait Codec: Send + Sync + 'static {
     /// Returns a tracker that lets the gossip store send this value's heartbeats in the compact encoding. The default
     /// is `None`. Only built-in values implement this, and it may change.
     #[doc(hidden)]
-    fn roll(&self, key: &str) -> Option<Box<dyn Roll>> {
+    fn roll(&self, key: &str) -> Option<Box<dyn HeartbeatTracker>> {
         let _ = key;
         None
     }
@@ -163,7 +163,7 @@ pub struct Codecs {
 }
 
 /// Maximum number of unregistered keys that are relayed.
-const MOST_GUESTS: usize = 64;
+const MAX_GUEST_KEYS: usize = 64;
 
 /// Codecs for values that this node relays but does not use.
 #[derive(Default)]
@@ -176,24 +176,24 @@ impl Codecs {
     /// Registers `codec` for every key that begins with `prefix`. The longest matching prefix wins; registering the
     /// same prefix again replaces its codec.
     pub fn register(&self, prefix: &str, codec: Arc<dyn Codec>) {
-        self.add(Covers::Prefix, prefix, codec, false);
+        self.add(KeyScope::Prefix, prefix, codec, false);
     }
 
     /// Registers `codec` for exactly this key. It takes precedence over every prefix. Registering the same key again
     /// replaces its codec.
     pub fn register_key(&self, key: &str, codec: Arc<dyn Codec>) {
-        self.add(Covers::Key, key, codec, false);
+        self.add(KeyScope::Key, key, codec, false);
     }
 
     /// Like [`Codecs::register_key`], but for a key that exists only in gossip. The key is omitted from
     /// [`Codecs::prefixes`], so a migration does not copy it.
     pub fn register_apart(&self, key: &str, codec: Arc<dyn Codec>) {
-        self.add(Covers::Key, key, codec, true);
+        self.add(KeyScope::Key, key, codec, true);
     }
 
     /// Like [`Codecs::register_apart`], but for every key that begins with `prefix`.
     pub fn register_prefix_apart(&self, prefix: &str, codec: Arc<dyn Codec>) {
-        self.add(Covers::Prefix, prefix, codec, true);
+        self.add(KeyScope::Prefix, prefix, codec, true);
     }
 
     /// Registers a fallback codec for keys that have no codec of their own. Values that peers gossip with this codec's
@@ -204,12 +204,12 @@ impl Codecs {
     }
 
     /// Registers an unknown key if a guest codec with this id exists.
-    fn take_in(&self, key: &str, id: &str) -> Option<Arc<Route>> {
+    fn register_as_guest(&self, key: &str, id: &str) -> Option<Arc<Route>> {
         let mut guests = self.guests.write();
         let codec = guests.codecs.iter().find(|codec| codec.id() == id).cloned()?;
         // Another thread may have registered the key in the meantime.
         if self.route(key).is_none() {
-            if guests.keys == MOST_GUESTS {
+            if guests.keys == MAX_GUEST_KEYS {
                 return None;
             }
             guests.keys += 1;
@@ -218,21 +218,21 @@ impl Codecs {
         self.route(key)
     }
 
-    fn add(&self, covers: Covers, name: &str, codec: Arc<dyn Codec>, apart: bool) {
+    fn add(&self, covers: KeyScope, name: &str, codec: Arc<dyn Codec>, apart: bool) {
         let id = guarded("id", || codec.id().to_owned()).unwrap_or_else(|fault| {
             // An empty id matches no incoming value.
-            Label::new(name, self.faults.clone()).note(&fault);
+            Label::new(name, self.faults.clone()).record(&fault);
             String::new()
         });
         let asked = |operation, answer: fn(&dyn Codec) -> bool| {
             guarded(operation, || answer(&*codec)).unwrap_or_else(|fault| {
-                Label::new(name, self.faults.clone()).note(&fault);
+                Label::new(name, self.faults.clone()).record(&fault);
                 false
             })
         };
         let goes_first = asked("goes_first", |codec| codec.goes_first());
         let known_to_others = asked("is_known_to_others", |codec| codec.is_known_to_others());
-        let label = (covers == Covers::Key).then(|| Label::new(name, self.faults.clone()));
+        let label = (covers == KeyScope::Key).then(|| Label::new(name, self.faults.clone()));
         let name = name.to_owned();
         let codec = Some(codec);
         let route = Route { covers, name: name.clone(), id, goes_first, known_to_others, apart, label, codec };
@@ -267,20 +267,20 @@ impl Codecs {
     /// Returns the codec for a key if its id equals `id`.
     #[must_use]
     pub fn for_key_and_id(&self, key: &str, id: &str) -> Option<Arc<dyn Codec>> {
-        self.of_key_and_id(key, id).map(|codec| codec as Arc<dyn Codec>)
+        self.key_codec_with_id(key, id).map(|codec| codec as Arc<dyn Codec>)
     }
 
     pub(super) fn of_key(&self, key: &str) -> Option<Arc<KeyCodec>> {
-        self.route(key).map(|route| self.keyed(route, key))
+        self.route(key).map(|route| self.key_codec(route, key))
     }
 
-    pub(super) fn of_key_and_id(&self, key: &str, id: &str) -> Option<Arc<KeyCodec>> {
-        let route = self.route(key).or_else(|| self.take_in(key, id));
-        route.filter(|route| route.id == id).map(|route| self.keyed(route, key))
+    pub(super) fn key_codec_with_id(&self, key: &str, id: &str) -> Option<Arc<KeyCodec>> {
+        let route = self.route(key).or_else(|| self.register_as_guest(key, id));
+        route.filter(|route| route.id == id).map(|route| self.key_codec(route, key))
     }
 
     /// Returns `true` if a codec with this id is registered for any key.
-    pub(super) fn knows_id(&self, id: &str) -> bool {
+    pub(super) fn has_codec_id(&self, id: &str) -> bool {
         let routes = self.routes.read();
         routes.iter().any(|route| route.id == id)
     }
@@ -292,17 +292,17 @@ impl Codecs {
 
     /// Returns `true` if both keys resolve to the same registration. Keys under one prefix do, unless a more specific
     /// registration covers one of them.
-    pub(super) fn belong_together(&self, one: &str, other: &str) -> bool {
+    pub(super) fn share_registration(&self, one: &str, other: &str) -> bool {
         let routes = [one, other].map(|key| self.route(key));
         matches!(routes, [Some(one), Some(other)] if Arc::ptr_eq(&one, &other))
     }
 
     fn route(&self, key: &str) -> Option<Arc<Route>> {
         let routes = self.routes.read();
-        routes.iter().find(|route| route.takes(key)).cloned()
+        routes.iter().find(|route| route.matches(key)).cloned()
     }
 
-    fn keyed(&self, route: Arc<Route>, key: &str) -> Arc<KeyCodec> {
+    fn key_codec(&self, route: Arc<Route>, key: &str) -> Arc<KeyCodec> {
         let label = route.label.clone().unwrap_or_else(|| Label::new(key, self.faults.clone()));
         Arc::new(KeyCodec { route, label })
     }

@@ -28,24 +28,24 @@ use crate::shared_map::Change;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Counter {
-    parts: DigestMap<Part>,
+    parts: DigestMap<WriterTotals>,
 }
 
 /// One writer's totals. Both only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Part {
+struct WriterTotals {
     added: u64,
     subtracted: u64,
 }
 
-impl Part {
+impl WriterTotals {
     /// Returns the field-wise maximum.
     fn max(self, other: Self) -> Self {
         Self { added: self.added.max(other.added), subtracted: self.subtracted.max(other.subtracted) }
     }
 }
 
-impl MapEntry for Part {
+impl MapEntry for WriterTotals {
     fn digest(&self, key: &str) -> u128 {
         digest_of([key.as_bytes(), &self.added.to_le_bytes(), &self.subtracted.to_le_bytes()])
     }
@@ -76,7 +76,7 @@ impl Counter {
         self.change(who, |part| part.subtracted = part.subtracted.saturating_add(amount));
     }
 
-    fn change(&mut self, who: &str, change: impl FnOnce(&mut Part)) {
+    fn change(&mut self, who: &str, change: impl FnOnce(&mut WriterTotals)) {
         let before = self.parts.get(who).copied().unwrap_or_default();
         let mut part = before;
         change(&mut part);
@@ -86,7 +86,7 @@ impl Counter {
     }
 
     /// Returns the parts in which `newer` is ahead of `self`.
-    fn behind(&self, newer: &Self) -> Self {
+    fn newer_parts(&self, newer: &Self) -> Self {
         let mut ahead = DigestMap::new();
         for Change { key, before, after } in newer.parts.changes_since(&self.parts) {
             let (before, after) = (before.map(|part| **part).unwrap_or_default(), after.map(|part| **part));
@@ -100,7 +100,7 @@ impl Counter {
 
 impl Mergeable for Counter {
     fn join(&mut self, other: &Self, _: Now) -> Option<Self> {
-        let change = self.behind(other);
+        let change = self.newer_parts(other);
         for (who, part) in change.parts.iter_shared() {
             self.parts.insert(who.clone(), part.clone());
         }
@@ -108,7 +108,7 @@ impl Mergeable for Counter {
     }
 
     fn delta(&self, base: Option<&Self>, _: Now) -> Option<Self> {
-        let delta = base.unwrap_or(&Self::default()).behind(self);
+        let delta = base.unwrap_or(&Self::default()).newer_parts(self);
         (!delta.parts.is_empty()).then_some(delta)
     }
 
@@ -133,7 +133,7 @@ impl Mergeable for Counter {
 proptest::proptest! {
     #[test]
     fn digests_are_equal_exactly_when_all_fields_are(parts in [("[ab]", 0..2_u64, 0..2_u64), ("[ab]", 0..2, 0..2)]) {
-        let [one, other] = parts.clone().map(|(who, added, subtracted)| Part { added, subtracted }.digest(&who));
+        let [one, other] = parts.clone().map(|(who, added, subtracted)| WriterTotals { added, subtracted }.digest(&who));
         assert_eq!(one == other, parts[0] == parts[1]);
     }
 }

@@ -10,7 +10,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
-use super::total::Total;
+use super::total::LazyValue;
 use crate::prefetch::prefetch;
 use crate::shared_map::{self, Change, SharedMap};
 
@@ -32,16 +32,16 @@ pub trait MapEntry {
 pub struct DigestMap<V> {
     entries: SharedMap<Arc<str>, Arc<V>>,
     /// The sum of all entry digests, once computed.
-    sum: Total<u128>,
+    sum: LazyValue<u128>,
     /// The names of the tombstones, once computed.
-    tombstones: Total<SharedMap<Arc<str>, ()>>,
+    tombstones: LazyValue<SharedMap<Arc<str>, ()>>,
 }
 
 impl<V> DigestMap<V> {
     /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Self {
-        Self { entries: SharedMap::new(), sum: Total::new(), tombstones: Total::new() }
+        Self { entries: SharedMap::new(), sum: LazyValue::new(), tombstones: LazyValue::new() }
     }
 
     /// Returns the number of entries.
@@ -75,7 +75,7 @@ impl<V> DigestMap<V> {
     #[must_use]
     pub fn get_entry(&self, key: &str) -> Option<(&Arc<str>, &Arc<V>)> {
         // A write usually follows and increments the neighbours' reference counts, so prefetch them.
-        let counts = |(name, value): &Named<V>| Arc::strong_count(name) + Arc::strong_count(value);
+        let counts = |(name, value): &NamedEntry<V>| Arc::strong_count(name) + Arc::strong_count(value);
         self.entries.get_entry_among(key, |entries| prefetch(entries.iter().map(counts)))
     }
 
@@ -120,14 +120,14 @@ impl<V> DigestMap<V> {
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Arc<V>>, &'a Arc<V>)> {
-        self.news_of_but(other, is_shared)
+        self.differing_entries_by(other, is_shared)
     }
 
     /// Like `news_of`, but a walk over both maps skips entries for which `same` returns `true`.
-    pub(crate) fn news_of_but<'a>(
+    pub(crate) fn differing_entries_by<'a>(
         &'a self,
         other: &'a Self,
-        same: fn(&Named<V>, &Named<V>) -> bool,
+        same: fn(&NamedEntry<V>, &NamedEntry<V>) -> bool,
     ) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Arc<V>>, &'a Arc<V>)> {
         // Looking up a few entries is cheaper than walking the whole map.
         let few = other.len() < self.len() / 8;
@@ -140,9 +140,9 @@ impl<V> DigestMap<V> {
 }
 
 /// A name and its entry.
-pub(crate) type Named<V> = (Arc<str>, Arc<V>);
+pub(crate) type NamedEntry<V> = (Arc<str>, Arc<V>);
 
-fn is_shared<V>((key, value): &Named<V>, (other, its): &Named<V>) -> bool {
+fn is_shared<V>((key, value): &NamedEntry<V>, (other, its): &NamedEntry<V>) -> bool {
     // Compare the strings only in the rare case that a shared entry has two separate copies of its name.
     Arc::ptr_eq(value, its) && (Arc::ptr_eq(key, other) || key == other)
 }
@@ -246,7 +246,7 @@ impl<V: MapEntry> DigestMap<V> {
             && !old.zip(new).is_some_and(|(old, new)| old.same_digest(new))
         {
             let adds = |value: Option<&V>| value.map_or(0, |value| value.digest(key));
-            self.sum = Total::Known(sum.wrapping_sub(adds(old)).wrapping_add(adds(new)));
+            self.sum = LazyValue::Ready(sum.wrapping_sub(adds(old)).wrapping_add(adds(new)));
         }
     }
 }

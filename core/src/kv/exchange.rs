@@ -19,13 +19,13 @@ use super::value::Value;
 
 /// The channel between the store and the caller.
 #[derive(Default)]
-struct Exchange(Mutex<State>);
+struct CasChannel(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    questions: VecDeque<(Option<Value>, Arc<Answer>)>,
+    requests: VecDeque<(Option<Value>, Arc<ResponseSlot>)>,
     /// The request that the caller is handling.
-    deciding: Option<Arc<Answer>>,
+    deciding: Option<Arc<ResponseSlot>>,
     caller: Option<Waker>,
     /// Whether the caller has stopped waiting.
     gone: bool,
@@ -33,21 +33,21 @@ struct State {
 
 /// The slot for the response to one request.
 #[derive(Default)]
-struct Answer(Mutex<Awaited>);
+struct ResponseSlot(Mutex<ResponseState>);
 
 #[derive(Default)]
-struct Awaited {
+struct ResponseState {
     action: Option<CasAction>,
     store: Option<Waker>,
 }
 
-impl Exchange {
+impl CasChannel {
     /// Sends a request from the store. The future resolves when the caller has responded.
-    fn ask(self: &Arc<Self>, current: Option<Value>) -> impl Future<Output = CasAction> + Send + use<> {
-        let (exchange, answer) = (self.clone(), Arc::<Answer>::default());
+    fn request(self: &Arc<Self>, current: Option<Value>) -> impl Future<Output = CasAction> + Send + use<> {
+        let (exchange, answer) = (self.clone(), Arc::<ResponseSlot>::default());
         let caller = {
             let mut state = exchange.0.lock();
-            state.questions.push_back((current, answer.clone()));
+            state.requests.push_back((current, answer.clone()));
             state.caller.take()
         };
         caller.into_iter().for_each(Waker::wake);
@@ -67,10 +67,10 @@ impl Exchange {
     }
 
     /// Returns the next request that the store is still waiting on.
-    fn next(&self, context: &Context<'_>) -> Option<(Option<Value>, Arc<Answer>)> {
+    fn next(&self, context: &Context<'_>) -> Option<(Option<Value>, Arc<ResponseSlot>)> {
         let mut state = self.0.lock();
         loop {
-            match state.questions.pop_front() {
+            match state.requests.pop_front() {
                 // The store dropped its side: it sent a new request or has stopped.
                 Some((_, answer)) if Arc::strong_count(&answer) == 1 => {}
                 Some(question) => {
@@ -85,8 +85,8 @@ impl Exchange {
     }
 }
 
-impl Answer {
-    fn give(&self, action: CasAction) {
+impl ResponseSlot {
+    fn respond(&self, action: CasAction) {
         let store = {
             let mut awaited = self.0.lock();
             awaited.action = Some(action);
@@ -97,14 +97,14 @@ impl Answer {
 }
 
 /// The caller's side. Dropping it aborts all unanswered requests.
-struct Caller(Arc<Exchange>);
+struct Caller(Arc<CasChannel>);
 
 impl Drop for Caller {
     fn drop(&mut self) {
         let (waiting, deciding) = {
             let mut state = self.0.0.lock();
             state.gone = true;
-            (std::mem::take(&mut state.questions), state.deciding.take())
+            (std::mem::take(&mut state.requests), state.deciding.take())
         };
         let unanswered = waiting.into_iter().map(|(_, answer)| answer).chain(deciding);
         for answer in unanswered {
@@ -122,7 +122,7 @@ pub async fn cas_here<F>(store: &dyn Store, key: &str, mut f: F) -> Result<CasOu
 where
     F: FnMut(Option<&Value>) -> CasAction + Send,
 {
-    let exchange = Arc::<Exchange>::default();
+    let exchange = Arc::<CasChannel>::default();
     let _caller = Caller(exchange.clone());
     let asked = exchange.clone();
     let mut decided = store.at_hand(key).map(|seen| (f(Some(&seen)), seen));
@@ -132,7 +132,7 @@ where
         Some((action, seen)) if current.as_ref().is_some_and(|current| current.is_same(&seen)) => {
             Box::pin(ready(action))
         }
-        _ => Box::pin(asked.ask(current)),
+        _ => Box::pin(asked.request(current)),
     });
     let mut operation = store.cas_with(key, decide);
     poll_fn(move |context| {
@@ -144,7 +144,7 @@ where
             let Some((current, answer)) = exchange.next(context) else { return Poll::Pending };
             let action = f(current.as_ref());
             exchange.0.lock().deciding = None;
-            answer.give(action);
+            answer.respond(action);
         }
     })
     .await

@@ -146,7 +146,7 @@ fn callback_panic_reaches_the_caller_and_the_store_gets_an_abort() {
 
 #[test]
 fn request_dropped_by_the_store_is_not_delivered() {
-    let asked = Arc::<Exchange>::default();
-    drop(asked.ask(None));
+    let asked = Arc::<CasChannel>::default();
+    drop(asked.request(None));
     assert!(asked.next(&Context::from_waker(Waker::noop())).is_none());
 }

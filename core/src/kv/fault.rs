@@ -30,13 +30,13 @@ use crate::backoff::Backoff;
 const MAX_MESSAGE: usize = 300;
 
 /// Maximum number of keys with their own fault count. Peers control how many keys exist.
-const MOST_KEYS: usize = 1024;
+const MAX_TRACKED_KEYS: usize = 1024;
 
 /// Quarantine durations for a key. The next push/pull recovers updates dropped during a quarantine.
 const QUARANTINE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// After this long without a fault, a key's quarantine resets to the shortest duration.
-const FORGIVEN_AFTER: Duration = Duration::from_secs(600);
+const QUARANTINE_RESET_AFTER: Duration = Duration::from_secs(600);
 
 /// A panic in an application's codec or value type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,13 +81,13 @@ pub struct Faults {
     total: AtomicU64,
     /// The length of `keys`. It is usually zero, which lets readers skip the lock.
     tracked: AtomicUsize,
-    keys: Mutex<BTreeMap<Box<str>, OfKey>>,
+    keys: Mutex<BTreeMap<Box<str>, KeyFaults>>,
     listener: OnceLock<Listener>,
 }
 
 /// The faults of one key.
 #[derive(Debug, Default)]
-struct OfKey {
+struct KeyFaults {
     count: u64,
     quarantines: u32,
     until: Option<Instant>,
@@ -112,11 +112,11 @@ impl Faults {
         }
     }
 
-    fn note(&self, key: &str, fault: &Panicked) {
+    fn record(&self, key: &str, fault: &Panicked) {
         self.total.fetch_add(1, Ordering::Relaxed);
         {
             let mut keys = self.keys.lock();
-            if !keys.contains_key(key) && keys.len() >= MOST_KEYS {
+            if !keys.contains_key(key) && keys.len() >= MAX_TRACKED_KEYS {
                 // Evict a key that was never quarantined, or else the one whose quarantine ends first.
                 let soonest = keys.iter().min_by_key(|(_, of_key)| of_key.until).map(|(key, _)| key.clone());
                 soonest.and_then(|key| keys.remove(&key));
@@ -133,11 +133,11 @@ impl Faults {
     pub fn quarantine(&self, key: &str, now: Instant) -> Duration {
         let mut keys = self.keys.lock();
         let Some(of_key) = keys.get_mut(key) else { return Duration::ZERO };
-        if of_key.until.is_some_and(|until| now.saturating_duration_since(until) >= FORGIVEN_AFTER) {
+        if of_key.until.is_some_and(|until| now.saturating_duration_since(until) >= QUARANTINE_RESET_AFTER) {
             of_key.quarantines = 0;
         }
         of_key.quarantines = of_key.quarantines.saturating_add(1);
-        let quarantine = QUARANTINE.pause_after(of_key.quarantines);
+        let quarantine = QUARANTINE.delay_after(of_key.quarantines);
         of_key.until = Some(now + quarantine);
         quarantine
     }
@@ -167,8 +167,8 @@ impl Label {
         Arc::new(Self { key: key.into(), faults })
     }
 
-    pub(crate) fn note(&self, fault: &Panicked) {
-        self.faults.note(&self.key, fault);
+    pub(crate) fn record(&self, fault: &Panicked) {
+        self.faults.record(&self.key, fault);
     }
 }
 

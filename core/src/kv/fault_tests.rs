@@ -206,7 +206,7 @@ fn codec_panics_are_caught_and_reported_with_the_key() {
     let now = Now::read();
     for operation in ["encode", "decode", "empty", "join", "delta", "admit", "to_json", "parse_json"] {
         let (codecs, told) = codecs(operation);
-        let codec = codecs.of_key_and_id("bad/k", operation).unwrap();
+        let codec = codecs.key_codec_with_id("bad/k", operation).unwrap();
         let value = Value::new(Bad(""));
         assert_eq!(codec.encode(&value).is_err(), operation == "encode");
         let error = codec.decode(&[]).err();
@@ -252,7 +252,7 @@ fn quarantine_doubles_up_to_a_limit_and_resets_after_a_quiet_period() {
     let label = Label::new("k", faults.clone());
     assert_eq!(faults.quarantine("k", start), Duration::ZERO, "no fault is recorded for the key");
     assert!(!faults.in_quarantine("k", start));
-    label.note(&Panicked { operation: "join", message: String::new() });
+    label.record(&Panicked { operation: "join", message: String::new() });
     let mut now = start;
     let mut lengths = Vec::new();
     for _ in 0..8 {
@@ -263,21 +263,21 @@ fn quarantine_doubles_up_to_a_limit_and_resets_after_a_quiet_period() {
         lengths.push(length.as_secs());
     }
     assert_eq!(lengths, [1, 2, 4, 8, 16, 32, 60, 60]);
-    assert_eq!(faults.quarantine("k", now + FORGIVEN_AFTER), SECOND);
+    assert_eq!(faults.quarantine("k", now + QUARANTINE_RESET_AFTER), SECOND);
 }
 
 #[test]
 fn fault_table_is_bounded_and_retains_quarantined_keys() {
     let (faults, now) = (Arc::<Faults>::default(), Instant::now());
-    let note = |key: &str| {
-        Label::new(key, faults.clone()).note(&Panicked { operation: "join", message: String::new() });
+    let record = |key: &str| {
+        Label::new(key, faults.clone()).record(&Panicked { operation: "join", message: String::new() });
     };
-    note("kept");
+    record("kept");
     faults.quarantine("kept", now);
-    for number in 0..2 * MOST_KEYS {
-        note(&number.to_string());
+    for number in 0..2 * MAX_TRACKED_KEYS {
+        record(&number.to_string());
     }
-    assert_eq!(faults.keys.lock().len(), MOST_KEYS);
+    assert_eq!(faults.keys.lock().len(), MAX_TRACKED_KEYS);
     assert!(faults.in_quarantine("kept", now));
-    assert_eq!(faults.total(), 1 + 2 * MOST_KEYS as u64);
+    assert_eq!(faults.total(), 1 + 2 * MAX_TRACKED_KEYS as u64);
 }

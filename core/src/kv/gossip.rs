@@ -49,14 +49,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use self::compact::Comparing;
+use self::compact::ComparisonSchedule;
 use self::history::Direction;
-pub use self::history::{MessageWay, PastMessage, PastMessages};
+pub use self::history::{MessageWay, RecordedMessage, RecordedMessages};
 use self::merge::Merged;
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
-use self::prints::Prints;
-pub use self::push_pull::Arriving;
-use self::repeats::Repeats;
+use self::prints::Fingerprints;
+pub use self::push_pull::IncomingState;
+use self::repeats::DuplicateFilter;
 pub use self::state::Contents;
 use self::state::{OWN_CHANGE_LIFETIME, Stored};
 pub use self::tombstones::TombstoneCount;
@@ -75,12 +75,12 @@ pub struct GossipStore {
     codecs: Arc<Codecs>,
     contents: Contents,
     stats: GossipStats,
-    prints: Prints,
-    comparing: Comparing,
+    prints: Fingerprints,
+    comparison: ComparisonSchedule,
     /// Recently merged broadcasts, for skipping duplicates.
-    repeats: Repeats,
+    duplicates: DuplicateFilter,
     /// Whether some member needs heartbeats in the full encoding.
-    whole_wanted: bool,
+    full_encoding_needed: bool,
 }
 
 impl GossipStore {
@@ -96,29 +96,29 @@ impl GossipStore {
         let stats = contents.lock().stats;
         contents.lock().history.set_limit(&config);
         let name = config.node.as_ref().map_or("", |node| node.as_str());
-        let comparing = Comparing::new(name);
+        let comparison = ComparisonSchedule::new(name);
         let mut store = Self {
             config,
             codecs,
             contents,
             stats,
-            prints: Prints::default(),
-            comparing,
-            repeats: Repeats::default(),
-            whole_wanted: true,
+            prints: Fingerprints::default(),
+            comparison,
+            duplicates: DuplicateFilter::default(),
+            full_encoding_needed: true,
         };
         let known: Vec<_> =
             store.contents.lock().entries.iter().map(|(key, stored)| (key.clone(), stored.clone())).collect();
         for (key, stored) in known {
-            store.prints.wrote(&key, &stored.codec, &stored.value, stored.liveness.deleted);
+            store.prints.record_write(&key, &stored.codec, &stored.value, stored.liveness.deleted);
         }
         store
     }
 
     /// Sets whether some members do not understand the [compact encoding](crate::wire::compact). If so, heartbeats are
     /// also encoded in full. The default is `true`.
-    pub const fn want_whole(&mut self, wanted: bool) {
-        self.whole_wanted = wanted;
+    pub const fn set_full_encoding_needed(&mut self, wanted: bool) {
+        self.full_encoding_needed = wanted;
     }
 
     /// Returns a live handle to the state needed to resume after a crash.
@@ -135,15 +135,15 @@ impl GossipStore {
                 self.stats.received_bytes += bytes.len() as u64;
                 let invalid = self.stats.invalid();
                 if is_compact(&bytes) {
-                    self.take_compact(now, bytes);
+                    self.handle_compact(now, bytes);
                 } else {
-                    self.take_broadcast(now, bytes);
+                    self.merge_broadcast(now, bytes);
                 }
                 self.stats.received_invalid += u64::from(self.stats.invalid() != invalid);
             }
             Input::RemoteState { bytes, join } => {
                 let mut arriving = self.begin_state(bytes, join);
-                while self.take_next(now, &mut arriving) {}
+                while self.merge_next(now, &mut arriving) {}
             }
             Input::Tick => {
                 self.sweep(now);
@@ -163,7 +163,7 @@ impl GossipStore {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let sweep = self.contents.lock().next_sweep;
-        [sweep, self.comparing.at].into_iter().flatten().min()
+        [sweep, self.comparison.at].into_iter().flatten().min()
     }
 
     /// Returns the current entry, or `None` if the key is missing or deleted.
@@ -249,7 +249,7 @@ impl GossipStore {
     /// the codec has no [empty](Codec::empty) value to substitute. Returns [`StoreError::Refused`] if the key limit
     /// leaves no room to record the delete.
     pub fn delete(&mut self, now: Now, key: &str) -> Result<(), StoreError> {
-        let stored = self.lookup(key).or_else(|| write::unheard(&self.codecs, key));
+        let stored = self.lookup(key).or_else(|| write::empty_entry(&self.codecs, key));
         let Some(mut stored) = stored.filter(|stored| !stored.liveness.deleted) else { return Ok(()) };
         stored.liveness = stored.liveness.deleted(now);
         let merged = Merged::whole(stored.value.clone());
@@ -269,7 +269,7 @@ impl GossipStore {
     /// appears that understands Annulus-only values.
     pub fn rebroadcast_own(&mut self, now: Now) {
         if self.config.node.is_some() {
-            self.comparing.soon(now.mono);
+            self.comparison.schedule_early(now.mono);
         }
         let recent: Vec<_> = {
             let state = self.contents.lock();
@@ -287,12 +287,12 @@ impl GossipStore {
             };
             if let Ok(pair) = stored.pair(&key, &change) {
                 let content = change.content();
-                self.note(now, Direction::Sent, MessageWay::Broadcast, &pair, &content, stored.version);
+                self.record(now, Direction::Sent, MessageWay::Broadcast, &pair, &content, stored.version);
                 let broadcast = UserBroadcast {
                     content,
                     version: stored.version,
                     local: true,
-                    only_ours: self.is_only_ours(&stored.codec),
+                    annulus_only: self.is_annulus_only(&stored.codec),
                     payload: pair.to_bytes(),
                     key,
                     beats: Vec::new(),
@@ -328,7 +328,7 @@ impl GossipStore {
     }
 
     /// Returns `true` if values of this codec are sent only to Annulus members.
-    fn is_only_ours(&self, codec: &KeyCodec) -> bool {
+    fn is_annulus_only(&self, codec: &KeyCodec) -> bool {
         !self.config.own_types_to_all && !codec.is_known_to_others()
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer};
 use serde::ser::Serialize;
 
-use self::held::Held;
+use self::held::SlotValue;
 pub use self::json_map::JsonEdit;
 use super::cbor::CborCodec;
 use super::digest_map::{DigestMap, MapEntry, digest_of};
@@ -69,7 +69,7 @@ pub struct LwwMap<V> {
 struct Slot<V> {
     /// Omitted for a tombstone. A value may serialise as null, so only the field's absence marks a tombstone.
     #[serde(default = "Option::default", skip_serializing_if = "Option::is_none", deserialize_with = "present")]
-    value: Option<Held<V>>,
+    value: Option<SlotValue<V>>,
     /// Microseconds since the Unix epoch.
     stamp: i64,
 }
@@ -97,7 +97,7 @@ impl<V: LwwValue> Slot<V> {
             (None, None) => Ordering::Equal,
             (None, Some(_)) => Ordering::Greater,
             (Some(_), None) => Ordering::Less,
-            (Some(Held::Plain(mine)), Some(Held::Plain(theirs))) if mine == theirs => Ordering::Equal,
+            (Some(SlotValue::Plain(mine)), Some(SlotValue::Plain(theirs))) if mine == theirs => Ordering::Equal,
             (Some(mine), Some(theirs)) => mine.encoding().cmp(&theirs.encoding()),
         })
     }
@@ -113,10 +113,10 @@ impl<V> LwwMap<V> {
     /// Returns the value for a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&V> {
-        self.held(key).map(Held::get)
+        self.held(key).map(SlotValue::get)
     }
 
-    fn held(&self, key: &str) -> Option<&Held<V>> {
+    fn held(&self, key: &str) -> Option<&SlotValue<V>> {
         self.entries.get(key)?.value.as_ref()
     }
 
@@ -147,7 +147,7 @@ impl<V> LwwMap<V> {
 impl<V: LwwValue> LwwMap<V> {
     /// Writes an entry. Its stamp is `now`, or just after the write that it replaces if that is later.
     pub fn insert(&mut self, now: Now, key: impl AsRef<str>, value: V) {
-        self.write(now, key.as_ref().into(), Some(Held::Plain(value)));
+        self.write(now, key.as_ref().into(), Some(SlotValue::Plain(value)));
     }
 
     /// Removes an entry and returns its value. Leaves a tombstone if the entry existed.
@@ -157,7 +157,7 @@ impl<V: LwwValue> LwwMap<V> {
         Some(value)
     }
 
-    fn write(&mut self, now: Now, key: Arc<str>, value: Option<Held<V>>) {
+    fn write(&mut self, now: Now, key: Arc<str>, value: Option<SlotValue<V>>) {
         let earliest = self.entries.get(&key).map_or(i64::MIN, |slot| slot.stamp.saturating_add(1));
         self.entries.insert(key, Slot { value, stamp: micros(now).max(earliest) });
     }
@@ -179,14 +179,14 @@ impl<V: LwwValue> LwwMap<V> {
         &'a self,
         earlier: &'a Self,
     ) -> impl Iterator<Item = (&'a str, Option<&'a V>, Option<&'a V>)> {
-        self.held_changes(earlier).map(|(key, old, new)| (key, old.map(Held::get), new.map(Held::get)))
+        self.held_changes(earlier).map(|(key, old, new)| (key, old.map(SlotValue::get), new.map(SlotValue::get)))
     }
 
     /// Like [`LwwMap::changes_since`], but keeps the values encoded.
     fn held_changes<'a>(
         &'a self,
         earlier: &'a Self,
-    ) -> impl Iterator<Item = (&'a str, Option<&'a Held<V>>, Option<&'a Held<V>>)> {
+    ) -> impl Iterator<Item = (&'a str, Option<&'a SlotValue<V>>, Option<&'a SlotValue<V>>)> {
         let value = |slot: Option<&'a Arc<Slot<V>>>| slot.and_then(|slot| slot.value.as_ref());
         let changes = self.entries.changes_since(&earlier.entries);
         changes.map(move |one| (&**one.key, value(one.before), value(one.after))).filter(|(_, old, new)| old != new)
@@ -216,7 +216,7 @@ impl<V: LwwValue> LwwMap<V> {
     pub fn from_plain_json(now: Now, json: serde_json::Map<String, serde_json::Value>) -> serde_json::Result<Self> {
         let stamp = micros(now);
         let slot = |(key, json): (String, _)| {
-            Ok((Arc::from(key), Slot { value: Some(Held::Plain(serde_json::from_value(json)?)), stamp }))
+            Ok((Arc::from(key), Slot { value: Some(SlotValue::Plain(serde_json::from_value(json)?)), stamp }))
         };
         Ok(Self { entries: json.into_iter().map(slot).collect::<serde_json::Result<_>>()? })
     }
@@ -224,7 +224,7 @@ impl<V: LwwValue> LwwMap<V> {
 
 impl<V: LwwValue> MapEntry for Slot<V> {
     fn digest(&self, key: &str) -> u128 {
-        let value = self.value.as_ref().and_then(Held::encoding);
+        let value = self.value.as_ref().and_then(SlotValue::encoding);
         let parts = [Some(key.as_bytes()), Some(&self.stamp.to_le_bytes()), value.as_deref()];
         digest_of(parts.into_iter().flatten())
     }

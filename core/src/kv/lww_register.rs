@@ -7,7 +7,7 @@ use super::value::Mergeable;
 use crate::clock::Now;
 
 /// The name of the single entry.
-const ONLY: &str = "value";
+const ENTRY_NAME: &str = "value";
 
 /// A single value for which the latest write wins. Behaves like one entry of a [`LwwMap`].
 ///
@@ -39,19 +39,19 @@ impl<V> LwwRegister<V> {
     /// Returns the value, if one is set.
     #[must_use]
     pub fn get(&self) -> Option<&V> {
-        self.entry.get(ONLY)
+        self.entry.get(ENTRY_NAME)
     }
 }
 
 impl<V: LwwValue> LwwRegister<V> {
     /// Writes a value.
     pub fn set(&mut self, now: Now, value: V) {
-        self.entry.insert(now, ONLY, value);
+        self.entry.insert(now, ENTRY_NAME, value);
     }
 
     /// Removes the value and returns it.
     pub fn clear(&mut self, now: Now) -> Option<V> {
-        self.entry.remove(now, ONLY)
+        self.entry.remove(now, ENTRY_NAME)
     }
 }
 

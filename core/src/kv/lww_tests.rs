@@ -15,7 +15,7 @@ fn at(secs: u64) -> Now {
 }
 
 fn slot_of(value: Option<u8>, stamp: i64) -> Slot<u8> {
-    Slot { value: value.map(Held::Plain), stamp }
+    Slot { value: value.map(SlotValue::Plain), stamp }
 }
 
 /// Few names and stamps, so that writes meet and tie.

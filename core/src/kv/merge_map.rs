@@ -34,13 +34,13 @@ use crate::shared_map::Change;
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(transparent, bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
 pub struct MergeMap<V> {
-    entries: DigestMap<Life<V>>,
+    entries: DigestMap<Generation<V>>,
 }
 
 /// One generation of an entry, between two removals. Without a value it is a tombstone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
-struct Life<V> {
+struct Generation<V> {
     #[serde(default = "Option::default", skip_serializing_if = "Option::is_none")]
     value: Option<V>,
     /// When the entry was last removed, in microseconds since the Unix epoch, or 0 if never.
@@ -53,7 +53,7 @@ pub trait MergeValue: Mergeable + PartialEq + Serialize + DeserializeOwned {}
 
 impl<V: Mergeable + PartialEq + Serialize + DeserializeOwned> MergeValue for V {}
 
-impl<V: MergeValue> MapEntry for Life<V> {
+impl<V: MergeValue> MapEntry for Generation<V> {
     fn digest(&self, key: &str) -> u128 {
         let value = serde_cbor::to_vec(&self.value).unwrap_or_default();
         digest_of([key.as_bytes(), &self.since.to_le_bytes(), &value])
@@ -69,14 +69,14 @@ impl<V: MergeValue> MapEntry for Life<V> {
     }
 }
 
-impl<V: MergeValue> Life<V> {
+impl<V: MergeValue> Generation<V> {
     /// Returns the tombstone that ends this generation.
     fn removed(&self, now: Now) -> Self {
         Self { value: None, since: micros(now).max(self.since.saturating_add(1)) }
     }
 
     /// Returns the change that `theirs` would make to this entry, if any.
-    fn news(&self, theirs: &Self, now: Now) -> Option<Self> {
+    fn change_from(&self, theirs: &Self, now: Now) -> Option<Self> {
         match theirs.since.cmp(&self.since) {
             std::cmp::Ordering::Greater => Some(theirs.clone()),
             std::cmp::Ordering::Less => None,
@@ -121,7 +121,7 @@ impl<V: MergeValue> MergeMap<V> {
         let known = self.entries.get(name);
         let mut life = match known.filter(|life| life.value.is_some()) {
             Some(life) => life.clone(),
-            None => Life { value: Some(V::default()), since: known.map_or(0, |removed| removed.since) },
+            None => Generation { value: Some(V::default()), since: known.map_or(0, |removed| removed.since) },
         };
         if let Some(value) = &mut life.value {
             change(value);
@@ -137,7 +137,7 @@ impl<V: MergeValue> MergeMap<V> {
         true
     }
 
-    fn joined(&mut self, name: &Arc<str>, news: &Life<V>, now: Now) {
+    fn joined(&mut self, name: &Arc<str>, news: &Generation<V>, now: Now) {
         let mut life = news.clone();
         if let Some(known) = self.entries.get(name).filter(|known| known.since == news.since)
             && let (Some(mine), Some(theirs)) = (&known.value, &news.value)
@@ -155,7 +155,9 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
         let mut change = DigestMap::new();
         for Change { key, before, after } in other.entries.changes_since(&self.entries) {
             let Some(theirs) = after else { continue };
-            if let Some(news) = before.map_or_else(|| Some(Life::clone(theirs)), |mine| mine.news(theirs, now)) {
+            if let Some(news) =
+                before.map_or_else(|| Some(Generation::clone(theirs)), |mine| mine.change_from(theirs, now))
+            {
                 change.insert(key.clone(), news);
             }
         }
@@ -170,14 +172,14 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
         let mut delta = DigestMap::new();
         for Change { key, before, after } in self.entries.changes_since(&base.unwrap_or(&nothing).entries) {
             let changed = match (before, after) {
-                (None, Some(new)) => Some(Life::clone(new)),
+                (None, Some(new)) => Some(Generation::clone(new)),
                 (Some(old), Some(new)) => match (&old.value, &new.value) {
                     (Some(base), Some(value)) if old.since == new.since => {
-                        value.delta(Some(base), now).map(|value| Life { value: Some(value), since: new.since })
+                        value.delta(Some(base), now).map(|value| Generation { value: Some(value), since: new.since })
                     }
                     // The writer that created the entry saw a map without the tombstone.
-                    (None, Some(_)) => Some(Life { value: new.value.clone(), since: old.since.max(new.since) }),
-                    _ => old.news(new, now),
+                    (None, Some(_)) => Some(Generation { value: new.value.clone(), since: old.since.max(new.since) }),
+                    _ => old.change_from(new, now),
                 },
                 // A missing tombstone is not a removal, because readers receive maps without tombstones.
                 (Some(old), None) if old.value.is_some() => Some(old.removed(now)),
@@ -215,7 +217,7 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
                     let inside = value.remove_tombstones(before_unix_secs);
                     if inside > 0 {
                         let since = life.since;
-                        self.entries.insert(name, Life { value: Some(value), since });
+                        self.entries.insert(name, Generation { value: Some(value), since });
                         removed += inside;
                     }
                 }
@@ -249,7 +251,7 @@ proptest::proptest! {
         let [one, other] = lives.clone().map(|(key, since, count)| {
             let mut counter = super::Counter::default();
             counter.add("n", count);
-            Life { value: (count > 0).then_some(counter), since }.digest(&key)
+            Generation { value: (count > 0).then_some(counter), since }.digest(&key)
         });
         assert_eq!(one == other, lives[0] == lives[1]);
     }

@@ -9,9 +9,9 @@ use crate::wire::compact::Beat;
 /// [fingerprint](crate::wire::compact): a hash of the key, the entry's name and all its fields except the timestamp.
 ///
 /// Tombstones have no fingerprint and are always sent in full.
-pub trait Roll: Send + Sync {
+pub trait HeartbeatTracker: Send + Sync {
     /// Updates the fingerprints to match `value`. The cost is proportional to the writes since the last call.
-    fn follow(&mut self, value: &Value) -> Followed;
+    fn update(&mut self, value: &Value) -> FingerprintChanges;
 
     /// Returns the change as heartbeats, if it only advances the timestamps of known entries.
     fn beats(&self, change: &Value) -> Option<Vec<Beat>>;
@@ -20,7 +20,7 @@ pub trait Roll: Send + Sync {
     fn change(&self, stored: &Value, beats: &[(Arc<str>, i64)]) -> Option<Value>;
 
     /// Returns the fingerprint and timestamp of every tracked entry of `value`.
-    fn dates(&self, value: &Value) -> Vec<Beat>;
+    fn timestamps(&self, value: &Value) -> Vec<Beat>;
 
     /// Returns a value with only the named entries, including tombstones.
     fn part(&self, value: &Value, names: &[Arc<str>]) -> Option<Value>;
@@ -35,7 +35,7 @@ pub trait Roll: Send + Sync {
 
 /// The fingerprints that changed in a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Followed {
+pub struct FingerprintChanges {
     /// Obsolete fingerprints, with their entry names.
     pub gone: Vec<(u64, Arc<str>)>,
     /// New fingerprints, with their entry names.

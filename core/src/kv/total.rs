@@ -4,42 +4,42 @@ use std::sync::OnceLock;
 
 /// Like `OnceLock`, but cloning costs only a clone of the value. Cloning a plain `OnceLock` repeats its synchronised
 /// initialisation, and maps are cloned constantly.
-pub(super) enum Total<T> {
-    Known(T),
+pub(super) enum LazyValue<T> {
+    Ready(T),
     /// The value was not yet computed when this was created.
-    Asked(OnceLock<T>),
+    Deferred(OnceLock<T>),
 }
 
-impl<T> Total<T> {
+impl<T> LazyValue<T> {
     /// Creates an uncomputed value.
     pub(super) const fn new() -> Self {
-        Self::Asked(OnceLock::new())
+        Self::Deferred(OnceLock::new())
     }
 
     pub(super) fn get(&self) -> Option<&T> {
         match self {
-            Self::Known(value) => Some(value),
-            Self::Asked(value) => value.get(),
+            Self::Ready(value) => Some(value),
+            Self::Deferred(value) => value.get(),
         }
     }
 
     pub(super) fn get_mut(&mut self) -> Option<&mut T> {
         match self {
-            Self::Known(value) => Some(value),
-            Self::Asked(value) => value.get_mut(),
+            Self::Ready(value) => Some(value),
+            Self::Deferred(value) => value.get_mut(),
         }
     }
 
-    pub(super) fn get_or_init(&self, work_out: impl FnOnce() -> T) -> &T {
+    pub(super) fn get_or_init(&self, init: impl FnOnce() -> T) -> &T {
         match self {
-            Self::Known(value) => value,
-            Self::Asked(value) => value.get_or_init(work_out),
+            Self::Ready(value) => value,
+            Self::Deferred(value) => value.get_or_init(init),
         }
     }
 }
 
-impl<T: Clone> Clone for Total<T> {
+impl<T: Clone> Clone for LazyValue<T> {
     fn clone(&self) -> Self {
-        self.get().map_or_else(Self::new, |value| Self::Known(value.clone()))
+        self.get().map_or_else(Self::new, |value| Self::Ready(value.clone()))
     }
 }

@@ -167,7 +167,7 @@ impl<T: Mergeable> Kv<T> {
     /// Returns the store's error.
     pub async fn list(&self) -> Result<Vec<String>, StoreError> {
         let keys = self.store.list(&self.prefix).await?;
-        let is_ours = |key: &String| self.codecs.as_ref().is_none_or(|all| all.belong_together(&self.prefix, key));
+        let is_ours = |key: &String| self.codecs.as_ref().is_none_or(|all| all.share_registration(&self.prefix, key));
         Ok(keys.into_iter().filter(is_ours).map(|key| self.relative(&key)).collect())
     }
 

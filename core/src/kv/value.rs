@@ -101,14 +101,14 @@ trait Erased: Send + Sync {
 }
 
 /// An application value whose code is only called with panics caught.
-struct Held<T: Mergeable> {
+struct Guarded<T: Mergeable> {
     /// `None` only during drop.
     value: Option<T>,
     /// The value's key, once known. Derived values inherit it.
     label: OnceLock<Arc<Label>>,
 }
 
-impl<T: Mergeable> Held<T> {
+impl<T: Mergeable> Guarded<T> {
     /// Calls the type's code and records a panic under the key.
     fn run<R>(&self, operation: &'static str, f: impl FnOnce(&T) -> R) -> Result<R, Panicked> {
         let Some(value) = &self.value else {
@@ -116,27 +116,27 @@ impl<T: Mergeable> Held<T> {
         };
         let result = guarded(operation, || f(value));
         if let (Err(fault), Some(label)) = (&result, self.label.get()) {
-            label.note(fault);
+            label.record(fault);
         }
         result
     }
 
     /// Wraps another value with the same label.
-    fn alike(&self, value: T) -> Self {
+    fn with_same_label(&self, value: T) -> Self {
         Self { value: Some(value), label: self.label.clone() }
     }
 
     fn wrap(&self, value: T) -> Value {
-        Value(Arc::new(self.alike(value)))
+        Value(Arc::new(self.with_same_label(value)))
     }
 }
 
-impl<T: Mergeable> Drop for Held<T> {
+impl<T: Mergeable> Drop for Guarded<T> {
     fn drop(&mut self) {
         let value = self.value.take();
         // The last clone may be dropped anywhere, including under a lock or during unwinding.
         if let (Err(fault), Some(label)) = (guarded("drop", move || drop(value)), self.label.get()) {
-            label.note(&fault);
+            label.record(&fault);
         }
     }
 }
@@ -146,7 +146,7 @@ fn typed<T: Mergeable>(other: &dyn Erased) -> Result<&T, TypeMismatch> {
     other.as_any().and_then(|other| other.downcast_ref()).ok_or(TypeMismatch)
 }
 
-impl<T: Mergeable> Erased for Held<T> {
+impl<T: Mergeable> Erased for Guarded<T> {
     fn type_of(&self) -> TypeId {
         TypeId::of::<T>()
     }
@@ -173,7 +173,7 @@ impl<T: Mergeable> Erased for Held<T> {
         }
         Ok(self.run("join", |value| {
             // Wrap the clone first, so that it is dropped safely if the join panics.
-            let mut joined = self.alike(value.clone());
+            let mut joined = self.with_same_label(value.clone());
             let change = joined.value.as_mut().and_then(|joined| joined.join(update, now))?;
             let change = self.wrap(change);
             Some((Value(Arc::new(joined)), change))
@@ -191,7 +191,7 @@ impl<T: Mergeable> Erased for Held<T> {
 
     fn without_tombstones(&self, before: Option<i64>) -> Result<(Value, usize), Panicked> {
         self.run("remove_tombstones", |value| {
-            let mut copy = self.alike(value.clone());
+            let mut copy = self.with_same_label(value.clone());
             let removed = copy.value.as_mut().map_or(0, |copy| copy.remove_tombstones(before));
             (Value(Arc::new(copy)), removed)
         })
@@ -210,7 +210,7 @@ impl<T: Mergeable> Erased for Held<T> {
 impl Value {
     /// Wraps a value.
     pub fn new<T: Mergeable>(value: T) -> Self {
-        Self(Arc::new(Held { value: Some(value), label: OnceLock::new() }))
+        Self(Arc::new(Guarded { value: Some(value), label: OnceLock::new() }))
     }
 
     /// Returns a reference to the value if it is a `T`.
@@ -231,7 +231,7 @@ impl Value {
     }
 
     /// Labels the value with its key, unless it already has a label.
-    pub(super) fn keep_under(&self, label: &Arc<Label>) {
+    pub(super) fn set_label(&self, label: &Arc<Label>) {
         if self.0.label().get().is_none() {
             let _ = self.0.label().set(label.clone());
         }

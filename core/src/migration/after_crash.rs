@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::job::{AfterCrashJob, Asker, Job};
+use super::job::{AfterCrashJob, Job, Requester};
 use super::message::{Task, TaskResult};
-use super::missing::lives;
+use super::missing::has_live_entries;
 use super::outbox::is_outage;
 use super::shared::Shared;
 use super::side::Side;
@@ -22,13 +22,13 @@ use crate::kv::{StoreError, StoreKind};
 
 /// Number of checks that must find keys before they are reported. The node may join a cluster that has them just after
 /// the first check.
-const SURE: u32 = 2;
+const REQUIRED_CHECKS: u32 = 2;
 
 /// How long an unreachable store is polled.
-const PATIENCE: Duration = Duration::from_secs(600);
+const POLL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Maximum number of keys read per check.
-const MOST: usize = 64;
+const MAX_KEYS_PER_CHECK: usize = 64;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -40,38 +40,38 @@ struct Search {
     due: Instant,
     /// No check starts after this time.
     until: Instant,
-    look: Option<Look>,
+    check: Option<Check>,
     /// The keys found by the last check.
     found: BTreeSet<Arc<str>>,
 }
 
 /// One check of both stores.
 #[derive(Debug, Default)]
-struct Look {
+struct Check {
     /// Whether a request failed, which makes the check inconclusive.
     failed: bool,
     /// Whether listing is complete and the secondary-only keys are being read.
     reads: bool,
-    here: BTreeSet<String>,
-    there: BTreeSet<String>,
+    primary_keys: BTreeSet<String>,
+    secondary_keys: BTreeSet<String>,
     alive: BTreeSet<Arc<str>>,
 }
 
 impl AfterCrash {
     /// Starts the search when the node starts or first learns which store is primary. The stores are listed before the
     /// node's first write.
-    pub(super) fn before_the_first_write(&mut self, shared: &mut Shared, now: Now) {
+    pub(super) fn check_at_startup(&mut self, shared: &mut Shared, now: Now) {
         let volatile = |kind| kind == StoreKind::Memberlist;
         if !shared.durable.mirror && volatile(shared.primary_kind()) && !volatile(shared.other_kind()) {
             shared.durable.after_crash = Some(0);
             self.resume(shared, now);
-            self.begin_look(shared, now);
+            self.begin_check(shared, now);
         }
     }
 
     /// Continues a search after the actor restarted.
     pub(super) fn resume(&mut self, shared: &Shared, now: Now) {
-        let search = Search { due: now.mono, until: now.mono + PATIENCE, look: None, found: BTreeSet::new() };
+        let search = Search { due: now.mono, until: now.mono + POLL_TIMEOUT, check: None, found: BTreeSet::new() };
         self.0 = shared.durable.after_crash.map(|_| search);
     }
 
@@ -79,100 +79,109 @@ impl AfterCrash {
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
         self.0 = None;
         shared.durable.after_crash = None;
-        shared.requests.withdraw_all(Asker::AfterCrash);
+        shared.requests.cancel_all(Requester::AfterCrash);
     }
 
     /// Schedules an immediate check for remaining keys, for example after a restore.
-    pub(super) fn look_now(&mut self, now: Now) {
+    pub(super) fn check_now(&mut self, now: Now) {
         if let Some(search) = &mut self.0 {
-            (search.due, search.until) = (now.mono, now.mono + PATIENCE);
+            (search.due, search.until) = (now.mono, now.mono + POLL_TIMEOUT);
         }
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let search = self.0.as_ref().filter(|search| search.look.is_none())?;
+        let search = self.0.as_ref().filter(|search| search.check.is_none())?;
         Some(search.due).filter(|due| *due > now && *due <= search.until)
     }
 
     /// Starts a check that is due, or advances the current one.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
-        self.begin_look(shared, now);
-        if shared.requests.all_answered(Asker::AfterCrash) {
-            self.listed(shared);
+        self.begin_check(shared, now);
+        if shared.requests.is_idle(Requester::AfterCrash) {
+            self.read_secondary_only(shared);
         }
-        if shared.requests.all_answered(Asker::AfterCrash) {
-            self.end_look(shared, now);
+        if shared.requests.is_idle(Requester::AfterCrash) {
+            self.end_check(shared, now);
         }
     }
 
-    fn begin_look(&mut self, shared: &mut Shared, now: Now) {
+    fn begin_check(&mut self, shared: &mut Shared, now: Now) {
         let Some(search) = &mut self.0 else { return };
-        if search.look.is_some() || search.due > now.mono || search.until < now.mono {
+        if search.check.is_some() || search.due > now.mono || search.until < now.mono {
             return;
         }
-        search.look = Some(Look::default());
+        search.check = Some(Check::default());
         for prefix in shared.config.prefixes.clone() {
             for side in [Side::A, Side::B] {
                 let job = Job::AfterCrash(AfterCrashJob::List(side, prefix.clone()));
-                shared.requests.ask(job, side, Task::List { prefix: prefix.clone() });
+                shared.requests.submit(job, side, Task::List { prefix: prefix.clone() });
             }
         }
     }
 
-    pub(super) fn answered(&mut self, shared: &Shared, ask: AfterCrashJob, result: Result<TaskResult, StoreError>) {
-        let Some(look) = self.0.as_mut().and_then(|search| search.look.as_mut()) else { return };
-        match (ask, result) {
+    pub(super) fn on_result(&mut self, shared: &Shared, job: AfterCrashJob, result: Result<TaskResult, StoreError>) {
+        let Some(check) = self.0.as_mut().and_then(|search| search.check.as_mut()) else { return };
+        match (job, result) {
             (AfterCrashJob::List(side, _), Ok(TaskResult::Keys(keys))) => {
                 let keys = keys.into_iter().filter(|key| !shared.config.rings.contains_key(key));
-                if side == shared.durable.primary { look.here.extend(keys) } else { look.there.extend(keys) }
+                if side == shared.durable.primary {
+                    check.primary_keys.extend(keys)
+                } else {
+                    check.secondary_keys.extend(keys)
+                }
             }
-            (AfterCrashJob::Read(key), Ok(TaskResult::Value(value))) if lives(value.as_ref()) => {
-                look.alive.insert(key);
+            (AfterCrashJob::Read(key), Ok(TaskResult::Value(value))) if has_live_entries(value.as_ref()) => {
+                check.alive.insert(key);
             }
             (AfterCrashJob::Read(_), Ok(_)) => {}
             // One unreadable value does not invalidate the check.
             (AfterCrashJob::Read(_), Err(error)) if !is_outage(&error) => {}
-            _ => look.failed = true,
+            _ => check.failed = true,
         }
     }
 
     /// Once both listings are complete, reads the keys that only the secondary has.
-    fn listed(&mut self, shared: &mut Shared) {
-        let Some(look) = self.0.as_mut().and_then(|search| search.look.as_mut()) else { return };
-        if look.failed || std::mem::replace(&mut look.reads, true) {
+    fn read_secondary_only(&mut self, shared: &mut Shared) {
+        let Some(check) = self.0.as_mut().and_then(|search| search.check.as_mut()) else { return };
+        if check.failed || std::mem::replace(&mut check.reads, true) {
             return;
         }
-        if shared.durable.after_crash == Some(0) && !look.here.is_empty() {
+        if shared.durable.after_crash == Some(0) && !check.primary_keys.is_empty() {
             // The gossip cluster has state, so it may have deleted the missing keys on purpose.
             return;
         }
-        for key in look.there.difference(&look.here).take(MOST).map(|key| Arc::<str>::from(key.as_str())) {
+        for key in check
+            .secondary_keys
+            .difference(&check.primary_keys)
+            .take(MAX_KEYS_PER_CHECK)
+            .map(|key| Arc::<str>::from(key.as_str()))
+        {
             let job = Job::AfterCrash(AfterCrashJob::Read(key.clone()));
-            shared.requests.ask(job, shared.other(), Task::Get { key });
+            shared.requests.submit(job, shared.other(), Task::Get { key });
         }
     }
 
-    fn end_look(&mut self, shared: &mut Shared, now: Now) {
+    fn end_check(&mut self, shared: &mut Shared, now: Now) {
         let Some(search) = &mut self.0 else { return };
-        let Some(look) = search.look.take() else { return };
+        let Some(check) = search.check.take() else { return };
         search.due = now.mono + shared.parity_period();
-        if look.failed {
+        if check.failed {
             return;
         }
-        if look.alive.is_empty() {
+        if check.alive.is_empty() {
             return self.cancel(shared);
         }
         let times = shared.durable.after_crash.map_or(1, |times| times.saturating_add(1));
-        if times < SURE {
+        if times < REQUIRED_CHECKS {
             search.due = now.mono + shared.config.in_flight;
         }
         shared.durable.after_crash = Some(times);
-        (search.found, search.until) = (look.alive, now.mono + PATIENCE);
+        (search.found, search.until) = (check.alive, now.mono + POLL_TIMEOUT);
     }
 
     /// Returns the secondary-only keys, once enough checks have found some.
     pub(super) fn found(&self, shared: &Shared) -> Vec<&str> {
-        let sure = shared.durable.after_crash.is_some_and(|times| times >= SURE);
-        self.0.iter().filter(|_| sure).flat_map(|search| &search.found).map(|key| &**key).collect()
+        let confirmed = shared.durable.after_crash.is_some_and(|times| times >= REQUIRED_CHECKS);
+        self.0.iter().filter(|_| confirmed).flat_map(|search| &search.found).map(|key| &**key).collect()
     }
 }

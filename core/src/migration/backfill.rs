@@ -16,10 +16,10 @@ mod run;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::run::{At, Run};
-use super::backoff::Delays as _;
+use self::run::{KeyState, Run};
+use super::backoff::RetryDelays as _;
 use super::event::MigrationEvent;
-use super::job::{Asker, BackfillJob};
+use super::job::{BackfillJob, Requester};
 use super::message::{TaskId, TaskResult};
 use super::missing::Missing;
 use super::objection::Objection;
@@ -27,7 +27,7 @@ use super::outbox::{Reason, is_outage};
 use super::requests::Requests;
 use super::shared::{Shared, Signal};
 use super::sizes::Sizes;
-use super::status::{BackfillStatus, Gate, LargeValue, NAMED, named};
+use super::status::{BackfillStatus, Gate, LargeValue, MAX_LISTED_KEYS, format_large_values};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
 
@@ -59,7 +59,7 @@ impl Backfill {
     }
 
     /// Starts a new run if the last one skipped oversized values, which may fit now.
-    pub(super) fn copy_left_out(&mut self, shared: &mut Shared, now: Now) {
+    pub(super) fn retry_skipped(&mut self, shared: &mut Shared, now: Now) {
         if shared.durable.mirror && self.run.is_none() && self.last.too_large > 0 {
             self.start(shared, now);
         }
@@ -67,7 +67,7 @@ impl Backfill {
 
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
         *self = Self::default();
-        shared.requests.withdraw_all(Asker::Backfill);
+        shared.requests.cancel_all(Requester::Backfill);
     }
 
     /// Compares and copies one key again, after an operation with an unknown outcome or a comparison that found missing
@@ -89,9 +89,9 @@ impl Backfill {
     }
 
     /// Records that the key was just seen to exist.
-    pub(super) fn heard(&mut self, shared: &Shared, key: &str) {
+    pub(super) fn mark_seen(&mut self, shared: &Shared, key: &str) {
         if let Some(run) = &mut self.run {
-            run.heard(key, shared.durable.last_task);
+            run.mark_seen(key, shared.durable.last_task);
         }
     }
 
@@ -110,23 +110,23 @@ impl Backfill {
     }
 
     /// Records that the secondary rejected the key's value as too large.
-    pub(super) fn give_up(&mut self, requests: &mut Requests, key: &Arc<str>, value: LargeValue) {
+    pub(super) fn skip_too_large(&mut self, requests: &mut Requests, key: &Arc<str>, value: LargeValue) {
         if let Some(run) = &mut self.run {
-            run.give_up(requests, key, value);
+            run.skip_too_large(requests, key, value);
         }
     }
 
-    /// Skips a key that the secondary can never hold. `unfit` reports it.
-    pub(super) fn leave_out(&mut self, requests: &mut Requests, key: &Arc<str>) {
+    /// Skips a key that the secondary can never hold. `unstorable` reports it.
+    pub(super) fn skip_key(&mut self, requests: &mut Requests, key: &Arc<str>) {
         if let Some(run) = &mut self.run {
-            run.leave_out(requests, key);
+            run.skip_key(requests, key);
         }
     }
 
     /// Ends the run if all its keys are done.
     pub(super) fn step(&mut self, shared: &mut Shared) {
-        let through = |run: &mut Run| run.is_through() && shared.requests.all_answered(Asker::Backfill);
-        let Some(run) = self.run.take_if(through) else { return };
+        let complete = |run: &mut Run| run.is_complete() && shared.requests.is_idle(Requester::Backfill);
+        let Some(run) = self.run.take_if(complete) else { return };
         let (keys, done, joined, too_large) = (run.found, run.done, run.joined, run.too_large.len());
         if !run.full {
             return;
@@ -139,37 +139,37 @@ impl Backfill {
                 store: shared.other_kind(),
                 keys,
                 done,
-                too_large: named(&run.too_large.into_values().collect::<Vec<_>>()),
+                too_large: format_large_values(&run.too_large.into_values().collect::<Vec<_>>()),
             },
         });
         if too_large > 0 {
-            shared.signal(Signal::MeasureSoon);
+            shared.signal(Signal::CheckSizesSoon);
         }
         shared.signal(Signal::CompareNow);
     }
 
     /// Handles the result of one of the run's requests.
-    pub(super) fn answered(
+    pub(super) fn on_result(
         &mut self,
         shared: &mut Shared,
         sizes: &mut Sizes,
         now: Now,
-        (id, ask): (TaskId, BackfillJob),
+        (id, job): (TaskId, BackfillJob),
         result: Result<TaskResult, StoreError>,
     ) {
         let Some(run) = self.run.as_mut() else { return };
         let requests = &mut shared.requests;
-        match (ask, result) {
+        match (job, result) {
             (BackfillJob::Read(key) | BackfillJob::Check(key), Err(error)) if !is_outage(&error) => {
-                self.key_in_trouble(shared, now, &key, &error);
+                self.on_key_error(shared, now, &key, &error);
             }
-            (ask, Err(error)) => {
+            (job, Err(error)) => {
                 shared.durable.totals.last_error = Some(error.to_string());
-                if let BackfillJob::Read(key) | BackfillJob::Check(key) = &ask {
+                if let BackfillJob::Read(key) | BackfillJob::Check(key) = &job {
                     run.read_failed(key, &error);
                 }
                 // Retry a rejected listing, because the permissions may be fixed. `requests` retries outages itself.
-                if let (BackfillJob::List(prefix), false) = (ask, is_outage(&error)) {
+                if let (BackfillJob::List(prefix), false) = (job, is_outage(&error)) {
                     run.refusals = run.refusals.saturating_add(1);
                     run.list_at(requests, prefix, now.mono + shared.backoff.delay(run.refusals));
                 }
@@ -185,10 +185,10 @@ impl Backfill {
             (BackfillJob::Read(key), Ok(TaskResult::Value(Some(value)))) => run.check(requests, &key, value),
             (BackfillJob::Read(key), Ok(TaskResult::Value(None))) => {
                 // Nothing to copy. A key is never removed from one store just because the other lacks it.
-                let heard = run.heard_since(&key, id.0);
+                let seen = run.seen_since(&key, id.0);
                 run.done(requests, &key);
                 // A ring is forgotten when its watch reports the deletion, and not when the store was wiped.
-                if !heard && !shared.config.rings.contains_key(&*key) && shared.forget(&key) {
+                if !seen && !shared.config.rings.contains_key(&*key) && shared.forget(&key) {
                     shared.signal(Signal::CompareNow);
                 }
             }
@@ -200,27 +200,27 @@ impl Backfill {
     }
 
     /// Handles an unreadable key in a reachable store: retries it with backoff while other keys proceed.
-    fn key_in_trouble(&mut self, shared: &mut Shared, now: Now, key: &Arc<str>, error: &StoreError) {
+    fn on_key_error(&mut self, shared: &mut Shared, now: Now, key: &Arc<str>, error: &StoreError) {
         let reason = error.to_string();
         shared.durable.totals.last_error = Some(reason.clone());
         self.read_later(shared, now, key);
-        self.note_trouble(shared, key, reason);
+        self.record_key_error(shared, key, reason);
     }
 
     /// Schedules another read of the key with backoff. Returns its number of failed attempts.
     fn read_later(&mut self, shared: &mut Shared, now: Now, key: &Arc<str>) -> u32 {
         let Some(run) = self.run.as_mut() else { return 0 };
-        let Some(step) = run.key_mut(key) else { return 0 };
-        step.failures = step.failures.saturating_add(1);
-        let failures = step.failures;
+        let Some(progress) = run.key_mut(key) else { return 0 };
+        progress.failures = progress.failures.saturating_add(1);
+        let failures = progress.failures;
         run.read_at(&mut shared.requests, key, now.mono + shared.backoff.delay(failures));
         failures
     }
 
     /// Records why a key cannot be copied. Emits an event the first time only.
-    pub(super) fn note_trouble(&mut self, shared: &mut Shared, key: &Arc<str>, reason: String) {
-        let Some(step) = self.run.as_mut().and_then(|run| run.key_mut(key)) else { return };
-        if step.trouble.replace(reason.clone()).is_none() {
+    pub(super) fn record_key_error(&mut self, shared: &mut Shared, key: &Arc<str>, reason: String) {
+        let Some(progress) = self.run.as_mut().and_then(|run| run.key_mut(key)) else { return };
+        if progress.error.replace(reason.clone()).is_none() {
             shared.event(MigrationEvent::KeyNotCopied { key: key.to_string(), reason });
         }
     }
@@ -228,36 +228,36 @@ impl Backfill {
     /// Compares the secondary's value of a key with the primary's and queues any missing data.
     fn compare(&mut self, shared: &mut Shared, sizes: &mut Sizes, now: Now, key: &Arc<str>, found: Option<Value>) {
         let other = shared.other();
-        let unfit = shared.is_unfit(other, key);
+        let unstorable = shared.check_unstorable(other, key);
         let Some(run) = self.run.as_mut() else { return };
-        if unfit {
-            run.leave_out(&mut shared.requests, key);
+        if unstorable {
+            run.skip_key(&mut shared.requests, key);
             return;
         }
-        let Some(step) = run.key(key) else { return };
-        let At::Checking(wanted) = &step.at else { return };
+        let Some(progress) = run.key(key) else { return };
+        let KeyState::Checking(wanted) = &progress.state else { return };
         // The primary may have removed an entry since it was read.
         let wanted = shared.durable.corrections.without_hidden(key, wanted).unwrap_or_else(|| wanted.clone());
-        let (settled, sent) = (step.settled, step.sent);
+        let (settled, sent) = (progress.settled, progress.sent);
         let Some(Missing { delta, seen }) = shared.policy.missing(found.as_ref(), &wanted, now) else {
             return run.done(&mut shared.requests, key);
         };
         if let (None, Some(settle), false) = (&found, run.settle, settled) {
             // Wait and read again before creating the key, because a deletion may be in flight.
             run.read_at(&mut shared.requests, key, now.mono + settle);
-            if let Some(step) = run.key_mut(key) {
-                step.settled = true;
+            if let Some(progress) = run.key_mut(key) {
+                progress.settled = true;
             }
             return;
         }
         if sent && !seen.is_empty() {
             if self.read_later(shared, now, key) > 1 {
-                let entries = seen.into_iter().take(NAMED).collect::<Vec<_>>();
+                let entries = seen.into_iter().take(MAX_LISTED_KEYS).collect::<Vec<_>>();
                 let reason = format!(
                     "{} accepts writes but does not keep {entries:?}: these entries are missing when read back",
                     shared.other_kind()
                 );
-                self.note_trouble(shared, key, reason);
+                self.record_key_error(shared, key, reason);
             }
             return;
         }
@@ -272,9 +272,9 @@ impl Backfill {
             }
             run.done(&mut shared.requests, key);
         } else if let Some(size) = too_large {
-            sizes.note_too_large(shared, other, key, size, false);
+            sizes.record_too_large(shared, other, key, size, false);
             let value = LargeValue { key: key.to_string(), size: size.size, limit: size.limit };
-            run.give_up(&mut shared.requests, key, value);
+            run.skip_too_large(&mut shared.requests, key, value);
         } else {
             run.sending(key, wanted);
             shared.enqueue(other, key, &delta, Reason::Owed, now);
@@ -300,7 +300,7 @@ impl Backfill {
         let state = match (status.verified, status.running) {
             (true, _) => Ok(format!("{} keys verified in {store}", status.keys)),
             (false, true) => {
-                let waits_for = self.run.as_ref().and_then(Run::troubles);
+                let waits_for = self.run.as_ref().and_then(Run::describe_errors);
                 Err(Objection::BackfillRuns { store, done: status.done, keys: status.keys, waits_for })
             }
             (false, false) if status.too_large > 0 => Err(Objection::BackfillLeftOut { store, keys: status.too_large }),

@@ -9,27 +9,27 @@ use super::config::MultiConfig;
 use crate::backoff::Backoff;
 
 /// A source of increasing retry delays.
-pub(super) trait Delays {
+pub(super) trait RetryDelays {
     /// Returns the delay after `failures` consecutive failures.
     fn delay(&mut self, failures: u32) -> Duration;
 }
 
 /// Exponential backoff with jitter: 50 to 100 % of `min · 2ⁿ`, capped at `max`.
 #[derive(Debug)]
-pub(super) struct Jittered {
+pub(super) struct JitteredBackoff {
     rng: SmallRng,
     backoff: Backoff,
 }
 
-impl Jittered {
+impl JitteredBackoff {
     pub(super) fn new(config: &MultiConfig) -> Self {
         let backoff = Backoff::new(config.retry_min, config.retry_max);
         Self { rng: SmallRng::seed_from_u64(config.seed), backoff }
     }
 }
 
-impl Delays for Jittered {
+impl RetryDelays for JitteredBackoff {
     fn delay(&mut self, failures: u32) -> Duration {
-        self.backoff.pause_after(failures).mul_f64(self.rng.random_range(0.5..=1.0))
+        self.backoff.delay_after(failures).mul_f64(self.rng.random_range(0.5..=1.0))
     }
 }

@@ -46,7 +46,7 @@ pub struct MultiConfig {
     pub in_flight: Duration,
     /// How long operations wait for a restore from the secondary when the node starts with an empty gossip store.
     /// Default: 10 s.
-    pub restore_patience: Duration,
+    pub restore_timeout: Duration,
     /// The options of each ring, by key, used to compute ownership changes. Unlisted rings use
     /// [`RingOptions::default`]. Default: empty.
     pub rings: BTreeMap<String, RingOptions>,
@@ -87,7 +87,7 @@ impl Default for MultiConfig {
             require_parity: false,
             parity_period: Duration::from_secs(5),
             in_flight: Duration::from_secs(10),
-            restore_patience: Duration::from_secs(10),
+            restore_timeout: Duration::from_secs(10),
             rings: BTreeMap::new(),
             heartbeat_timeout: Duration::from_secs(60),
             teardown: false,
@@ -121,7 +121,7 @@ impl MultiConfig {
     }
 
     /// Returns `mirror_timeout`, or its default if it is zero. Zero means "no limit", but the core always needs one.
-    pub const fn patience(&self) -> Duration {
+    pub const fn request_timeout(&self) -> Duration {
         if self.mirror_timeout.is_zero() { DEFAULT_MIRROR_TIMEOUT } else { self.mirror_timeout }
     }
 }

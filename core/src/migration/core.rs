@@ -7,14 +7,14 @@ use super::after_crash::AfterCrash;
 use super::backfill::Backfill;
 use super::config::MultiConfig;
 use super::deletions;
-use super::delivery::{Deliveries, Delivery, End};
+use super::delivery::{Deliveries, Delivery, Outcome};
 use super::durable::{Durable, RestoreStage};
-use super::elsewhere::Elsewhere;
+use super::elsewhere::StoreMismatch;
 use super::event::MigrationEvent;
 use super::evidence::EvidenceCache;
 use super::flip::Flip;
 use super::heartbeats::Heartbeats;
-use super::job::{Asker, BackfillJob, Job};
+use super::job::{BackfillJob, Job, Requester};
 use super::message::{Input, Output, TaskId, TaskResult};
 use super::ops::{self, Ops};
 use super::parity::Parity;
@@ -43,7 +43,7 @@ pub struct MultiCore {
     pub(super) removals: Removals,
     pub(super) restore: Restore,
     pub(super) after_crash: AfterCrash,
-    pub(super) elsewhere: Elsewhere,
+    pub(super) store_mismatch: StoreMismatch,
     pub(super) heartbeats: Heartbeats,
     pub(super) parity: Parity,
     pub(super) sizes: Sizes,
@@ -69,7 +69,7 @@ impl MultiCore {
     pub fn new(config: MultiConfig, now: Now) -> Self {
         let mut durable = Durable::new(&config);
         if !durable.waiting {
-            durable.restores = RestoreStage::Looks;
+            durable.restore_stage = RestoreStage::Checking;
         }
         Self::resume(config, durable, now)
     }
@@ -91,7 +91,7 @@ impl MultiCore {
             removals: Removals::default(),
             restore: Restore::default(),
             after_crash: AfterCrash::default(),
-            elsewhere: Elsewhere::default(),
+            store_mismatch: StoreMismatch::default(),
             heartbeats: Heartbeats::default(),
             parity: Parity::default(),
             sizes: Sizes::default(),
@@ -112,16 +112,16 @@ impl MultiCore {
         deletions::restart(shared);
         for key in shared.durable.known.clone().keys() {
             for side in [Side::A, Side::B] {
-                shared.is_unfit(side, key);
+                shared.check_unstorable(side, key);
             }
         }
         for intent in std::mem::take(&mut shared.durable.intents).values() {
             ops::outcome_unknown(shared, intent, now);
         }
-        let stage = std::mem::take(&mut shared.durable.restores);
+        let stage = std::mem::take(&mut shared.durable.restore_stage);
         core.restore.resume(shared, stage, now);
         match stage {
-            RestoreStage::Looks => core.after_crash.before_the_first_write(shared, now),
+            RestoreStage::Checking => core.after_crash.check_at_startup(shared, now),
             _ => core.after_crash.resume(shared, now),
         }
         if shared.durable.mirror {
@@ -152,8 +152,8 @@ impl MultiCore {
 
     /// Sets whether a guided migration has retired the old store. If so, the store is expected to go stale and rollback
     /// is impossible.
-    pub const fn set_given_up(&mut self, given_up: bool) {
-        self.shared.given_up = given_up;
+    pub const fn set_retired(&mut self, retired: bool) {
+        self.shared.retired = retired;
     }
 
     /// Sets whether a ring's watch retains entries that the primary lost. See
@@ -170,7 +170,7 @@ impl MultiCore {
     /// An absent key stays absent unless this node has a write of it queued for the primary, as happens for changes
     /// seen just before a flip.
     pub fn read(&mut self, now: Now, key: &Arc<str>, side: Side, found: Option<Value>) -> Option<Value> {
-        let found = found.or_else(|| self.shared.on_its_way(key, side, now));
+        let found = found.or_else(|| self.shared.queued_for_primary(key, side, now));
         let value = found.map(|found| match self.shared.durable.known.get(key) {
             Some(known) => joined(known, &found, now),
             None => found,
@@ -201,24 +201,24 @@ impl MultiCore {
             Input::OpDropped { id } => self.ops.dropped(shared, id, now),
             Input::Intent { id, delta } => self.ops.intent(shared, id, delta, now),
             Input::OpDone { id, side, result } => self.ops.done(shared, id, side, result, now),
-            Input::OpOnLastDone { id, delta } => self.ops.on_last_done(shared, id, delta, now),
+            Input::OpOnCachedDone { id, delta } => self.ops.on_cached_done(shared, id, delta, now),
             Input::TaskDone { id, result } => self.task_done(now, id, result),
             Input::Delivered { key, side, value } => {
                 self.removals.delivered(shared, &key, side, value.as_ref());
                 shared.delivered(&key, side, value, now);
             }
-            Input::ParityAsked { id } => self.parity.ask(id),
+            Input::ParityRequested { id } => self.parity.request_thorough(id),
             Input::Prefixes(prefixes) => self.prefixes(now, prefixes),
-            Input::RestoreAsked => self.restore.ask(shared, now),
+            Input::RestoreRequested => self.restore.start_on_request(shared, now),
             Input::Members(alive) => {
                 self.members = Some(alive);
                 self.evidence.clear();
             }
-            Input::Unmirrored { store, keys } => self.note_unmirrored(store, keys),
+            Input::Unmirrored { store, keys } => self.record_unmirrored(store, keys),
             Input::Arrival(arrival) => self.arrival = arrival,
             Input::Shutdown { drain } => self.shutdown(now, drain),
         }
-        self.pass_on(now);
+        self.dispatch_signals(now);
         self.pump(now);
     }
 
@@ -241,7 +241,7 @@ impl MultiCore {
             self.sizes.next_deadline(last),
             self.restore.next_deadline(shared, last),
             self.after_crash.next_deadline(last),
-            self.elsewhere.next_deadline(last),
+            self.store_mismatch.next_deadline(last),
             self.removals.next_deadline(last),
             self.heartbeats.next_deadline(last),
             self.ops.next_deadline(),
@@ -269,62 +269,63 @@ impl MultiCore {
         self.removals.step(&mut self.shared, now);
         if self.drain_until.is_none() {
             self.restore.step(&mut self.shared, now);
-            self.pass_on(now);
+            self.dispatch_signals(now);
         }
-        if self.looks() {
-            self.look_at_stores(now);
+        if self.may_inspect() {
+            self.inspect_stores(now);
         }
         self.step_flip(now);
-        let looks = self.looks();
-        if looks {
-            self.look_at_stores(now);
+        let may_inspect = self.may_inspect();
+        if may_inspect {
+            self.inspect_stores(now);
             self.after_crash.step(&mut self.shared, now);
-            self.elsewhere.step(&mut self.shared, now);
+            self.store_mismatch.step(&mut self.shared, now);
             self.heartbeats.step(&mut self.shared, now);
         }
-        self.shared
-            .send_requests(now, |asker| looks || matches!(asker, Asker::Restore | Asker::Flip | Asker::Removals));
+        self.shared.send_requests(now, |requester| {
+            may_inspect || matches!(requester, Requester::Restore | Requester::Flip | Requester::Removals)
+        });
         self.deliveries.step(&mut self.shared, now);
-        self.note_rollback(now);
+        self.record_rollback_safe(now);
         self.report(now);
         self.finish_shutdown(now);
     }
 
     /// Returns whether the stores may be copied, compared and measured. They may not while draining or restoring.
-    const fn looks(&self) -> bool {
+    const fn may_inspect(&self) -> bool {
         self.drain_until.is_none() && !self.shared.restoring
     }
 
     /// Runs the machines that inspect the stores, dispatching signals after each.
-    fn look_at_stores(&mut self, now: Now) {
+    fn inspect_stores(&mut self, now: Now) {
         self.backfill.step(&mut self.shared);
-        self.pass_on(now);
+        self.dispatch_signals(now);
         self.parity.step(&mut self.shared, now);
-        self.pass_on(now);
+        self.dispatch_signals(now);
         self.sizes.step(&mut self.shared, now);
-        self.pass_on(now);
+        self.dispatch_signals(now);
     }
 
     /// Dispatches queued signals to the state machines.
-    pub(super) fn pass_on(&mut self, now: Now) {
+    pub(super) fn dispatch_signals(&mut self, now: Now) {
         while let Some(signal) = self.shared.signals.pop_front() {
             let shared = &mut self.shared;
             match signal {
-                Signal::Heard(key) => {
-                    self.flip.heard(&key);
-                    self.backfill.heard(shared, &key);
+                Signal::KeySeen(key) => {
+                    self.flip.mark_seen(&key);
+                    self.backfill.mark_seen(shared, &key);
                 }
                 Signal::Deleted(key) => {
                     self.backfill.deleted(&mut shared.requests, &key);
                     self.removals.deleted(shared, &key);
                 }
                 Signal::Recheck(key) => self.backfill.recheck(shared, &key, now),
-                Signal::CopyLeftOut => self.backfill.copy_left_out(shared, now),
+                Signal::RetrySkipped => self.backfill.retry_skipped(shared, now),
                 Signal::CompareNow => {
                     self.parity.compare_now(now);
-                    self.after_crash.look_now(now);
+                    self.after_crash.check_now(now);
                 }
-                Signal::MeasureSoon => self.sizes.look_soon(now),
+                Signal::CheckSizesSoon => self.sizes.check_soon(now),
                 Signal::Release => self.ops.release(shared, now),
             }
         }
@@ -333,30 +334,30 @@ impl MultiCore {
     /// Routes a task's result to the state machine that requested it.
     fn task_done(&mut self, now: Now, id: TaskId, result: Result<TaskResult, StoreError>) {
         let shared = &mut self.shared;
-        if let Some(delivery) = self.deliveries.answered(shared, id, &result, now) {
+        if let Some(delivery) = self.deliveries.on_result(shared, id, &result, now) {
             return self.delivery_ended(now, &delivery);
         }
-        match shared.requests.answered(id, &result, now, &mut shared.backoff) {
+        match shared.requests.on_result(id, &result, now, &mut shared.backoff) {
             None => {}
-            Some(Job::Restore(ask)) => self.restore.answered(shared, now, ask, result),
-            Some(Job::Flip(_)) => self.flip.answered(result),
-            Some(Job::Removals(ask)) => self.removals.answered(shared, now, ask, result),
-            Some(Job::Deletions(key)) => deletions::answered(shared, &key, &result, now),
-            Some(Job::Backfill(ask)) => {
-                if let (BackfillJob::Read(key), Ok(TaskResult::Value(Some(value)))) = (&ask, &result) {
+            Some(Job::Restore(job)) => self.restore.on_result(shared, now, job, result),
+            Some(Job::Flip(_)) => self.flip.on_result(result),
+            Some(Job::Removals(job)) => self.removals.on_result(shared, now, job, result),
+            Some(Job::Deletions(key)) => deletions::on_result(shared, &key, &result, now),
+            Some(Job::Backfill(job)) => {
+                if let (BackfillJob::Read(key), Ok(TaskResult::Value(Some(value)))) = (&job, &result) {
                     self.heartbeats.may_copy(key, value);
                 }
-                self.backfill.answered(shared, &mut self.sizes, now, (id, ask), result);
+                self.backfill.on_result(shared, &mut self.sizes, now, (id, job), result);
             }
             Some(Job::Heartbeats(key)) => {
-                self.heartbeats.answered(shared, now, &key, result);
+                self.heartbeats.on_result(shared, now, &key, result);
                 self.evidence.clear();
                 self.parity.set_foreign(self.heartbeats.foreign(shared, shared.grace(), now), now);
             }
-            Some(Job::Parity(ask)) => self.parity.answered(shared, now, ask, result),
-            Some(Job::Sizes(ask)) => self.sizes.answered(shared, now, ask, result),
-            Some(Job::Elsewhere(key)) => self.elsewhere.answered(shared, now, key, result),
-            Some(Job::AfterCrash(ask)) => self.after_crash.answered(shared, ask, result),
+            Some(Job::Parity(job)) => self.parity.on_result(shared, now, job, result),
+            Some(Job::Sizes(job)) => self.sizes.on_result(shared, now, job, result),
+            Some(Job::StoreMismatch(key)) => self.store_mismatch.on_result(shared, now, key, result),
+            Some(Job::AfterCrash(job)) => self.after_crash.on_result(shared, job, result),
         }
     }
 
@@ -365,45 +366,45 @@ impl MultiCore {
     fn delivery_ended(&mut self, now: Now, delivery: &Delivery) {
         let (shared, side, key) = (&mut self.shared, delivery.side, &delivery.key);
         let at_primary = side == shared.durable.primary;
-        let error = match &delivery.end {
-            End::Gone => {
+        let error = match &delivery.outcome {
+            Outcome::Gone => {
                 self.backfill.recheck_gone(shared, key, now);
                 None
             }
-            End::Taken => {
-                self.sizes.note_taken(shared, side, key);
+            Outcome::Acknowledged => {
+                self.sizes.record_accepted(shared, side, key);
                 if at_primary {
-                    shared.note_write(key, side, None, now);
+                    shared.record_write(key, side, None, now);
                 } else {
                     self.backfill.sent(&mut shared.requests, key);
                 }
                 None
             }
-            End::Failed(error) => {
+            Outcome::Failed(error) => {
                 if let StoreError::TooLarge { size, limit, .. } = *error {
-                    self.sizes.note_too_large(shared, side, key, ValueSize { size, limit }, true);
+                    self.sizes.record_too_large(shared, side, key, ValueSize { size, limit }, true);
                     if !at_primary {
                         let value = LargeValue { key: key.to_string(), size, limit };
-                        self.backfill.give_up(&mut shared.requests, key, value);
+                        self.backfill.skip_too_large(&mut shared.requests, key, value);
                     }
                 }
                 if let Some(reason) = shared.durable.outbox[side.index()].lone_failure(key).filter(|_| !at_primary) {
-                    self.backfill.note_trouble(shared, key, reason.to_string());
+                    self.backfill.record_key_error(shared, key, reason.to_string());
                 }
                 self.flip.carry_over_failed(shared, side, error);
-                if matches!(error, StoreError::Refused { .. }) && shared.is_unfit(side, key) {
+                if matches!(error, StoreError::Refused { .. }) && shared.check_unstorable(side, key) {
                     shared.durable.outbox[side.index()].discard(key);
-                    self.backfill.leave_out(&mut shared.requests, key);
+                    self.backfill.skip_key(&mut shared.requests, key);
                 }
                 Some(error)
             }
         };
-        self.ops.joined_into(shared, side, key, delivery.up_to, error);
+        self.ops.on_delivered(shared, side, key, delivery.up_to, error);
     }
 
     fn report(&mut self, now: Now) {
         self.reporter.step(&mut self.shared, now);
-        if self.reporter.looks_at_gates(&self.shared, now) {
+        if self.reporter.is_gate_check_due(&self.shared, now) {
             let gates = self.gates(now);
             self.reporter.gates(&mut self.shared, gates);
         }

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::backoff::Delays as _;
+use super::backoff::RetryDelays as _;
 use super::durable::UnconfirmedDelete;
 use super::job::Job;
 use super::message::{Task, TaskResult};
@@ -25,13 +25,13 @@ pub(super) fn unanswered(shared: &mut Shared, key: &Arc<str>, side: Side, now: N
     let until = (side != shared.durable.primary).then(|| now.mono + shared.settle_time());
     let delete = UnconfirmedDelete { side, times: 0, due, until };
     shared.durable.unconfirmed.insert(key.clone(), delete);
-    ask(shared, key, side, due);
+    schedule_check(shared, key, side, due);
 }
 
 /// Stops tracking a key that is confirmed deleted or has been written again.
 pub(super) fn settled(shared: &mut Shared, key: &Arc<str>) {
     if shared.durable.unconfirmed.remove(key).is_some() {
-        shared.requests.withdraw(&Job::Deletions(key.clone()));
+        shared.requests.cancel(&Job::Deletions(key.clone()));
     }
 }
 
@@ -48,16 +48,16 @@ pub(super) fn flipped(shared: &mut Shared, now: Now) {
 /// Reissues the checks after an actor restart.
 pub(super) fn restart(shared: &mut Shared) {
     for (key, delete) in shared.durable.unconfirmed.clone().iter() {
-        ask(shared, key, delete.side, delete.due);
+        schedule_check(shared, key, delete.side, delete.due);
     }
 }
 
-fn ask(shared: &mut Shared, key: &Arc<str>, side: Side, due: Instant) {
-    shared.requests.ask_at(due, Job::Deletions(key.clone()), side, Task::Exists { key: key.clone() });
+fn schedule_check(shared: &mut Shared, key: &Arc<str>, side: Side, due: Instant) {
+    shared.requests.submit_at(due, Job::Deletions(key.clone()), side, Task::Exists { key: key.clone() });
 }
 
 /// Handles the result of checking whether the key still exists.
-pub(super) fn answered(shared: &mut Shared, key: &Arc<str>, result: &Result<TaskResult, StoreError>, now: Now) {
+pub(super) fn on_result(shared: &mut Shared, key: &Arc<str>, result: &Result<TaskResult, StoreError>, now: Now) {
     let last = shared.settle_time();
     let Some(delete) = shared.durable.unconfirmed.get_mut(key) else { return };
     let side = delete.side;
@@ -76,6 +76,6 @@ pub(super) fn answered(shared: &mut Shared, key: &Arc<str>, result: &Result<Task
     if over {
         settled(shared, key);
     } else {
-        ask(shared, key, side, due);
+        schedule_check(shared, key, side, due);
     }
 }

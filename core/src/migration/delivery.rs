@@ -21,14 +21,14 @@ pub(super) struct Delivery {
     pub(super) key: Arc<str>,
     /// This attempt or an earlier one included all of the key's writes up to this position.
     pub(super) up_to: u64,
-    pub(super) end: End,
+    pub(super) outcome: Outcome,
 }
 
 /// The outcome of a delivery attempt.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum Outcome {
     /// The store acknowledged the write.
-    Taken,
+    Acknowledged,
     /// The key was deleted from both stores, so the write was dropped.
     Gone,
     /// The attempt failed and will be retried.
@@ -50,7 +50,7 @@ impl Deliveries {
     }
 
     /// Handles a task's result. Returns `None` if the task is not a delivery.
-    pub(super) fn answered(
+    pub(super) fn on_result(
         &mut self,
         shared: &mut Shared,
         id: TaskId,
@@ -58,32 +58,32 @@ impl Deliveries {
         now: Now,
     ) -> Option<Delivery> {
         let (side, key) = self.0.remove(&id)?;
-        let end = match result {
-            Ok(_) => End::Taken,
-            Err(StoreError::Absent { .. }) => End::Gone,
-            Err(error) => End::Failed(error.clone()),
+        let outcome = match result {
+            Ok(_) => Outcome::Acknowledged,
+            Err(StoreError::Absent { .. }) => Outcome::Gone,
+            Err(error) => Outcome::Failed(error.clone()),
         };
-        let error = if let End::Failed(error) = &end { Some(error) } else { None };
+        let error = if let Outcome::Failed(error) = &outcome { Some(error) } else { None };
         let outbox = &mut shared.durable.outbox[side.index()];
         let flushed = outbox.finished(&key, id, error, now, &mut shared.backoff)?;
         let (store, totals) = (shared.config.kind(side), &mut shared.durable.totals);
-        match &end {
-            End::Taken => {
+        match &outcome {
+            Outcome::Acknowledged => {
                 totals.mirrored += 1;
                 totals.last_lag = Some((now.mono.saturating_duration_since(flushed.since), now.mono));
                 if flushed.recovered {
                     shared.event(MigrationEvent::OutboxDrained { store });
                 }
             }
-            End::Gone => {
+            Outcome::Gone => {
                 totals.dropped += 1;
                 shared.event(MigrationEvent::DeletedKeyLeft { store, key: key.to_string() });
             }
-            End::Failed(error) => {
+            Outcome::Failed(error) => {
                 totals.errors += 1;
                 totals.last_error = Some(error.to_string());
             }
         }
-        Some(Delivery { side, key, up_to: flushed.up_to, end })
+        Some(Delivery { side, key, up_to: flushed.up_to, outcome })
     }
 }

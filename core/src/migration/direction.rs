@@ -6,7 +6,7 @@ use super::deletions;
 use super::event::MigrationEvent;
 use super::flip::Swap;
 use super::heartbeats::IdsByRing;
-use super::job::Asker;
+use super::job::Requester;
 use crate::clock::Now;
 
 impl MultiCore {
@@ -37,12 +37,12 @@ impl MultiCore {
             }
         }
         if first {
-            self.restore.before_the_first_write(&mut self.shared, now);
-            self.after_crash.before_the_first_write(&mut self.shared, now);
+            self.restore.check_at_startup(&mut self.shared, now);
+            self.after_crash.check_at_startup(&mut self.shared, now);
         }
         self.shared.publish();
-        if first && !self.shared.holds() {
-            self.shared.send_requests(now, |asker| asker == Asker::AfterCrash);
+        if first && !self.shared.holds_ops() {
+            self.shared.send_requests(now, |requester| requester == Requester::AfterCrash);
             self.ops.release(&mut self.shared, now);
         }
     }
@@ -50,7 +50,7 @@ impl MultiCore {
     fn switch_mirror(&mut self, on: bool, now: Now) {
         let shared = &mut self.shared;
         shared.durable.mirror = on;
-        self.elsewhere.restart(shared);
+        self.store_mismatch.restart(shared);
         self.heartbeats.restart(shared);
         self.parity.set_foreign(IdsByRing::new(), now);
         self.unmirrored = None;
@@ -85,7 +85,7 @@ impl MultiCore {
     /// Starts or advances a pending flip.
     pub(super) fn step_flip(&mut self, now: Now) {
         // The carry-over must not start with an entry whose removal is being confirmed.
-        if self.shared.carrying.is_none() && self.removals.is_confirming() {
+        if self.shared.carry_over_to.is_none() && self.removals.is_confirming() {
             return;
         }
         let closed = if self.flip.waits_for_gates(&self.shared) { self.closed_gates(now) } else { Vec::new() };
@@ -123,7 +123,7 @@ impl MultiCore {
         // Earlier results apply to the opposite direction.
         self.sizes.restart(shared);
         self.parity.restart(shared);
-        self.elsewhere.restart(shared);
+        self.store_mismatch.restart(shared);
         self.heartbeats.restart(shared);
         self.unmirrored = None;
         self.evidence.clear();
@@ -132,6 +132,6 @@ impl MultiCore {
         } else {
             self.backfill.cancel(shared);
         }
-        self.pass_on(now);
+        self.dispatch_signals(now);
     }
 }

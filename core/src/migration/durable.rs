@@ -46,7 +46,7 @@ pub struct Durable {
     /// primary has.
     pub(super) settles_until: Option<Instant>,
     /// The progress of a restore.
-    pub(super) restores: RestoreStage,
+    pub(super) restore_stage: RestoreStage,
     /// After a start with an empty gossip store and mirroring off: the number of checks that found keys in the
     /// secondary.
     pub(super) after_crash: Option<u32>,
@@ -95,7 +95,7 @@ impl Durable {
             totals: Totals::default(),
             safe_at: None,
             settles_until: None,
-            restores: RestoreStage::None,
+            restore_stage: RestoreStage::None,
             after_crash: None,
             refused: None,
         }
@@ -144,8 +144,8 @@ pub(super) enum RestoreStage {
     #[default]
     None,
     /// Checking whether the primary has any live data.
-    Looks,
+    Checking,
     /// Merging the secondary into the primary. The primary is not checked again, because this node may have written its
     /// data.
-    Takes,
+    Copying,
 }

@@ -17,7 +17,7 @@ use crate::ring::Desc;
 use crate::swim::Mirroring;
 
 /// Maximum number of names listed in a blocker.
-const LISTED: usize = 10;
+const MAX_LISTED_NAMES: usize = 10;
 
 /// The last result of `evidence_gates`, with the second and the rings' digest for which it holds. An evaluation visits
 /// every instance, which is too slow to repeat for each heartbeat.
@@ -91,7 +91,7 @@ impl MultiCore {
     fn versions_gate(&self) -> Result<String, Objection> {
         let peers = self.members.as_ref().ok_or(Objection::MembersUnknown)?;
         let outdated = peers.iter().filter(|peer| peer.kind == PeerKind::Outdated);
-        match listed(outdated.map(|peer| &*peer.name)) {
+        match summarize_names(outdated.map(|peer| &*peer.name)) {
             Some((members, such_as)) => Err(Objection::OutdatedMembers { members, such_as }),
             None => Ok("no member runs an outdated version of Annulus".to_owned()),
         }
@@ -103,18 +103,18 @@ impl MultiCore {
         if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
             return Err(Objection::HeartbeatsStalled { store, instances, such_as });
         }
-        if let Some((instances, such_as)) = listed(self.heartbeats.removed_in_secondary()) {
+        if let Some((instances, such_as)) = summarize_names(self.heartbeats.removed_in_secondary()) {
             return Err(Objection::RemovedInSecondary { store, instances, such_as });
         }
         let awaited = live.iter().filter(|one| {
             let needed = if one.kind() == Some(PeerKind::Reports(Mirroring::On)) { 1 } else { 2 };
             matches!(evidence(one), Evidence::Advances(advances) if advances < needed)
         });
-        if let Some((instances, such_as)) = listed(awaited.map(|one| one.id)) {
+        if let Some((instances, such_as)) = summarize_names(awaited.map(|one| one.id)) {
             return Err(Objection::HeartbeatsAwaited { store, instances, such_as });
         }
         let extras = self.heartbeats.foreign(shared, Duration::ZERO, now);
-        match listed(extras.values().flatten().map(|id| &**id)) {
+        match summarize_names(extras.values().flatten().map(|id| &**id)) {
             Some((instances, such_as)) => Err(Objection::ForeignHeartbeats { store, instances, such_as }),
             None if self.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_kind() }),
             None => Ok(format!("every live instance writes heartbeats to {store}")),
@@ -144,7 +144,7 @@ impl MultiCore {
         Some(match self.unmirrored.as_ref() {
             None => Err(Objection::PrefixNotListed { store, prefix, error: None }),
             Some(Err(error)) => Err(Objection::PrefixNotListed { store, prefix, error: Some(error.clone()) }),
-            Some(Ok(keys)) => match listed(keys.iter().map(String::as_str)) {
+            Some(Ok(keys)) => match summarize_names(keys.iter().map(String::as_str)) {
                 Some((keys, such_as)) => Err(Objection::UnmirroredKeys { store, keys, such_as }),
                 None => Ok(format!("this node mirrors every key under {prefix:?}")),
             },
@@ -153,7 +153,7 @@ impl MultiCore {
 
     /// Records a listing of unmirrored keys. A failure keeps the previous result, so that an outage of the primary does
     /// not block the flip away from it.
-    pub(super) fn note_unmirrored(&mut self, store: StoreKind, keys: Result<Vec<String>, String>) {
+    pub(super) fn record_unmirrored(&mut self, store: StoreKind, keys: Result<Vec<String>, String>) {
         if store == self.shared.primary_kind() && (keys.is_ok() || !matches!(self.unmirrored, Some(Ok(_)))) {
             self.unmirrored = Some(keys);
             self.evidence.clear();
@@ -162,13 +162,13 @@ impl MultiCore {
 }
 
 fn select(live: &[Live<'_>], wanted: impl Fn(&Live<'_>) -> bool) -> Option<(usize, String)> {
-    listed(live.iter().filter(|one| wanted(one)).map(|one| one.id))
+    summarize_names(live.iter().filter(|one| wanted(one)).map(|one| one.id))
 }
 
 /// Returns the number of distinct names and a list of the first few, or `None` if there are none.
-pub(super) fn listed<'a>(names: impl Iterator<Item = &'a str>) -> Option<(usize, String)> {
+pub(super) fn summarize_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<(usize, String)> {
     let names: BTreeSet<_> = names.collect();
-    let shown: Vec<String> = names.iter().take(LISTED).map(|name| name.chars().take(200).collect()).collect();
+    let shown: Vec<String> = names.iter().take(MAX_LISTED_NAMES).map(|name| name.chars().take(200).collect()).collect();
     let more = names.len() - shown.len();
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     (!names.is_empty()).then(|| (names.len(), shown.join(", ") + &more))

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::event::MigrationEvent;
-use super::job::{Asker, Job};
+use super::job::{Job, Requester};
 use super::message::{Task, TaskResult};
 use super::outbox::Reason;
 use super::shared::Shared;
@@ -47,15 +47,15 @@ struct Pending {
 #[derive(Debug)]
 enum FlipStage {
     /// Waiting for the gates, if required.
-    Waits,
+    WaitingForGates,
     /// Listing the old primary's keys.
-    Surveys {
+    Listing {
         /// Known keys that no listing contained and that have not been seen since.
-        doubtful: BTreeSet<Arc<str>>,
+        unconfirmed: BTreeSet<Arc<str>>,
         failed: bool,
     },
     /// Sending the known values to the new primary.
-    CarriesOver {
+    CarryingOver {
         round: u32,
         /// The outbox position up to which writes must be delivered.
         up_to: u64,
@@ -92,8 +92,8 @@ impl Flip {
     /// Cancels the pending flip, if any.
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
         let Some(pending) = self.0.take() else { return };
-        shared.requests.withdraw_all(Asker::Flip);
-        (shared.durable.pending, shared.carrying) = (None, None);
+        shared.requests.cancel_all(Requester::Flip);
+        (shared.durable.pending, shared.carry_over_to) = (None, None);
         if !shared.durable.mirror {
             // With mirroring on, the secondary needs this data anyway.
             shared.durable.outbox[pending.to.index()].drop_carry_over(None);
@@ -104,8 +104,9 @@ impl Flip {
 
     /// Returns whether the gates decide if the flip may proceed.
     pub(super) fn waits_for_gates(&self, shared: &Shared) -> bool {
-        let waits =
-            |pending: &Pending| matches!(pending.stage, FlipStage::Waits) && shared.keeps_from(pending.to).is_none();
+        let waits = |pending: &Pending| {
+            matches!(pending.stage, FlipStage::WaitingForGates) && shared.describe_unstorable(pending.to).is_none()
+        };
         shared.config.require_parity && !shared.guided && self.0.as_ref().is_some_and(waits)
     }
 
@@ -113,48 +114,48 @@ impl Flip {
     /// is complete.
     pub(super) fn step(&mut self, shared: &mut Shared, closed: Vec<Gate>, now: Now) -> Option<Swap> {
         let pending = self.0.as_mut()?;
-        if let Some(reason) = shared.keeps_from(pending.to) {
+        if let Some(reason) = shared.describe_unstorable(pending.to) {
             pending.delay(shared, reason);
             return None;
         }
         match pending.stage {
-            FlipStage::Waits => {
-                if pending.may_leave(shared, closed) {
-                    pending.survey(shared, now);
+            FlipStage::WaitingForGates => {
+                if pending.gates_allow(shared, closed) {
+                    pending.list_old_primary(shared, now);
                 }
             }
-            FlipStage::Surveys { .. } => {
-                if shared.requests.all_answered(Asker::Flip) {
+            FlipStage::Listing { .. } => {
+                if shared.requests.is_idle(Requester::Flip) {
                     pending.forget_gone(shared);
                     pending.carry_over(shared, now);
                 }
             }
-            FlipStage::CarriesOver { .. } => {}
+            FlipStage::CarryingOver { .. } => {}
         }
-        if pending.is_through(shared) { self.swap(shared, now) } else { None }
+        if pending.is_complete(shared) { self.swap(shared, now) } else { None }
     }
 
     /// Ends the flip and returns the swap for the core to apply.
     pub(super) fn swap(&mut self, shared: &mut Shared, now: Now) -> Option<Swap> {
         let pending = self.0.take()?;
-        (shared.durable.pending, shared.carrying) = (None, None);
+        (shared.durable.pending, shared.carry_over_to) = (None, None);
         Some(Swap { to: pending.to, took: now.mono.saturating_duration_since(pending.since) })
     }
 
     /// Records that the key was just seen to exist, so it must be carried over.
-    pub(super) fn heard(&mut self, key: &str) {
-        if let Some(Pending { stage: FlipStage::Surveys { doubtful, .. }, .. }) = &mut self.0 {
-            doubtful.remove(key);
+    pub(super) fn mark_seen(&mut self, key: &str) {
+        if let Some(Pending { stage: FlipStage::Listing { unconfirmed, .. }, .. }) = &mut self.0 {
+            unconfirmed.remove(key);
         }
     }
 
     /// Handles the result of listing the old primary.
-    pub(super) fn answered(&mut self, result: Result<TaskResult, StoreError>) {
-        let Some(Pending { stage: FlipStage::Surveys { doubtful, failed }, .. }) = &mut self.0 else { return };
+    pub(super) fn on_result(&mut self, result: Result<TaskResult, StoreError>) {
+        let Some(Pending { stage: FlipStage::Listing { unconfirmed, failed }, .. }) = &mut self.0 else { return };
         match result {
             Ok(TaskResult::Keys(keys)) => {
                 for key in keys {
-                    doubtful.remove(key.as_str());
+                    unconfirmed.remove(key.as_str());
                 }
             }
             _ => *failed = true,
@@ -163,7 +164,7 @@ impl Flip {
 
     /// Reports a failed delivery to `side` as the blocker, if the carry-over goes to that side.
     pub(super) fn carry_over_failed(&mut self, shared: &mut Shared, side: Side, error: &StoreError) {
-        if shared.carrying == Some(side)
+        if shared.carry_over_to == Some(side)
             && let Some(pending) = &mut self.0
         {
             pending.delay(shared, error.to_string());
@@ -185,12 +186,12 @@ impl Flip {
 
 impl Pending {
     const fn new(to: Side, since: Instant) -> Self {
-        Self { to, since, reason: None, stage: FlipStage::Waits, delay_reported: false, closed: Vec::new() }
+        Self { to, since, reason: None, stage: FlipStage::WaitingForGates, delay_reported: false, closed: Vec::new() }
     }
 
     /// Returns whether the gates allow the flip. If not, records the reason. Emits an event only when the set of closed
     /// gates changes, because the numbers in their messages change constantly.
-    fn may_leave(&mut self, shared: &mut Shared, closed: Vec<Gate>) -> bool {
+    fn gates_allow(&mut self, shared: &mut Shared, closed: Vec<Gate>) -> bool {
         let names: Vec<_> = closed.iter().map(|gate| gate.name.clone()).collect();
         if names.is_empty() {
             self.closed.clear();
@@ -207,27 +208,27 @@ impl Pending {
     }
 
     /// Lists the old primary's keys if needed. Otherwise starts the carry-over.
-    fn survey(&mut self, shared: &mut Shared, now: Now) {
+    fn list_old_primary(&mut self, shared: &mut Shared, now: Now) {
         let prefixes = shared.config.prefixes.clone();
         let listed = |key: &&Arc<str>| prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()));
         // Rings are watched, and only the watch can tell a deletion from a wiped store.
         let unwatched = |key: &&Arc<str>| !shared.config.rings.contains_key(&***key);
-        let doubtful: BTreeSet<_> = shared.durable.known.keys().filter(listed).filter(unwatched).cloned().collect();
-        if !shared.durable.mirror || doubtful.is_empty() {
+        let unconfirmed: BTreeSet<_> = shared.durable.known.keys().filter(listed).filter(unwatched).cloned().collect();
+        if !shared.durable.mirror || unconfirmed.is_empty() {
             return self.carry_over(shared, now);
         }
         for prefix in prefixes {
-            shared.requests.ask(Job::Flip(prefix.clone()), self.to.other(), Task::List { prefix });
+            shared.requests.submit(Job::Flip(prefix.clone()), self.to.other(), Task::List { prefix });
         }
         self.reason = None;
-        self.stage = FlipStage::Surveys { doubtful, failed: false };
+        self.stage = FlipStage::Listing { unconfirmed, failed: false };
         shared.publish();
     }
 
     /// Forgets keys that the old primary no longer has, so that they are not carried over.
     fn forget_gone(&self, shared: &mut Shared) {
-        if let FlipStage::Surveys { doubtful, failed: false } = &self.stage {
-            for key in doubtful {
+        if let FlipStage::Listing { unconfirmed, failed: false } = &self.stage {
+            for key in unconfirmed {
                 shared.durable.known.remove(key);
             }
         }
@@ -240,14 +241,14 @@ impl Pending {
             }
         }
         self.reason = None;
-        self.stage = FlipStage::CarriesOver { round: 1, up_to: shared.durable.seq };
-        shared.carrying = Some(self.to);
+        self.stage = FlipStage::CarryingOver { round: 1, up_to: shared.durable.seq };
+        shared.carry_over_to = Some(self.to);
         shared.publish();
     }
 
     /// Returns whether the carry-over is complete. A busy node stops after `MAX_ROUNDS` rounds.
-    fn is_through(&mut self, shared: &Shared) -> bool {
-        let FlipStage::CarriesOver { round, up_to } = &mut self.stage else { return false };
+    fn is_complete(&mut self, shared: &Shared) -> bool {
+        let FlipStage::CarryingOver { round, up_to } = &mut self.stage else { return false };
         let outbox = &shared.durable.outbox[self.to.index()];
         if !shared.policy.carries_over() {
             return true;

@@ -39,10 +39,10 @@ pub(super) const OTHERS: &str = "others";
 const PROPAGATION: &str = "propagation";
 
 /// Upper limit on beacon delay, however long the heartbeat timeout is.
-const SLOWEST_BEACON: Duration = Duration::from_secs(5);
+const MAX_BEACON_DELAY: Duration = Duration::from_secs(5);
 
 /// Resolution of the time at which rollback was last safe.
-const NOTED_EVERY: Duration = Duration::from_millis(500);
+const ROLLBACK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl MultiCore {
     /// Returns all gates for a flip to the secondary store, whatever their state.
@@ -65,7 +65,8 @@ impl MultiCore {
     fn store_gates(&self, now: Now) -> Vec<Gate> {
         let shared = &self.shared;
         let mut parity = self.parity.gate(shared, now);
-        if let Some(objection) = self.restore.keeps_apart(shared).or_else(|| shared.durable.absences.objection(shared))
+        if let Some(objection) =
+            self.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared))
         {
             parity = Gate { warning: parity.warning, ..Gate::new("parity", Err(objection)) };
         }
@@ -95,7 +96,7 @@ impl MultiCore {
     fn propagation_gate(&self) -> Option<Result<String, Objection>> {
         let Arrival { worst, silent, overdue } =
             self.arrival.filter(|_| self.members.as_ref().is_some_and(|members| members.len() > 1))?;
-        let limit_ms = millis(SLOWEST_BEACON.min(self.shared.config.heartbeat_timeout / 4));
+        let limit_ms = millis(MAX_BEACON_DELAY.min(self.shared.config.heartbeat_timeout / 4));
         Some(match worst.map(millis) {
             None => Err(Objection::NoBeacon),
             Some(_) if overdue => Err(Objection::BeaconsOverdue { since_ms: millis(silent) }),
@@ -108,13 +109,13 @@ impl MultiCore {
     #[must_use]
     pub fn rollback(&self, now: Now) -> Rollback {
         let shared = &self.shared;
-        if shared.config.teardown || shared.given_up {
+        if shared.config.teardown || shared.retired {
             return Rollback::Impossible;
         }
         // Before the flip, rollback is trivially safe, unless the original primary rejects writes.
         let refused = shared.refused(now).filter(|refused| refused.side == Side::A);
         let before = shared.durable.primary == Side::A;
-        if refused.is_none() && (before || self.returnable(now)) {
+        if refused.is_none() && (before || self.can_roll_back(now)) {
             return Rollback::Safe;
         }
         let since = refused.map(|refused| refused.since).or(shared.durable.safe_at).unwrap_or(now.mono);
@@ -123,15 +124,15 @@ impl MultiCore {
 
     /// Returns whether the secondary has all the data and no live instance has stopped writing to it. Missing evidence
     /// about other members does not count, because a rollback is the remedy for a failed flip.
-    fn returnable(&self, now: Now) -> bool {
+    fn can_roll_back(&self, now: Now) -> bool {
         !self.heartbeats.any_stalled() && self.store_gates(now).iter().all(|gate| gate.open)
     }
 
     /// Records the last time at which rollback was safe. Checks are throttled because the age is shown in seconds.
-    pub(super) fn note_rollback(&mut self, now: Now) {
+    pub(super) fn record_rollback_safe(&mut self, now: Now) {
         let at = self.shared.durable.safe_at;
-        let looked = at.is_some_and(|at| now.mono.saturating_duration_since(at) < NOTED_EVERY);
-        if self.shared.durable.primary == Side::B && !looked && self.returnable(now) {
+        let recently_checked = at.is_some_and(|at| now.mono.saturating_duration_since(at) < ROLLBACK_CHECK_INTERVAL);
+        if self.shared.durable.primary == Side::B && !recently_checked && self.can_roll_back(now) {
             self.shared.durable.safe_at = Some(now.mono);
         }
     }
@@ -142,7 +143,7 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
     let outbox = &shared.durable.outbox[shared.other().index()];
     let age = outbox.oldest().map_or(Duration::ZERO, |oldest| now.mono.saturating_duration_since(oldest));
     let store = shared.other_kind();
-    let state = if age > shared.config.patience() {
+    let state = if age > shared.config.request_timeout() {
         Err(Objection::OutboxWaits { store, keys: outbox.len(), oldest_ms: millis(age) })
     } else if outbox.len() == 0 {
         Ok("empty".to_owned())

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::job::{Asker, Job};
+use super::job::{Job, Requester};
 use super::message::{Task, TaskResult};
 use super::shared::Shared;
 use crate::clock::Now;
@@ -91,7 +91,7 @@ impl Heartbeats {
     /// Discards the observations after a flip or a change of the mirror setting.
     pub(super) fn restart(&mut self, shared: &mut Shared) {
         *self = Self::default();
-        shared.requests.withdraw_all(Asker::Heartbeats);
+        shared.requests.cancel_all(Requester::Heartbeats);
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
@@ -113,7 +113,7 @@ impl Heartbeats {
             self.rings.entry(key.clone()).or_default();
             let job = Job::Heartbeats(key.clone());
             if !shared.requests.is_open(&job) {
-                shared.requests.ask(job, other, Task::Get { key });
+                shared.requests.submit(job, other, Task::Get { key });
             }
         }
     }
@@ -129,7 +129,7 @@ impl Heartbeats {
     }
 
     /// Records a sample of the secondary.
-    pub(super) fn answered(
+    pub(super) fn on_result(
         &mut self,
         shared: &Shared,
         now: Now,
@@ -137,7 +137,7 @@ impl Heartbeats {
         result: Result<TaskResult, StoreError>,
     ) {
         let (Ok(TaskResult::Value(found)), Some(known)) = (result, shared.durable.known.get(key)) else { return };
-        if shared.carrying.is_some() {
+        if shared.carry_over_to.is_some() {
             self.may_copy(key, known);
         }
         let (Some(primary), Some(ring)) = (known.downcast_ref::<Desc>(), self.rings.get_mut(key)) else { return };

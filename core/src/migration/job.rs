@@ -6,7 +6,7 @@ use super::side::Side;
 
 /// A state machine that makes store requests. Those that users or a flip wait for come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     Restore,
     Flip,
     Removals,
@@ -14,12 +14,12 @@ pub(super) enum Asker {
     Backfill,
     Parity,
     Sizes,
-    Elsewhere,
+    StoreMismatch,
     Heartbeats,
     AfterCrash,
 }
 
-impl Asker {
+impl Requester {
     /// Returns the maximum number of concurrent requests for this machine.
     pub(super) const fn limit(self) -> usize {
         match self {
@@ -27,13 +27,13 @@ impl Asker {
             Self::Parity => 8,
             Self::Deletions | Self::Sizes | Self::AfterCrash => 4,
             // Already bounded: one per prefix (`Flip`) or per ring (the others).
-            Self::Flip | Self::Removals | Self::Elsewhere | Self::Heartbeats => usize::MAX,
+            Self::Flip | Self::Removals | Self::StoreMismatch | Self::Heartbeats => usize::MAX,
         }
     }
 
     /// Returns whether the machine's requests are retried during an outage, one at a time and with backoff. Other
     /// machines receive the error and continue without the result.
-    pub(super) const fn insists(self) -> bool {
+    pub(super) const fn retries_outages(self) -> bool {
         matches!(self, Self::Restore | Self::Backfill)
     }
 }
@@ -51,25 +51,25 @@ pub(super) enum Job {
     Parity(ParityJob),
     Sizes(SizesJob),
     /// Reads a ring from the secondary.
-    Elsewhere(Arc<str>),
+    StoreMismatch(Arc<str>),
     /// Samples a ring in the secondary.
     Heartbeats(Arc<str>),
     AfterCrash(AfterCrashJob),
 }
 
 impl Job {
-    pub(super) const fn asker(&self) -> Asker {
+    pub(super) const fn requester(&self) -> Requester {
         match self {
-            Self::Restore(_) => Asker::Restore,
-            Self::Flip(_) => Asker::Flip,
-            Self::Removals(_) => Asker::Removals,
-            Self::Deletions(_) => Asker::Deletions,
-            Self::Backfill(_) => Asker::Backfill,
-            Self::Parity(_) => Asker::Parity,
-            Self::Sizes(_) => Asker::Sizes,
-            Self::Elsewhere(_) => Asker::Elsewhere,
-            Self::Heartbeats(_) => Asker::Heartbeats,
-            Self::AfterCrash(_) => Asker::AfterCrash,
+            Self::Restore(_) => Requester::Restore,
+            Self::Flip(_) => Requester::Flip,
+            Self::Removals(_) => Requester::Removals,
+            Self::Deletions(_) => Requester::Deletions,
+            Self::Backfill(_) => Requester::Backfill,
+            Self::Parity(_) => Requester::Parity,
+            Self::Sizes(_) => Requester::Sizes,
+            Self::StoreMismatch(_) => Requester::StoreMismatch,
+            Self::Heartbeats(_) => Requester::Heartbeats,
+            Self::AfterCrash(_) => Requester::AfterCrash,
         }
     }
 }
@@ -88,11 +88,11 @@ pub(super) enum RestoreJob {
     /// Lists the secondary's keys.
     Keys(String),
     /// Checks whether the primary has a ring and this node's instance in it.
-    OwnRing(Arc<str>),
+    PrimaryRing(Arc<str>),
     /// Checks whether a key in the primary has live entries.
-    Own(Arc<str>),
+    PrimaryValue(Arc<str>),
     /// Lists the primary's keys.
-    OwnKeys(String),
+    PrimaryKeys(String),
 }
 
 /// A read of a ring whose entries the primary may have removed.

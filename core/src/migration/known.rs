@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::outbox::Reason;
 use super::shared::{Shared, Signal};
 use super::side::Side;
-use super::values::{PRUNE_EVERY, without_old_tombstones};
+use super::values::{PRUNE_INTERVAL, without_expired_tombstones};
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::ring::ahead;
@@ -27,13 +27,13 @@ impl Shared {
         if side != primary {
             // A reader saw this in the old primary after the flip, so the new primary must catch up.
             self.enqueue(primary, key, &new, Reason::Owed, now);
-        } else if let Some(to) = self.carrying {
+        } else if let Some(to) = self.carry_over_to {
             self.enqueue(to, key, &new, Reason::CarryOver, now);
         }
     }
 
     /// Returns the key's writes that are still queued for the primary, which a read there would miss.
-    pub(super) fn on_its_way(&self, key: &str, side: Side, now: Now) -> Option<Value> {
+    pub(super) fn queued_for_primary(&self, key: &str, side: Side, now: Now) -> Option<Value> {
         let outbox = &self.durable.outbox[side.index()];
         if side == self.durable.primary && !outbox.deletes(key) { outbox.pending(key, now) } else { None }
     }
@@ -41,11 +41,11 @@ impl Shared {
     /// Merges `value` into the key's known value. Returns the part that was new.
     pub(super) fn remember(&mut self, key: &Arc<str>, value: &Value, now: Now) -> Option<Value> {
         // Signal even if nothing is new, because the key is now known to exist.
-        self.signal(Signal::Heard(key.clone()));
+        self.signal(Signal::KeySeen(key.clone()));
         if !self.durable.known.contains_key(key) {
             // Record unstorable keys now, so that they block a later flip.
             for side in [Side::A, Side::B] {
-                self.is_unfit(side, key);
+                self.check_unstorable(side, key);
             }
         }
         let corrections = &self.durable.corrections;
@@ -66,16 +66,16 @@ impl Shared {
 
     /// Forgets a key that is absent from the primary. Returns whether it was known.
     pub(super) fn forget(&mut self, key: &Arc<str>) -> bool {
-        if let Some(to) = self.carrying {
+        if let Some(to) = self.carry_over_to {
             self.durable.outbox[to.index()].drop_carry_over(Some(key));
         }
-        self.no_longer_unfit(key);
+        self.forget_unstorable(key);
         self.durable.known.remove(key).is_some()
     }
 
     /// Forgets a key after a confirmed local delete.
     pub(super) fn forget_deleted(&mut self, key: &Arc<str>) {
-        self.no_longer_unfit(key);
+        self.forget_unstorable(key);
         self.durable.known.remove(key);
         self.signal(Signal::Deleted(key.clone()));
     }
@@ -83,11 +83,11 @@ impl Shared {
     /// Periodically removes expired tombstones from the known values.
     pub(super) fn prune(&mut self, now: Now) {
         let (ttl, durable) = (self.config.tombstone_ttl, &mut self.durable);
-        if now.mono.saturating_duration_since(self.pruned) < PRUNE_EVERY {
+        if now.mono.saturating_duration_since(self.pruned) < PRUNE_INTERVAL {
             return;
         }
         self.pruned = now.mono;
-        let pruned = |known: &Value| without_old_tombstones(known, ttl, now);
+        let pruned = |known: &Value| without_expired_tombstones(known, ttl, now);
         let changed: Vec<_> =
             durable.known.iter().filter_map(|(key, known)| Some((key.clone(), pruned(known)?))).collect();
         for (key, value) in changed {

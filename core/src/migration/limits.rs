@@ -49,8 +49,8 @@ pub struct KeyCheck(Arc<Refusal>);
 
 impl KeyCheck {
     /// Creates a check from a function that returns why a side cannot hold a key, or `None` if it can.
-    pub fn new(ask: impl Fn(Side, &str) -> Option<String> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(ask))
+    pub fn new(check: impl Fn(Side, &str) -> Option<String> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(check))
     }
 
     /// Returns why `side` can never hold `key`, or `None` if it can.

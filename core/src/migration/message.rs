@@ -104,8 +104,8 @@ pub enum Input {
         /// The result on that side.
         result: Result<OpEffect, StoreError>,
     },
-    /// The response to [`Output::RunOpOnLast`].
-    OpOnLastDone {
+    /// The response to [`Output::RunOpOnCached`].
+    OpOnCachedDone {
         /// The operation's ID.
         id: OpId,
         /// The callback's δ, or `None` if it kept the value or aborted.
@@ -128,14 +128,14 @@ pub enum Input {
         value: Option<Value>,
     },
     /// A caller requested a thorough comparison of the stores. The result is an [`Output::Parity`].
-    ParityAsked {
+    ParityRequested {
         /// The request's ID, chosen by the actor.
         id: u64,
     },
     /// The key prefixes to migrate changed because a codec was registered.
     Prefixes(Vec<String>),
     /// An operator requested a restore, which merges the secondary's data into the primary.
-    RestoreAsked,
+    RestoreRequested,
     /// The live gossip members, including this node.
     Members(Vec<Peer>),
     /// The actor listed [`MultiConfig::shared_prefix`](super::MultiConfig::shared_prefix).
@@ -219,8 +219,8 @@ pub enum Output {
         side: Side,
     },
     /// Run the callback once on the last known value, without contacting a store. Used when the primary cannot be read,
-    /// so that heartbeats still reach the secondary. Respond with exactly one [`Input::OpOnLastDone`].
-    RunOpOnLast {
+    /// so that heartbeats still reach the secondary. Respond with exactly one [`Input::OpOnCachedDone`].
+    RunOpOnCached {
         /// The operation's ID.
         id: OpId,
         /// The value to pass to the callback.
@@ -248,7 +248,7 @@ pub enum Output {
     Corrections(Corrections),
     /// A requested comparison finished or failed.
     Parity {
-        /// The IDs from [`Input::ParityAsked`] that this result answers.
+        /// The IDs from [`Input::ParityRequested`] that this result answers.
         ids: Vec<u64>,
         /// The report, or an error message.
         result: Result<Arc<ParityReport>, String>,

@@ -23,24 +23,24 @@ pub(super) struct Missing {
 pub(super) fn missing(found: Option<&Value>, wanted: &Value, now: Now) -> Option<Missing> {
     // Entries with future timestamps are never copied. The ring comparison reports them.
     let wanted = &crate::ring::ahead::without(wanted, now);
-    let all = || Missing { delta: wanted.clone(), seen: alive(wanted) };
+    let all = || Missing { delta: wanted.clone(), seen: live_names(wanted) };
     let Some(found) = found else { return Some(all()).filter(|missing| !missing.seen.is_empty()) };
     let delta = match crate::ring::ahead::join(found, wanted, now) {
         Ok(joined) => joined.change?,
         // The types differ, which a codec should prevent. Prefer the primary's, which readers see.
         Err(_) => return Some(all()),
     };
-    let (mut seen, alive_there) = (alive(&delta), alive(found));
+    let (mut seen, alive_there) = (live_names(&delta), live_names(found));
     seen.extend(delta.content().into_iter().filter(|name| alive_there.contains(name)));
     Some(Missing { delta, seen })
 }
 
 /// Returns whether the value has any live entries.
-pub(super) fn lives(value: Option<&Value>) -> bool {
-    value.is_some_and(|value| !alive(value).is_empty())
+pub(super) fn has_live_entries(value: Option<&Value>) -> bool {
+    value.is_some_and(|value| !live_names(value).is_empty())
 }
 
 /// Returns the names of the entries that are not tombstones.
-fn alive(value: &Value) -> BTreeSet<String> {
+fn live_names(value: &Value) -> BTreeSet<String> {
     value.without_tombstones(None).0.content().into_iter().collect()
 }

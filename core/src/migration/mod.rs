@@ -125,6 +125,6 @@ pub(crate) use self::status::millis;
 pub use self::status::{
     BackfillStatus, Gate, GateState, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
 };
-pub use self::troubles::Trouble;
+pub use self::troubles::MigrationProblem;
 pub use self::verdict::{Blocker, FlipVerdict};
 pub use self::view::{Phase, View};

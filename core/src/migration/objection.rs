@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::status::NAMED;
+use super::status::MAX_LISTED_KEYS;
 use crate::kv::StoreKind;
 
 /// The reason why a gate is closed or unknown: a blocker for the next migration step.
@@ -31,11 +31,11 @@ pub enum Objection {
     /// Gate `size`: the size check has not finished, or it failed.
     #[error(
         "it is not known {}whether all values fit {store}{}", if Option::is_none(.error) { "yet " } else { "" },
-        behind(": ", .error)
+        prefixed(": ", .error)
     )]
     SizesUnknown { store: StoreKind, error: Option<String> },
     /// Gate `backfill`: the backfill is still running.
-    #[error("the backfill of {store} is running: {done} of {keys} keys copied{}", behind("; blocked by ", .waits_for))]
+    #[error("the backfill of {store} is running: {done} of {keys} keys copied{}", prefixed("; blocked by ", .waits_for))]
     BackfillRuns { store: StoreKind, done: usize, keys: usize, waits_for: Option<String> },
     /// Gate `backfill`: the backfill skipped oversized values.
     #[error("the backfill is not verified: {keys} keys are too large for {store}")]
@@ -52,7 +52,7 @@ pub enum Objection {
     /// Gate `parity`: there is no recent comparison. `age_ms` is `None` if there is none at all.
     #[error(
         "the stores have not been compared {}{}", if Option::is_some(.age_ms) { "recently" } else { "yet" },
-        behind(": ", .error)
+        prefixed(": ", .error)
     )]
     NotCompared { age_ms: Option<u64>, error: Option<String> },
     /// Gate `parity`: some keys cannot be read.
@@ -64,7 +64,7 @@ pub enum Objection {
     /// Gate `parity`: the secondary store is missing data. `dated_ahead` lists instances with future timestamps.
     #[error(
         "{store} is missing {keys} keys, {instances} instances and parts of {values} other values: {}{}",
-        would_move(*.moved_ppm), not_brought_over(.dated_ahead)
+        would_move(*.moved_ppm), describe_future_dated(.dated_ahead)
     )]
     Missing { store: StoreKind, keys: usize, instances: usize, values: usize, moved_ppm: u32, dated_ahead: Vec<String> },
     /// Gate `parity`: some keys exist only in the secondary store.
@@ -84,14 +84,14 @@ pub enum Objection {
     #[error(
         "{primary} no longer has {such_as}{}, which a flip to {store} would bring back. This resolves itself: an entry \
          returns with its next heartbeat, or is removed from {store} after a heartbeat timeout without one",
-        if *.entries > NAMED { format!(" and {} more", .entries - NAMED) } else { String::new() }
+        if *.entries > MAX_LISTED_KEYS { format!(" and {} more", .entries - MAX_LISTED_KEYS) } else { String::new() }
     )]
     RemovalsPending { store: StoreKind, primary: StoreKind, entries: usize, such_as: String },
     /// Gate `parity`: the stores disagree about token ownership.
     #[error("{store} and {primary} have disagreed on owners for {} s: {}", .since_ms / 1000, would_move(*.moved_ppm))]
     OwnersDiffer { store: StoreKind, primary: StoreKind, since_ms: u64, moved_ppm: u32 },
     /// Gate `parity`: a restore from the secondary store is in progress.
-    #[error("restoring from {store} into {primary}: {joined} of {keys} keys copied{}", behind(": ", .error))]
+    #[error("restoring from {store} into {primary}: {joined} of {keys} keys copied{}", prefixed(": ", .error))]
     RestoreRuns { store: StoreKind, primary: StoreKind, joined: usize, keys: usize, error: Option<String> },
     /// Gate `primary`: the primary store rejects this node's ring writes.
     #[error(
@@ -151,7 +151,7 @@ pub enum Objection {
     )]
     UnmirroredKeys { store: StoreKind, keys: usize, such_as: String },
     /// Gate `prefix`, unknown: the listing has not finished, or it failed.
-    #[error("the keys under {prefix:?} in {store} have not been listed yet{}", behind(": ", .error))]
+    #[error("the keys under {prefix:?} in {store} have not been listed yet{}", prefixed(": ", .error))]
     PrefixNotListed { store: StoreKind, prefix: String, error: Option<String> },
     /// Gate `members`, reported only by earlier versions: the live members number less than 95 % of the largest ring's
     /// instances.
@@ -172,7 +172,7 @@ pub enum Objection {
     /// Gate `rollback`: the old store is missing data. `age_ms` is `None` if the duration is unknown.
     #[error(
         "the old store is missing data{} (run `annulus problems` on that node for details)",
-        behind(", for ", &Option::map(*.age_ms, seconds))
+        prefixed(", for ", &Option::map(*.age_ms, seconds))
     )]
     NoWayBack { age_ms: Option<u64> },
     /// Gate `islands`: some live instances are outside this node's gossip cluster.
@@ -246,7 +246,7 @@ fn seconds(millis: u64) -> String {
     format!("{} s", millis / 1000)
 }
 
-fn behind(lead: &str, text: &Option<String>) -> String {
+fn prefixed(lead: &str, text: &Option<String>) -> String {
     text.as_ref().map(|text| format!("{lead}{text}")).unwrap_or_default()
 }
 
@@ -254,7 +254,7 @@ fn values_are(count: usize) -> String {
     if count == 1 { "a value is".to_owned() } else { format!("{count} values are") }
 }
 
-fn not_brought_over(ids: &[String]) -> String {
+fn describe_future_dated(ids: &[String]) -> String {
     if ids.is_empty() {
         return String::new();
     }

@@ -33,14 +33,14 @@ enum State {
         rerun_at: Option<Instant>,
     },
     /// The primary failed before the callback ran, so the callback is running on the last known value.
-    OnLast { failed: Side, error: StoreError },
+    OnCached { failed: Side, error: StoreError },
     /// Written to the old primary after a flip. Waiting for delivery to the new primary up to `position`.
     Joining { wrote: Side, into: Side, position: u64 },
 }
 
 /// Returns whether a failed write may have been applied, or should be mirrored despite the primary's failure. Returns
 /// `false` for a conflict, an aborted callback or an invalid value, where the primary itself is healthy.
-pub(super) const fn leaves_delta(error: &StoreError) -> bool {
+pub(super) const fn should_mirror_after(error: &StoreError) -> bool {
     !matches!(
         error,
         StoreError::Conflict { .. }
@@ -67,12 +67,12 @@ impl Ops {
         // other.
         if !matches!(kind, OpKind::Delete)
             && !shared.config.rings.contains_key(&*key)
-            && let Some(error) = shared.refuses_key(&key)
+            && let Some(error) = shared.unstorable_error(&key)
         {
             return self.reply(shared, id, Verdict::Failed(error));
         }
         self.0.insert(id, Op { key, kind, state: State::Held });
-        if !shared.holds() {
+        if !shared.holds_ops() {
             self.run(shared, id, now);
         }
     }
@@ -125,7 +125,7 @@ impl Ops {
 
     /// Records the change that a running operation is about to make.
     pub(super) fn intent(&mut self, shared: &mut Shared, id: OpId, delta: Value, now: Now) {
-        let patience = shared.config.patience();
+        let patience = shared.config.request_timeout();
         let Some(Op { key, state: State::Running { side, mirror_at, .. }, .. }) = self.0.get_mut(&id) else { return };
         *mirror_at = Some(now.mono + patience);
         let intent = Intent { key: key.clone(), side: *side, delta };
@@ -164,8 +164,8 @@ impl Ops {
         }
         if at_primary {
             match &result {
-                Ok(OpEffect::Written(_)) => shared.note_write(&key, side, None, now),
-                Err(error) => shared.note_write(&key, side, Some(error), now),
+                Ok(OpEffect::Written(_)) => shared.record_write(&key, side, None, now),
+                Err(error) => shared.record_write(&key, side, Some(error), now),
                 Ok(_) => {}
             }
         }
@@ -219,9 +219,9 @@ impl Ops {
             None => shared.enqueue_delete(other, key, now),
         };
         // The key was written before it was known to be unstorable. No delete is sent, so do not wait for one.
-        let unfit = delta.is_none() && shared.config.keys.refusal(other, key).is_some();
+        let unstorable = delta.is_none() && shared.config.keys.refusal(other, key).is_some();
         match self.0.get_mut(&id) {
-            Some(op) if left_behind && !unfit => op.state = State::Joining { wrote: side, into: other, position },
+            Some(op) if left_behind && !unstorable => op.state = State::Joining { wrote: side, into: other, position },
             _ => self.reply(shared, id, Verdict::Done),
         }
     }
@@ -246,7 +246,7 @@ impl Ops {
             OpKind::Join(value) => Some(value.clone()),
             _ => None,
         });
-        let owed = leaves_delta(&error) && !refused_for_good(shared, &key, &error);
+        let owed = should_mirror_after(&error) && !is_permanent_rejection(shared, &key, &error);
         match delta {
             Some(delta) if owed => {
                 deletions::settled(shared, &key);
@@ -255,8 +255,8 @@ impl Ops {
             None if owed && matches!(kind, OpKind::Cas) => {
                 let base = shared.durable.known.get(&key).cloned();
                 if let Some(op) = self.0.get_mut(&id) {
-                    op.state = State::OnLast { failed: primary, error };
-                    shared.effects.push_back(Output::RunOpOnLast { id, base });
+                    op.state = State::OnCached { failed: primary, error };
+                    shared.effects.push_back(Output::RunOpOnCached { id, base });
                 }
                 return;
             }
@@ -270,11 +270,11 @@ impl Ops {
     }
 
     /// Handles the delta from running a CAS callback on the last known value after the primary failed.
-    pub(super) fn on_last_done(&mut self, shared: &mut Shared, id: OpId, delta: Option<Value>, now: Now) {
-        if !matches!(self.0.get(&id), Some(Op { state: State::OnLast { .. }, .. })) {
+    pub(super) fn on_cached_done(&mut self, shared: &mut Shared, id: OpId, delta: Option<Value>, now: Now) {
+        if !matches!(self.0.get(&id), Some(Op { state: State::OnCached { .. }, .. })) {
             return;
         }
-        let Some(Op { key, state: State::OnLast { failed, error }, .. }) = self.0.remove(&id) else { return };
+        let Some(Op { key, state: State::OnCached { failed, error }, .. }) = self.0.remove(&id) else { return };
         if let Some(delta) = delta
             && shared.durable.mirror
         {
@@ -286,7 +286,7 @@ impl Ops {
     }
 
     /// Replies to the operations that waited for delivery of `key` to `side` up to position `up_to`.
-    pub(super) fn joined_into(
+    pub(super) fn on_delivered(
         &mut self,
         shared: &mut Shared,
         side: Side,
@@ -307,7 +307,7 @@ impl Ops {
     /// Updates unfinished operations after a flip.
     pub(super) fn flipped(&mut self, shared: &mut Shared, now: Now) {
         let primary = shared.durable.primary;
-        let deadline = now.mono + shared.config.patience();
+        let deadline = now.mono + shared.config.request_timeout();
         let mut answered = Vec::new();
         for (id, op) in &mut self.0 {
             match &mut op.state {
@@ -377,6 +377,6 @@ pub(super) fn outcome_unknown(shared: &mut Shared, intent: &Intent, now: Now) {
 ///
 /// Rings are exempt. Their writes are periodic heartbeats, which must keep reaching the secondary even if the account
 /// on the primary is read-only.
-fn refused_for_good(shared: &Shared, key: &str, error: &StoreError) -> bool {
+fn is_permanent_rejection(shared: &Shared, key: &str, error: &StoreError) -> bool {
     matches!(error, StoreError::Refused { .. } | StoreError::TooLarge { .. }) && !shared.config.rings.contains_key(key)
 }

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::backoff::Delays;
+use super::backoff::RetryDelays;
 use super::message::{Task, TaskId};
 use super::values::joined;
 use crate::clock::Now;
@@ -49,7 +49,7 @@ pub(super) enum Reason {
 
 /// The part of an entry that is being sent.
 #[derive(Clone, Debug)]
-struct Flight {
+struct InFlight {
     task: TaskId,
     work: Work,
     oldest: Stamp,
@@ -72,7 +72,7 @@ struct Entry {
     waiting: Option<Stamp>,
     /// The position of the newest write ever queued in this entry.
     newest: u64,
-    flight: Option<Flight>,
+    flight: Option<InFlight>,
     owed: bool,
     failures: u32,
     retry_at: Option<Instant>,
@@ -96,14 +96,14 @@ impl Entry {
     }
 
     /// Returns the entry's place in the send order, or `None` if it is in flight or has nothing queued.
-    fn turn(&self) -> Option<Turn> {
+    fn send_order(&self) -> Option<SendOrder> {
         let waiting = self.waiting.filter(|_| self.flight.is_none())?;
         Some((self.probes, waiting.seq))
     }
 }
 
 /// Send order: fewest failed probes first, then oldest first.
-type Turn = (u32, u64);
+type SendOrder = (u32, u64);
 
 /// The outcome of one delivery attempt.
 #[derive(Clone, Copy, Debug)]
@@ -123,7 +123,7 @@ pub(super) struct Flushed {
 pub(super) struct Outbox {
     entries: SharedMap<Arc<str>, Entry>,
     /// Entries that can be sent now, in send order.
-    ready: SharedMap<(Turn, Arc<str>), ()>,
+    ready: SharedMap<(SendOrder, Arc<str>), ()>,
     /// Entries waiting for a retry, by retry time.
     delayed: SharedMap<(Instant, Arc<str>), ()>,
     /// The oldest unacknowledged write of each entry, by position.
@@ -180,7 +180,7 @@ impl Outbox {
 
     /// Returns whether a delete of the key is queued or in flight.
     pub(super) fn deletes(&self, key: &str) -> bool {
-        let flies = |entry: &Entry| matches!(entry.flight, Some(Flight { work: Work::Delete, .. }));
+        let flies = |entry: &Entry| matches!(entry.flight, Some(InFlight { work: Work::Delete, .. }));
         self.entries.get(key).is_some_and(|entry| entry.delete.is_some() || flies(entry))
     }
 
@@ -214,10 +214,10 @@ impl Outbox {
     /// Modifies an entry, creating it if necessary, and updates the indexes. Removes the entry if it ends up empty.
     fn change<R>(&mut self, key: &Arc<str>, change: impl FnOnce(&mut Entry) -> R) -> R {
         let mut entry = self.entries.get(key).cloned().unwrap_or_default();
-        self.unlist(key, &entry);
+        self.unindex(key, &entry);
         let result = change(&mut entry);
         if entry.waiting.is_some() || entry.flight.is_some() {
-            self.list(key, &entry);
+            self.index(key, &entry);
             self.entries.insert(key.clone(), entry);
         } else {
             self.entries.remove(key);
@@ -232,24 +232,24 @@ impl Outbox {
         }
     }
 
-    fn list(&mut self, key: &Arc<str>, entry: &Entry) {
+    fn index(&mut self, key: &Arc<str>, entry: &Entry) {
         if let Some(stamp) = entry.oldest() {
             self.oldest.insert((stamp.seq, key.clone()), stamp.at);
         }
-        match (entry.turn(), entry.retry_at) {
+        match (entry.send_order(), entry.retry_at) {
             (Some(_), Some(at)) => _ = self.delayed.insert((at, key.clone()), ()),
-            (Some(turn), None) => _ = self.ready.insert((turn, key.clone()), ()),
+            (Some(send_order), None) => _ = self.ready.insert((send_order, key.clone()), ()),
             (None, _) => {}
         }
     }
 
-    fn unlist(&mut self, key: &Arc<str>, entry: &Entry) {
+    fn unindex(&mut self, key: &Arc<str>, entry: &Entry) {
         if let Some(stamp) = entry.oldest() {
             self.oldest.remove(&(stamp.seq, key.clone()));
         }
-        match (entry.turn(), entry.retry_at) {
+        match (entry.send_order(), entry.retry_at) {
             (Some(_), Some(at)) => _ = self.delayed.remove(&(at, key.clone())),
-            (Some(turn), None) => _ = self.ready.remove(&(turn, key.clone())),
+            (Some(send_order), None) => _ = self.ready.remove(&(send_order, key.clone())),
             (None, _) => {}
         }
     }
@@ -283,7 +283,7 @@ impl Outbox {
                 Work::Delete => Task::Delete { key: key.clone() },
                 Work::Join(delta) => Task::Join { key: key.clone(), delta: delta.clone() },
             };
-            entry.flight = Some(Flight { task, work, oldest, newest });
+            entry.flight = Some(InFlight { task, work, oldest, newest });
             (Some(job), true)
         });
         self.in_flight += usize::from(flying);
@@ -297,7 +297,7 @@ impl Outbox {
         task: TaskId,
         error: Option<&StoreError>,
         now: Now,
-        backoff: &mut dyn Delays,
+        backoff: &mut dyn RetryDelays,
     ) -> Option<Flushed> {
         if self.entries.get(key)?.flight.as_ref()?.task != task {
             return None;
@@ -325,7 +325,7 @@ impl Outbox {
                     entry.retry_at = None;
                 }
                 Some(error) => {
-                    entry.put_back(flight.clone(), now);
+                    entry.requeue(flight.clone(), now);
                     if outage {
                         entry.probes = entry.probes.saturating_add(1);
                     } else {
@@ -380,7 +380,7 @@ impl Outbox {
         self.in_flight = 0;
         self.change_all(|entry| {
             if let Some(flight) = entry.flight.take() {
-                entry.put_back(flight, now);
+                entry.requeue(flight, now);
             }
         });
         self.retry_now();
@@ -435,7 +435,7 @@ impl Entry {
     }
 
     /// Requeues the writes of a failed attempt ahead of later ones.
-    fn put_back(&mut self, flight: Flight, now: Now) {
+    fn requeue(&mut self, flight: InFlight, now: Now) {
         match flight.work {
             Work::Delete => self.delete = self.delete.max(Some(flight.newest)),
             // A later delete supersedes the δ.

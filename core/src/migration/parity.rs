@@ -29,13 +29,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::readings::Difference;
-use self::run::{FIRST_LOOK, Run};
+use self::run::{FIRST_REREAD_DELAY, Run};
 use super::comparison::ParityReport;
 use super::event::MigrationEvent;
 use super::heartbeats::IdsByRing;
-use super::job::{Asker, ParityJob};
+use super::job::{ParityJob, Requester};
 use super::message::{Output, TaskResult};
-use super::missing::lives;
+use super::missing::has_live_entries;
 use super::outbox::is_outage;
 use super::shared::{REMOTE_FACTOR, Shared, Signal};
 use crate::clock::Now;
@@ -47,7 +47,7 @@ use crate::ring::{Desc, Differences, RingParity};
 pub(super) struct Parity {
     run: Option<Run>,
     /// The IDs of requests for a thorough comparison that has not started.
-    asked: Vec<u64>,
+    requested: Vec<u64>,
     /// When the next continuous comparison is due.
     due: Option<Instant>,
     /// The end time and report of the last comparison.
@@ -55,11 +55,11 @@ pub(super) struct Parity {
     /// The error from the last attempt, if it failed.
     pub(super) error: Option<String>,
     /// Since when each instance has differed, by ring key.
-    dated: BTreeMap<Arc<str>, Differences>,
+    differing_since: BTreeMap<Arc<str>, Differences>,
     /// Since when the stores have disagreed on ownership.
-    moves: Option<Instant>,
+    owners_differ_since: Option<Instant>,
     /// Secondary-only keys with live entries, and when each was first found.
-    only_there: BTreeMap<Arc<str>, Instant>,
+    secondary_only: BTreeMap<Arc<str>, Instant>,
     /// The instances that keep writing only to the secondary. They count even if a comparison finds them LEFT.
     pub(super) foreign: IdsByRing,
     /// When both stores are next listed.
@@ -68,18 +68,18 @@ pub(super) struct Parity {
 
 impl Parity {
     /// Queues a request for a thorough comparison.
-    pub(super) fn ask(&mut self, id: u64) {
-        self.asked.push(id);
+    pub(super) fn request_thorough(&mut self, id: u64) {
+        self.requested.push(id);
     }
 
     /// Discards all results after a flip. Requests for a thorough comparison stay queued.
     pub(super) fn restart(&mut self, shared: &mut Shared) {
-        if let Some(Run { thorough: Some(asked), .. }) = self.run.take() {
-            self.asked.extend(asked);
+        if let Some(Run { thorough: Some(requested), .. }) = self.run.take() {
+            self.requested.extend(requested);
         }
-        shared.requests.withdraw_all(Asker::Parity);
+        shared.requests.cancel_all(Requester::Parity);
         // A flip reverses every difference, so their start times no longer apply.
-        *self = Self { asked: std::mem::take(&mut self.asked), ..Self::default() };
+        *self = Self { requested: std::mem::take(&mut self.requested), ..Self::default() };
     }
 
     /// Schedules an immediate comparison, for example after the secondary was updated.
@@ -110,16 +110,16 @@ impl Parity {
         }
         let grace = shared.grace();
         if let Some(run) = &mut self.run
-            && shared.requests.all_answered(Asker::Parity)
-            && !run.look_again(&mut shared.requests, now, grace)
+            && shared.requests.is_idle(Requester::Parity)
+            && !run.reread(&mut shared.requests, now, grace)
         {
             self.end(shared, now);
         }
     }
 
     fn begin(&mut self, shared: &mut Shared, now: Now) {
-        if !self.asked.is_empty() {
-            self.run = Some(Run::thorough(std::mem::take(&mut self.asked), shared));
+        if !self.requested.is_empty() {
+            self.run = Some(Run::thorough(std::mem::take(&mut self.requested), shared));
         } else if !shared.durable.mirror {
             self.due = None;
         } else if *self.due.get_or_insert(now.mono + shared.config.parity_period) <= now.mono {
@@ -128,16 +128,16 @@ impl Parity {
         }
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_result(
         &mut self,
         shared: &mut Shared,
         now: Now,
-        ask: ParityJob,
+        job: ParityJob,
         result: Result<TaskResult, StoreError>,
     ) {
         let Some(run) = self.run.as_mut() else { return };
         let requests = &mut shared.requests;
-        match (ask, result) {
+        match (job, result) {
             (ParityJob::List(side, _), Ok(TaskResult::Keys(keys))) => run.listed(requests, side, Some(keys)),
             // A continuous comparison can proceed without a listing. The primary may be down.
             (ParityJob::List(side, _), _) if run.thorough.is_none() => run.listed(requests, side, None),
@@ -150,7 +150,7 @@ impl Parity {
 
     fn fail(&mut self, shared: &mut Shared, now: Now, error: String) {
         let Some(run) = self.run.take() else { return };
-        shared.requests.withdraw_all(Asker::Parity);
+        shared.requests.cancel_all(Requester::Parity);
         self.error = Some(error.clone());
         self.due = Some(now.mono + shared.parity_period());
         if let Some(ids) = run.thorough {
@@ -167,13 +167,14 @@ impl Parity {
                 readings.secondary = Some(carried);
             }
         }
-        let report = Arc::new(report::report(&shared.config, &run, grace, now, &mut self.dated, &self.foreign));
+        let report =
+            Arc::new(report::report(&shared.config, &run, grace, now, &mut self.differing_since, &self.foreign));
         if report.ownership_delta > 0.0 || report.replica_set_delta > 0.0 {
-            self.moves.get_or_insert(now.mono);
+            self.owners_differ_since.get_or_insert(now.mono);
         } else {
-            self.moves = None;
+            self.owners_differ_since = None;
         }
-        self.note_only_there(shared, &run, now);
+        self.record_secondary_only(shared, &run, now);
         let had_all = self.last.as_ref().map(|(_, last)| last.secondary_has_all);
         if had_all != Some(report.secondary_has_all) && shared.durable.mirror {
             let store = report.secondary;
@@ -183,57 +184,57 @@ impl Parity {
                 MigrationEvent::ParityLost { store, ownership_delta: report.ownership_delta }
             });
         }
-        copy_what_is_missing(shared, &run, &report);
+        recheck_incomplete_keys(shared, &run, &report);
         self.error = None;
         self.last = Some((now.mono, report.clone()));
         // Recheck possibly in-flight differences once they should have been delivered.
         let open = report.rings.values().any(|ring| ring.in_flight > 0) || self.unsettled(now, grace);
         let pause = if open { shared.parity_period().min(grace) } else { shared.parity_period() };
-        self.due = Some(now.mono + pause.max(FIRST_LOOK));
+        self.due = Some(now.mono + pause.max(FIRST_REREAD_DELAY));
         if let Some(ids) = run.thorough {
             shared.effects.push_back(Output::Parity { ids, result: Ok(report) });
         }
     }
 
     /// Records the secondary-only keys, if the comparison checked for them.
-    fn note_only_there(&mut self, shared: &Shared, run: &Run, now: Now) {
-        if !run.knows_only_there() {
+    fn record_secondary_only(&mut self, shared: &Shared, run: &Run, now: Now) {
+        if !run.checked_secondary_only() {
             return;
         }
-        let before = std::mem::take(&mut self.only_there);
+        let before = std::mem::take(&mut self.secondary_only);
         let outbox = &shared.durable.outbox[run.primary.other().index()];
         let only = run
             .keys
             .iter()
             .filter(|(key, readings)| readings.compare(now) == Difference::OnlySecondary && !outbox.deletes(key));
-        let dated = |key: &Arc<str>| (key.clone(), before.get(key).copied().unwrap_or(now.mono));
-        self.only_there = only.map(|(key, _)| dated(key)).collect();
+        let differing_since = |key: &Arc<str>| (key.clone(), before.get(key).copied().unwrap_or(now.mono));
+        self.secondary_only = only.map(|(key, _)| differing_since(key)).collect();
         // While such keys exist, list on every comparison to notice when they disappear.
         let pause = shared.config.parity_period * REMOTE_FACTOR;
-        self.survey = self.only_there.is_empty().then(|| now.mono + pause);
+        self.survey = self.secondary_only.is_empty().then(|| now.mono + pause);
     }
 
     /// Returns whether any difference is still within its grace period.
     fn unsettled(&self, now: Now, grace: Duration) -> bool {
         let young = |since: &Instant| now.mono.saturating_duration_since(*since) < grace;
-        self.moves.iter().chain(self.only_there.values()).any(young)
+        self.owners_differ_since.iter().chain(self.secondary_only.values()).any(young)
     }
 
     /// Returns the keys that have existed only in the secondary for at least `grace`.
-    pub(super) fn settled_only_there(&self, now: Now, grace: Duration) -> Vec<&str> {
+    pub(super) fn settled_secondary_only(&self, now: Now, grace: Duration) -> Vec<&str> {
         let old = |since: &Instant| now.mono.saturating_duration_since(*since) >= grace;
-        self.only_there.iter().filter(|(_, since)| old(since)).map(|(key, _)| &**key).collect()
+        self.secondary_only.iter().filter(|(_, since)| old(since)).map(|(key, _)| &**key).collect()
     }
 }
 
 /// Recopies the keys that are incomplete in the secondary. It may have been restored from a snapshot or overwritten by
 /// another writer, and those keys may never be written again.
-fn copy_what_is_missing(shared: &mut Shared, run: &Run, report: &ParityReport) {
+fn recheck_incomplete_keys(shared: &mut Shared, run: &Run, report: &ParityReport) {
     if !shared.durable.mirror || report.equal {
         return;
     }
     for (key, readings) in &run.keys {
-        let there = lives(readings.first.as_ref()) && lives(readings.last_now.as_ref());
+        let there = has_live_entries(readings.first.as_ref()) && has_live_entries(readings.last_now.as_ref());
         let absent = there && readings.secondary_now.is_none();
         let ring = report.rings.get(&**key).is_some_and(|ring: &RingParity| !ring.secondary_has_all());
         let value = report.values.get(&**key).is_some_and(|value| value.missing_in_secondary > 0);

@@ -1,7 +1,7 @@
 //! The decisions behind this module's guarantees, as a trait that tests can override.
 //!
 //! A test supplies a policy with one deliberate fault to prove that the test suites detect it. Production code uses
-//! only [`Sound`].
+//! only [`DefaultPolicy`].
 
 use std::fmt;
 
@@ -29,6 +29,6 @@ pub(super) trait Policy: fmt::Debug + Send + Sync {
 
 /// The production policy.
 #[derive(Debug)]
-pub(super) struct Sound;
+pub(super) struct DefaultPolicy;
 
-impl Policy for Sound {}
+impl Policy for DefaultPolicy {}

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::removals::Corrections;
 use super::side::Side;
-use super::values::{PRUNE_EVERY, joined, without_old_tombstones};
+use super::values::{PRUNE_INTERVAL, joined, without_expired_tombstones};
 use super::view::View;
 use crate::clock::Now;
 use crate::kv::Value;
@@ -37,7 +37,7 @@ impl WatchJoin {
 
     /// Returns whether operations are held, in which case no store watch should be opened yet.
     #[must_use]
-    pub const fn waits(&self) -> bool {
+    pub const fn is_held(&self) -> bool {
         self.view.waiting_for_runtime
     }
 
@@ -182,9 +182,11 @@ impl ReadJoin {
 
     fn prune(&mut self, now: Now) {
         let last = *self.pruned.get_or_insert(now.mono);
-        if now.mono.saturating_duration_since(last) >= PRUNE_EVERY {
+        if now.mono.saturating_duration_since(last) >= PRUNE_INTERVAL {
             self.pruned = Some(now.mono);
-            if let Some(pruned) = self.seen.as_ref().and_then(|v| without_old_tombstones(v, self.tombstone_ttl, now)) {
+            if let Some(pruned) =
+                self.seen.as_ref().and_then(|v| without_expired_tombstones(v, self.tombstone_ttl, now))
+            {
                 self.seen = Some(pruned);
             }
         }

@@ -6,7 +6,7 @@
 
 use super::durable::RefusedWrite;
 use super::objection::Objection;
-use super::ops::leaves_delta;
+use super::ops::should_mirror_after;
 use super::shared::Shared;
 use super::side::Side;
 use super::status::millis;
@@ -17,14 +17,14 @@ use crate::ring::Desc;
 impl Shared {
     /// Records the outcome of a write to the primary. Only rings count: they are written regularly, and one success
     /// proves that the store accepts writes.
-    pub(super) fn note_write(&mut self, key: &str, side: Side, error: Option<&StoreError>, now: Now) {
+    pub(super) fn record_write(&mut self, key: &str, side: Side, error: Option<&StoreError>, now: Now) {
         let known = self.durable.known.get(key).is_some_and(|value| value.is::<Desc>());
         if !known && !self.config.rings.contains_key(key) {
             return;
         }
         match error {
             None => self.durable.refused = None,
-            Some(error) if leaves_delta(error) => {
+            Some(error) if should_mirror_after(error) => {
                 let before = self.durable.refused.as_ref().filter(|refused| refused.side == side);
                 let since = before.map_or(now.mono, |refused| refused.since);
                 let answer = error.to_string();

@@ -36,7 +36,7 @@ use super::objection::Objection;
 use super::outbox::Reason;
 use super::shared::{Shared, Signal};
 use super::side::Side;
-use super::status::NAMED;
+use super::status::MAX_LISTED_KEYS;
 use super::values::joined;
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
@@ -99,7 +99,7 @@ impl Removals {
     /// Discards everything about a deleted key.
     pub(super) fn deleted(&mut self, shared: &mut Shared, key: &Arc<str>) {
         if self.checks.remove(key).is_some() {
-            shared.requests.withdraw(&Job::Removals(RemovalsJob::Confirm(key.clone())));
+            shared.requests.cancel(&Job::Removals(RemovalsJob::Confirm(key.clone())));
         }
         for (id, _) in absences_of(shared, key) {
             shared.durable.absences.0.remove(&(key.clone(), id));
@@ -173,7 +173,7 @@ impl Removals {
             let side = absence.side.other();
             let job = Job::Removals(RemovalsJob::Follow(side, key.clone()));
             if reads && !shared.requests.is_open(&job) {
-                shared.requests.ask(job, side, Task::Get { key: key.clone() });
+                shared.requests.submit(job, side, Task::Get { key: key.clone() });
             }
         }
         if reads {
@@ -187,7 +187,7 @@ impl Removals {
         self.hide_at = shared.durable.absences.0.values().filter_map(|absence| absence.shown_until).min();
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_result(
         &mut self,
         shared: &mut Shared,
         now: Now,
@@ -214,7 +214,7 @@ impl Removals {
                     Some(None) => {}
                     None if reading.side == shared.durable.primary => {
                         check.delivered.get_or_insert(reading.delivered);
-                        check.retry_at = Some(now.mono + shared.config.patience());
+                        check.retry_at = Some(now.mono + shared.config.request_timeout());
                     }
                     None => {}
                 }
@@ -245,15 +245,15 @@ impl Check {
         shared.durable.corrections.remove_where(|of, id, correction| {
             of == &**key && delivered.get(id).is_some_and(|entry| entry.timestamp() > correction.up_to)
         });
-        let queued = shared.on_its_way(key, side, now).as_ref().and_then(Ring::of);
-        for (id, ours, theirs) in known.differences(&delivered) {
-            let waits = theirs.is_some()
-                && self.reverted.get(&id) == theirs.as_ref()
-                && ours.as_ref().is_some_and(|ours| is_recent(ours, timing, now));
+        let queued = shared.queued_for_primary(key, side, now).as_ref().and_then(Ring::of);
+        for (id, local, remote) in known.differences(&delivered) {
+            let waits = remote.is_some()
+                && self.reverted.get(&id) == remote.as_ref()
+                && local.as_ref().is_some_and(|local| is_recent(local, timing, now));
             if waits || is_explained(shared, key, &id, queued.as_ref()) {
                 continue;
             }
-            match (ours, theirs) {
+            match (local, remote) {
                 // The store keeps no tombstones, so watches learn of this node's removal only through a correction.
                 (Some(tombstone), None) if !tombstone.is_live() => {
                     let hides = shared.durable.corrections.get(key, &id).is_some_and(|correction| {
@@ -263,15 +263,15 @@ impl Check {
                         correct(shared, key, &id, tombstone.timestamp(), None, now);
                     }
                 }
-                (Some(ours), Some(theirs)) => {
-                    doubtful |= (ours.is_live() || theirs.is_live()) && !ours.same_content(&theirs);
+                (Some(local), Some(remote)) => {
+                    doubtful |= (local.is_live() || remote.is_live()) && !local.same_content(&remote);
                 }
-                (ours, theirs) => doubtful |= ours.or(theirs).is_some_and(|entry| entry.is_live()),
+                (local, remote) => doubtful |= local.or(remote).is_some_and(|entry| entry.is_live()),
             }
         }
         if doubtful {
             let job = Job::Removals(RemovalsJob::Confirm(key.clone()));
-            shared.requests.ask(job, side, Task::Get { key: key.clone() });
+            shared.requests.submit(job, side, Task::Get { key: key.clone() });
             self.reading = Some(Reading { side, delivered, known, queued });
         }
     }
@@ -283,13 +283,13 @@ impl Check {
         let timing = timing(&shared.config, key);
         let mut differences = reading.known.differences(found);
         differences.retain(|(id, ..)| !is_explained(shared, key, id, reading.queued.as_ref()));
-        let went_back = differences.iter().any(|(_, ours, theirs)| {
-            let Some((ours, theirs)) = ours.as_ref().zip(theirs.as_ref()) else { return false };
+        let went_back = differences.iter().any(|(_, local, remote)| {
+            let Some((local, remote)) = local.as_ref().zip(remote.as_ref()) else { return false };
             // Only a recent heartbeat counts. A dead instance stays behind forever after a restore.
-            is_recent(ours, timing, now)
-                && ours.is_live()
-                && theirs.timestamp() < ours.timestamp()
-                && !theirs.is_restart_of(ours)
+            is_recent(local, timing, now)
+                && local.is_live()
+                && remote.timestamp() < local.timestamp()
+                && !remote.is_restart_of(local)
         });
         for (id, absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side == reading.side) {
             if let Some(entry) = found.get(&id).filter(Entry::is_live) {
@@ -299,30 +299,30 @@ impl Check {
         }
         self.reverted.clear();
         // An entry that changed during the read is examined with the delivery that changed it.
-        for (id, ours, theirs) in differences.into_iter().filter(|(id, ours, _)| known.get(id) == *ours) {
+        for (id, local, remote) in differences.into_iter().filter(|(id, local, _)| known.get(id) == *local) {
             let corrected = shared.durable.corrections.get(key, &id).map(|correction| correction.up_to);
-            match (ours, theirs) {
+            match (local, remote) {
                 // The watch must lack the entry too. It retains entries after the store's version went back.
-                (Some(ours), None) if ours.is_live() && reading.delivered.get(&id).is_none() => {
-                    let cause = if went_back && !ours.is_leaving() { Cause::Lost } else { Cause::Removed };
-                    let absence = Absence::new(reading.side, ours, cause, shared.durable.mirror, timing, now);
+                (Some(local), None) if local.is_live() && reading.delivered.get(&id).is_none() => {
+                    let cause = if went_back && !local.is_leaving() { Cause::Lost } else { Cause::Removed };
+                    let absence = Absence::new(reading.side, local, cause, shared.durable.mirror, timing, now);
                     update(shared, key, &id, absence, now);
                 }
-                (Some(ours), Some(theirs)) if theirs.timestamp() <= ours.timestamp() => {
-                    if ours.same_content(&theirs) {
+                (Some(local), Some(remote)) if remote.timestamp() <= local.timestamp() => {
+                    if local.same_content(&remote) {
                         continue;
                     }
                     // An older version wins once the newer one has had a heartbeat timeout to come back.
-                    let lasts = !is_recent(&ours, timing, now) && reading.delivered.get(&id).as_ref() == Some(&theirs);
-                    if lasts || theirs.timestamp() == ours.timestamp() || theirs.is_restart_of(&ours) {
-                        correct(shared, key, &id, ours.timestamp(), Some(theirs), now);
+                    let lasts = !is_recent(&local, timing, now) && reading.delivered.get(&id).as_ref() == Some(&remote);
+                    if lasts || remote.timestamp() == local.timestamp() || remote.is_restart_of(&local) {
+                        correct(shared, key, &id, local.timestamp(), Some(remote), now);
                     } else {
-                        self.reverted.insert(id, theirs);
+                        self.reverted.insert(id, remote);
                     }
                 }
-                (_, Some(theirs)) => {
-                    if let Some(up_to) = corrected.filter(|up_to| theirs.timestamp() <= *up_to) {
-                        correct(shared, key, &id, up_to, Some(theirs), now);
+                (_, Some(remote)) => {
+                    if let Some(up_to) = corrected.filter(|up_to| remote.timestamp() <= *up_to) {
+                        correct(shared, key, &id, up_to, Some(remote), now);
                     }
                 }
                 (_, None) => {}
@@ -377,7 +377,7 @@ fn correct(shared: &mut Shared, key: &Arc<str>, id: &Id, up_to: i64, entry: Opti
     }
     durable.outbox[other.index()].edit_delta(key, |delta| durable.corrections.applied(key, delta));
     // The carry-over skipped the entry if it was hidden when a watch delivered it.
-    if let Some((to, entry)) = shared.carrying.zip(entry) {
+    if let Some((to, entry)) = shared.carry_over_to.zip(entry) {
         shared.enqueue(to, key, &Ring::with_only(id, entry).into_value(), Reason::CarryOver, now);
     }
 }
@@ -407,7 +407,11 @@ fn absences_of(shared: &Shared, key: &str) -> Vec<(Id, Absence)> {
 
 fn timing(config: &MultiConfig, key: &str) -> Timing {
     let timeout = config.rings.get(key).map_or(config.heartbeat_timeout, |ring| ring.heartbeat_timeout);
-    Timing { heartbeat_timeout: or_default(timeout), tombstone_ttl: config.tombstone_ttl, patience: config.patience() }
+    Timing {
+        heartbeat_timeout: or_default(timeout),
+        tombstone_ttl: config.tombstone_ttl,
+        request_timeout: config.request_timeout(),
+    }
 }
 
 /// Replaces a disabled heartbeat timeout by the default.
@@ -425,7 +429,7 @@ impl Absences {
             store: shared.other_kind(),
             primary: shared.primary_kind(),
             entries: names.len(),
-            such_as: names.into_iter().take(NAMED).collect::<Vec<_>>().join(", "),
+            such_as: names.into_iter().take(MAX_LISTED_KEYS).collect::<Vec<_>>().join(", "),
         })
     }
 

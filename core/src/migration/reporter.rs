@@ -11,7 +11,7 @@ use super::view::Phase;
 use crate::clock::Now;
 
 /// Interval between gate checks. A change is reported only if two consecutive checks see it.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const GATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The smallest outbox length that is reported.
 const FIRST_HIGH_WATER: usize = 16;
@@ -22,7 +22,7 @@ pub(super) struct Reporter {
     phase: Option<Phase>,
     /// Whether each gate is open: (last reported, last seen).
     gates: BTreeMap<Cow<'static, str>, (bool, bool)>,
-    looked: Option<Instant>,
+    checked_at: Option<Instant>,
     /// The maximum outbox length so far.
     pub(super) high_water: usize,
     /// The last reported maximum.
@@ -46,16 +46,16 @@ impl Reporter {
     }
 
     /// Returns whether a gate check is due. Gates are checked only while mirroring is on or a flip is pending.
-    pub(super) fn looks_at_gates(&mut self, shared: &Shared, now: Now) -> bool {
+    pub(super) fn is_gate_check_due(&mut self, shared: &Shared, now: Now) -> bool {
         if !shared.durable.mirror && shared.durable.pending.is_none() {
             self.gates.clear();
             return false;
         }
-        let looks = self.looked.is_none_or(|at| now.mono.saturating_duration_since(at) >= LOOK_EVERY);
-        if looks {
-            self.looked = Some(now.mono);
+        let is_due = self.checked_at.is_none_or(|at| now.mono.saturating_duration_since(at) >= GATE_CHECK_INTERVAL);
+        if is_due {
+            self.checked_at = Some(now.mono);
         }
-        looks
+        is_due
     }
 
     /// Reports gate changes that have lasted for two checks.

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use super::backoff::Delays;
-use super::job::{Asker, Job};
+use super::backoff::RetryDelays;
+use super::job::{Job, Requester};
 use super::message::{Task, TaskId, TaskResult};
 use super::outbox::is_outage;
 use super::side::Side;
@@ -19,13 +19,13 @@ use crate::kv::StoreError;
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    shares: BTreeMap<Asker, Share>,
+    queues: BTreeMap<Requester, Queue>,
     in_flight: BTreeMap<TaskId, Job>,
 }
 
 /// One machine's requests.
 #[derive(Debug, Default)]
-struct Share {
+struct Queue {
     open: BTreeMap<Job, Request>,
     /// Requests that can be sent now, fewest failed attempts first, because one key may be the cause of the timeouts.
     ready: BTreeSet<(u32, Job)>,
@@ -50,77 +50,82 @@ struct Request {
 enum State {
     Ready,
     Delayed(Instant),
-    Asked(TaskId),
+    InFlight(TaskId),
 }
 
 impl Requests {
     /// Submits a request. An already queued request keeps its place. One that is in flight is reissued, because its
     /// result may predate this call.
-    pub(super) fn ask(&mut self, job: Job, side: Side, task: Task) {
-        let waits = |share: &Share| share.open.get(&job).is_some_and(|open| !matches!(open.state, State::Asked(_)));
-        if !self.shares.get(&job.asker()).is_some_and(waits) {
+    pub(super) fn submit(&mut self, job: Job, side: Side, task: Task) {
+        let waits = |queue: &Queue| queue.open.get(&job).is_some_and(|open| !matches!(open.state, State::InFlight(_)));
+        if !self.queues.get(&job.requester()).is_some_and(waits) {
             self.put(job, side, task, State::Ready);
         }
     }
 
     /// Schedules a request for the time `at`.
-    pub(super) fn ask_at(&mut self, at: Instant, job: Job, side: Side, task: Task) {
+    pub(super) fn submit_at(&mut self, at: Instant, job: Job, side: Side, task: Task) {
         self.put(job, side, task, State::Delayed(at));
     }
 
     fn put(&mut self, job: Job, side: Side, task: Task, state: State) {
-        self.withdraw(&job);
-        let share = self.shares.entry(job.asker()).or_default();
+        self.cancel(&job);
+        let queue = self.queues.entry(job.requester()).or_default();
         match state {
-            State::Delayed(at) => _ = share.delayed.insert((at, job.clone())),
-            _ => _ = share.ready.insert((0, job.clone())),
+            State::Delayed(at) => _ = queue.delayed.insert((at, job.clone())),
+            _ => _ = queue.ready.insert((0, job.clone())),
         }
-        share.open.insert(job, Request { side, task, tries: 0, state });
+        queue.open.insert(job, Request { side, task, tries: 0, state });
     }
 
     /// Cancels a request. Its result will be ignored.
-    pub(super) fn withdraw(&mut self, job: &Job) {
-        let Some(share) = self.shares.get_mut(&job.asker()) else { return };
-        let Some(request) = share.open.remove(job) else { return };
+    pub(super) fn cancel(&mut self, job: &Job) {
+        let Some(queue) = self.queues.get_mut(&job.requester()) else { return };
+        let Some(request) = queue.open.remove(job) else { return };
         match request.state {
-            State::Ready => _ = share.ready.remove(&(request.tries, job.clone())),
-            State::Delayed(at) => _ = share.delayed.remove(&(at, job.clone())),
-            State::Asked(id) => {
+            State::Ready => _ = queue.ready.remove(&(request.tries, job.clone())),
+            State::Delayed(at) => _ = queue.delayed.remove(&(at, job.clone())),
+            State::InFlight(id) => {
                 self.in_flight.remove(&id);
-                share.in_flight -= 1;
+                queue.in_flight -= 1;
             }
         }
     }
 
     /// Cancels all requests of one machine.
-    pub(super) fn withdraw_all(&mut self, asker: Asker) {
-        if self.shares.remove(&asker).is_some() {
-            self.in_flight.retain(|_, job| job.asker() != asker);
+    pub(super) fn cancel_all(&mut self, requester: Requester) {
+        if self.queues.remove(&requester).is_some() {
+            self.in_flight.retain(|_, job| job.requester() != requester);
         }
     }
 
     /// Returns whether the request is queued or in flight.
     pub(super) fn is_open(&self, job: &Job) -> bool {
-        self.shares.get(&job.asker()).is_some_and(|share| share.open.contains_key(job))
+        self.queues.get(&job.requester()).is_some_and(|queue| queue.open.contains_key(job))
     }
 
     /// Returns whether the machine has no outstanding requests.
-    pub(super) fn all_answered(&self, asker: Asker) -> bool {
-        self.shares.get(&asker).is_none_or(|share| share.open.is_empty())
+    pub(super) fn is_idle(&self, requester: Requester) -> bool {
+        self.queues.get(&requester).is_none_or(|queue| queue.open.is_empty())
     }
 
-    /// Starts the next ready request of a machine that `may` allows, under the task ID `id`.
-    pub(super) fn next(&mut self, id: TaskId, now: Instant, may: impl Fn(Asker) -> bool) -> Option<(Side, Task)> {
-        for (asker, share) in self.shares.iter_mut().filter(|(asker, _)| may(**asker)) {
-            let limit = if share.failures > 0 { 1 } else { asker.limit() };
-            if share.in_flight >= limit || share.retry_at.is_some_and(|at| at > now) {
+    /// Starts the next ready request of a machine that `allowed` accepts, under the task ID `id`.
+    pub(super) fn next(
+        &mut self,
+        id: TaskId,
+        now: Instant,
+        allowed: impl Fn(Requester) -> bool,
+    ) -> Option<(Side, Task)> {
+        for (requester, queue) in self.queues.iter_mut().filter(|(requester, _)| allowed(**requester)) {
+            let limit = if queue.failures > 0 { 1 } else { requester.limit() };
+            if queue.in_flight >= limit || queue.retry_at.is_some_and(|at| at > now) {
                 continue;
             }
-            share.wake(now);
-            let Some((_, job)) = share.ready.pop_first() else { continue };
-            let Some(request) = share.open.get_mut(&job) else { continue };
-            request.state = State::Asked(id);
-            share.in_flight += 1;
+            queue.promote_due(now);
+            let Some((_, job)) = queue.ready.pop_first() else { continue };
+            let Some(request) = queue.open.get_mut(&job) else { continue };
+            request.state = State::InFlight(id);
+            queue.in_flight += 1;
             self.in_flight.insert(id, job);
             return Some((request.side, request.task.clone()));
         }
@@ -128,47 +133,47 @@ impl Requests {
     }
 
     /// Handles a task's result and returns its job, unless it was cancelled. After an outage error, requeues the
-    /// request if its machine insists (see `Asker::insists`).
-    pub(super) fn answered(
+    /// request if its machine insists (see `Requester::retries_outages`).
+    pub(super) fn on_result(
         &mut self,
         id: TaskId,
         result: &Result<TaskResult, StoreError>,
         now: Now,
-        backoff: &mut dyn Delays,
+        backoff: &mut dyn RetryDelays,
     ) -> Option<Job> {
         let job = self.in_flight.remove(&id)?;
-        let share = self.shares.get_mut(&job.asker())?;
-        share.in_flight -= 1;
+        let queue = self.queues.get_mut(&job.requester())?;
+        queue.in_flight -= 1;
         match result {
-            Err(error) if is_outage(error) && job.asker().insists() => {
-                let request = share.open.get_mut(&job)?;
+            Err(error) if is_outage(error) && job.requester().retries_outages() => {
+                let request = queue.open.get_mut(&job)?;
                 request.tries = request.tries.saturating_add(1);
                 request.state = State::Ready;
-                share.ready.insert((request.tries, job.clone()));
+                queue.ready.insert((request.tries, job.clone()));
                 // Requests that were in flight when the outage began count as one failure.
-                if share.retry_at.is_none_or(|at| at <= now.mono) {
-                    share.failures = share.failures.saturating_add(1);
-                    share.retry_at = Some(now.mono + backoff.delay(share.failures));
+                if queue.retry_at.is_none_or(|at| at <= now.mono) {
+                    queue.failures = queue.failures.saturating_add(1);
+                    queue.retry_at = Some(now.mono + backoff.delay(queue.failures));
                 }
                 return Some(job);
             }
-            Ok(_) => (share.failures, share.retry_at) = (0, None),
+            Ok(_) => (queue.failures, queue.retry_at) = (0, None),
             Err(_) => {}
         }
-        share.open.remove(&job);
+        queue.open.remove(&job);
         Some(job)
     }
 
     /// Returns when the next delayed request or retry is due.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let times = |share: &Share| [share.retry_at, share.delayed.first().map(|(at, _)| *at)];
-        self.shares.values().flat_map(times).flatten().filter(|at| *at > now).min()
+        let times = |queue: &Queue| [queue.retry_at, queue.delayed.first().map(|(at, _)| *at)];
+        self.queues.values().flat_map(times).flatten().filter(|at| *at > now).min()
     }
 }
 
-impl Share {
+impl Queue {
     /// Moves due requests to the ready set.
-    fn wake(&mut self, now: Instant) {
+    fn promote_due(&mut self, now: Instant) {
         while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
             let Some((_, job)) = self.delayed.pop_first() else { return };
             if let Some(request) = self.open.get_mut(&job) {
@@ -192,7 +197,7 @@ mod tests {
 
     struct Second;
 
-    impl Delays for Second {
+    impl RetryDelays for Second {
         fn delay(&mut self, failures: u32) -> Duration {
             Duration::from_secs(failures.into())
         }
@@ -227,38 +232,38 @@ mod tests {
         let (mut requests, mut last, mut now) = (Requests::default(), 0, Now::read());
         for key in 0..20 {
             for (job, side, task) in [copy(&format!("{key:02}")), deletion(&format!("{key:02}"))] {
-                requests.ask(job, side, task);
+                requests.submit(job, side, task);
             }
         }
         let first = sent(&mut requests, &mut last, now);
         assert_eq!(first.len(), 4 + 16);
         for (id, _) in &first {
-            assert!(requests.answered(*id, &away(), now, &mut Second).is_some());
+            assert!(requests.on_result(*id, &away(), now, &mut Second).is_some());
         }
         assert_eq!(sent(&mut requests, &mut last, now).len(), 4, "deletion checks have their own schedule");
         now = now + Duration::from_secs(1);
         let probe = sent(&mut requests, &mut last, now);
         assert_eq!(probe.len(), 1);
         assert_eq!(&*probe[0].1, "16", "the probe uses a key that has not failed");
-        requests.answered(probe[0].0, &Ok(TaskResult::Value(None)), now, &mut Second).unwrap();
+        requests.on_result(probe[0].0, &Ok(TaskResult::Value(None)), now, &mut Second).unwrap();
         assert_eq!(sent(&mut requests, &mut last, now).len(), 16);
     }
 
     #[test]
     fn response_to_a_superseded_request_is_ignored() {
         let (mut requests, mut last, now) = (Requests::default(), 0, Now::read());
-        let ask = |requests: &mut Requests| {
+        let submit = |requests: &mut Requests| {
             let (job, side, task) = copy("key");
-            requests.ask(job, side, task);
+            requests.submit(job, side, task);
         };
-        ask(&mut requests);
+        submit(&mut requests);
         let old = sent(&mut requests, &mut last, now)[0].0;
-        ask(&mut requests);
-        assert!(requests.answered(old, &Ok(TaskResult::Value(None)), now, &mut Second).is_none());
+        submit(&mut requests);
+        assert!(requests.on_result(old, &Ok(TaskResult::Value(None)), now, &mut Second).is_none());
         let new = sent(&mut requests, &mut last, now)[0].0;
-        assert!(!requests.all_answered(Asker::Backfill));
-        assert!(requests.answered(new, &Ok(TaskResult::Value(None)), now, &mut Second).is_some());
-        assert!(requests.all_answered(Asker::Backfill));
+        assert!(!requests.is_idle(Requester::Backfill));
+        assert!(requests.on_result(new, &Ok(TaskResult::Value(None)), now, &mut Second).is_some());
+        assert!(requests.is_idle(Requester::Backfill));
     }
 
     #[test]
@@ -266,10 +271,10 @@ mod tests {
         let (mut requests, mut last, now) = (Requests::default(), 0, Now::read());
         let at = now.mono + Duration::from_secs(3);
         let (job, side, task) = deletion("key");
-        requests.ask_at(at, job.clone(), side, task);
+        requests.submit_at(at, job.clone(), side, task);
         assert_eq!((sent(&mut requests, &mut last, now).len(), requests.next_deadline(now.mono)), (0, Some(at)));
         assert_eq!(sent(&mut requests, &mut last, now + Duration::from_secs(3)).len(), 1);
-        requests.withdraw(&job);
-        assert!(requests.all_answered(Asker::Deletions));
+        requests.cancel(&job);
+        assert!(requests.is_idle(Requester::Deletions));
     }
 }

@@ -28,16 +28,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::backoff::Delays as _;
+use super::backoff::RetryDelays as _;
 use super::durable::RestoreStage;
 use super::event::MigrationEvent;
-use super::job::{Asker, Job, RestoreJob};
+use super::job::{Job, Requester, RestoreJob};
 use super::message::{Task, TaskResult};
-use super::missing::lives;
+use super::missing::has_live_entries;
 use super::objection::Objection;
 use super::outbox::is_outage;
 use super::shared::{Shared, Signal};
-use super::status::{NAMED, RestoreStatus, millis};
+use super::status::{MAX_LISTED_KEYS, RestoreStatus, millis};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::ring::Desc;
@@ -52,7 +52,7 @@ struct Run {
     since: Instant,
     /// Whether an operator requested the restore. If so, it runs regardless of the primary's content and holds no
     /// operations.
-    asked: bool,
+    requested: bool,
     stage: Stage,
     /// When to release held operations. Set once the secondary is needed or a listing is rejected.
     until: Option<Instant>,
@@ -80,10 +80,10 @@ enum Stage {
 }
 
 impl Run {
-    const fn new(since: Instant, asked: bool, stage: Stage) -> Self {
+    const fn new(since: Instant, requested: bool, stage: Stage) -> Self {
         Self {
             since,
-            asked,
+            requested,
             stage,
             until: None,
             rings: BTreeMap::new(),
@@ -96,21 +96,21 @@ impl Run {
     }
 
     /// Returns the last store error, for messages.
-    fn trouble(&self) -> String {
+    fn error_text(&self) -> String {
         self.last_error.clone().unwrap_or_else(|| "no response".to_owned())
     }
 
     /// Returns when the rings stop waiting for slow keys, so that they are in place before operations are released.
     /// They do not wait at all in a restore that holds no operations.
     fn rings_due(&self, shared: &Shared) -> Option<Instant> {
-        let early = |until: Instant| until.checked_sub(shared.config.restore_patience / 2);
+        let early = |until: Instant| until.checked_sub(shared.config.restore_timeout / 2);
         (!self.rings.is_empty()).then(|| self.until.and_then(early).unwrap_or(self.since))
     }
 
     /// Returns whether all instances in the waiting rings registered around this node's start. Such rings were not lost
     /// in a crash: their first writes have yet to arrive by gossip.
     fn rings_are_new(&self, shared: &Shared, now: Now) -> bool {
-        let age = now.mono.saturating_duration_since(self.since) + shared.config.patience();
+        let age = now.mono.saturating_duration_since(self.since) + shared.config.request_timeout();
         let rings = self.rings.values().filter_map(|value| value.downcast_ref::<Desc>());
         rings.flat_map(Desc::live).all(|(_, one)| one.registered_timestamp.abs_diff(now.unix_secs()) <= age.as_secs())
     }
@@ -136,8 +136,8 @@ impl Run {
                 RestoreJob::Instance(key.clone())
             }
         };
-        self.until.get_or_insert(now.mono + shared.config.restore_patience);
-        shared.requests.ask(Job::Restore(job), shared.other(), Task::Get { key });
+        self.until.get_or_insert(now.mono + shared.config.restore_timeout);
+        shared.requests.submit(Job::Restore(job), shared.other(), Task::Get { key });
     }
 }
 
@@ -161,33 +161,37 @@ fn in_use(shared: &Shared, key: &str, value: &Value, now: Now) -> bool {
 fn write(shared: &mut Shared, key: Arc<str>, value: Value) {
     if !shared.durable.outbox.iter().any(|outbox| outbox.deletes(&key)) {
         let job = Job::Restore(RestoreJob::Write(key.clone()));
-        shared.requests.ask(job, shared.durable.primary, Task::Restore { key, value });
+        shared.requests.submit(job, shared.durable.primary, Task::Restore { key, value });
     }
 }
 
 /// Schedules a listing of the primary (if `own`) or the secondary for the time `at`.
 fn list(shared: &mut Shared, own: bool, prefix: String, at: Instant) {
-    let (side, ask) = if own {
-        (shared.durable.primary, RestoreJob::OwnKeys(prefix.clone()))
+    let (side, job) = if own {
+        (shared.durable.primary, RestoreJob::PrimaryKeys(prefix.clone()))
     } else {
         (shared.other(), RestoreJob::Keys(prefix.clone()))
     };
-    shared.requests.ask_at(at, Job::Restore(ask), side, Task::List { prefix });
+    shared.requests.submit_at(at, Job::Restore(job), side, Task::List { prefix });
 }
 
 impl Restore {
     /// Returns whether a restore is running.
-    pub(super) const fn runs(&self) -> bool {
+    pub(super) const fn is_running(&self) -> bool {
         self.0.is_some()
     }
 
     /// Checks whether a restore is needed. Called when the node starts or first learns which store is primary.
-    pub(super) fn before_the_first_write(&mut self, shared: &mut Shared, now: Now) {
+    pub(super) fn check_at_startup(&mut self, shared: &mut Shared, now: Now) {
         let volatile = |kind| kind == StoreKind::Memberlist;
-        if !shared.durable.mirror || !volatile(shared.primary_kind()) || volatile(shared.other_kind()) || self.runs() {
+        if !shared.durable.mirror
+            || !volatile(shared.primary_kind())
+            || volatile(shared.other_kind())
+            || self.is_running()
+        {
             return;
         }
-        shared.durable.restores = RestoreStage::Looks;
+        shared.durable.restore_stage = RestoreStage::Checking;
         shared.restoring = true;
         self.0 = Some(Run::new(now.mono, false, Stage::CheckingKeys));
         for prefix in shared.config.prefixes.clone() {
@@ -199,30 +203,30 @@ impl Restore {
     pub(super) fn resume(&mut self, shared: &mut Shared, stage: RestoreStage, now: Now) {
         match stage {
             RestoreStage::None => {}
-            RestoreStage::Looks => self.before_the_first_write(shared, now),
-            RestoreStage::Takes => self.take_over(shared, false, now),
+            RestoreStage::Checking => self.check_at_startup(shared, now),
+            RestoreStage::Copying => self.start_in_background(shared, false, now),
         }
     }
 
     /// Starts a restore at an operator's request.
-    pub(super) fn ask(&mut self, shared: &mut Shared, now: Now) {
-        if !self.runs() {
-            self.take_over(shared, true, now);
+    pub(super) fn start_on_request(&mut self, shared: &mut Shared, now: Now) {
+        if !self.is_running() {
+            self.start_in_background(shared, true, now);
             shared.event(MigrationEvent::RestoreStarted { from: shared.other_kind() });
         }
     }
 
     /// Merges the secondary into the primary without holding operations.
-    fn take_over(&mut self, shared: &mut Shared, asked: bool, now: Now) {
-        self.0 = Some(Run::new(now.mono, asked, Stage::Copying));
-        take(shared, now);
+    fn start_in_background(&mut self, shared: &mut Shared, requested: bool, now: Now) {
+        self.0 = Some(Run::new(now.mono, requested, Stage::Copying));
+        start_copying(shared, now);
     }
 
     /// Stops the restore after a flip, when mirroring is turned off, when nothing is missing, or at shutdown.
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
         self.0 = None;
-        shared.requests.withdraw_all(Asker::Restore);
-        shared.durable.restores = RestoreStage::None;
+        shared.requests.cancel_all(Requester::Restore);
+        shared.durable.restore_stage = RestoreStage::None;
         release(shared);
     }
 
@@ -236,10 +240,10 @@ impl Restore {
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         let Some(run) = self.0.as_mut() else { return };
         if shared.restoring && run.until.is_some_and(|until| until <= now.mono) {
-            shared.event(MigrationEvent::RestoreDelayed { from: shared.other_kind(), reason: run.trouble() });
+            shared.event(MigrationEvent::RestoreDelayed { from: shared.other_kind(), reason: run.error_text() });
             release(shared);
         }
-        if run.stage != Stage::Copying && shared.requests.all_answered(Asker::Restore) {
+        if run.stage != Stage::Copying && shared.requests.is_idle(Requester::Restore) {
             let complete = run.found.is_empty() && run.rings.is_empty();
             match std::mem::replace(&mut run.stage, Stage::Copying) {
                 Stage::CheckingRings { .. } if complete => return self.cancel(shared),
@@ -247,49 +251,49 @@ impl Restore {
                 Stage::CheckingRings { found: true } => {}
                 Stage::CheckingRings { .. } if run.rings_are_new(shared, now) => {}
                 _ => {
-                    run.until.get_or_insert(now.mono + shared.config.restore_patience);
+                    run.until.get_or_insert(now.mono + shared.config.restore_timeout);
                     run.found.extend(run.rings.keys().cloned());
-                    take(shared, now);
+                    start_copying(shared, now);
                 }
             }
             shared.event(MigrationEvent::RestoreStarted { from: shared.other_kind() });
         }
-        if shared.requests.all_answered(Asker::Restore) || run.rings_due(shared).is_some_and(|due| due <= now.mono) {
+        if shared.requests.is_idle(Requester::Restore) || run.rings_due(shared).is_some_and(|due| due <= now.mono) {
             run.write_rings(shared);
         }
-        if shared.requests.all_answered(Asker::Restore) {
+        if shared.requests.is_idle(Requester::Restore) {
             self.end(shared);
         }
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_result(
         &mut self,
         shared: &mut Shared,
         now: Now,
-        ask: RestoreJob,
+        job: RestoreJob,
         result: Result<TaskResult, StoreError>,
     ) {
         let Some(run) = self.0.as_mut() else { return };
-        match (ask, result) {
-            (ask @ RestoreJob::Instance(_), Err(_)) => shared.requests.withdraw(&Job::Restore(ask)),
+        match (job, result) {
+            (job @ RestoreJob::Instance(_), Err(_)) => shared.requests.cancel(&Job::Restore(job)),
             // `requests` retries this automatically.
             (_, Err(error)) if is_outage(&error) => run.last_error = Some(error.to_string()),
-            (RestoreJob::OwnKeys(_), Ok(TaskResult::Keys(keys))) => {
+            (RestoreJob::PrimaryKeys(_), Ok(TaskResult::Keys(keys))) => {
                 for key in keys {
                     let key: Arc<str> = key.into();
-                    let job = Job::Restore(RestoreJob::Own(key.clone()));
-                    shared.requests.ask(job, shared.durable.primary, Task::Get { key });
+                    let job = Job::Restore(RestoreJob::PrimaryValue(key.clone()));
+                    shared.requests.submit(job, shared.durable.primary, Task::Get { key });
                 }
             }
-            (RestoreJob::Own(_), Ok(TaskResult::Value(value))) if lives(value.as_ref()) => {
-                shared.requests.withdraw_all(Asker::Restore);
+            (RestoreJob::PrimaryValue(_), Ok(TaskResult::Value(value))) if has_live_entries(value.as_ref()) => {
+                shared.requests.cancel_all(Requester::Restore);
                 run.stage = Stage::CheckingRings { found: false };
                 for key in shared.config.rings.keys().map(|key| Arc::<str>::from(key.as_str())) {
-                    let job = Job::Restore(RestoreJob::OwnRing(key.clone()));
-                    shared.requests.ask(job, shared.durable.primary, Task::Get { key });
+                    let job = Job::Restore(RestoreJob::PrimaryRing(key.clone()));
+                    shared.requests.submit(job, shared.durable.primary, Task::Get { key });
                 }
             }
-            (RestoreJob::OwnRing(key), Ok(TaskResult::Value(value))) => {
+            (RestoreJob::PrimaryRing(key), Ok(TaskResult::Value(value))) => {
                 run.check_ring(shared, key, value.as_ref(), now);
             }
             (RestoreJob::Keys(_), Ok(TaskResult::Keys(keys))) => {
@@ -297,7 +301,7 @@ impl Restore {
                     let job = if shared.config.rings.contains_key(&key) { RestoreJob::Ring } else { RestoreJob::Read };
                     let key: Arc<str> = key.into();
                     if run.found.insert(key.clone()) {
-                        shared.requests.ask(Job::Restore(job(key.clone())), shared.other(), Task::Get { key });
+                        shared.requests.submit(Job::Restore(job(key.clone())), shared.other(), Task::Get { key });
                     }
                 }
             }
@@ -317,29 +321,29 @@ impl Restore {
                 RestoreJob::Read(_)
                 | RestoreJob::Ring(_)
                 | RestoreJob::Instance(_)
-                | RestoreJob::Own(_)
-                | RestoreJob::OwnRing(_),
+                | RestoreJob::PrimaryValue(_)
+                | RestoreJob::PrimaryRing(_),
                 Ok(_),
             ) => {}
             (
                 RestoreJob::Read(key)
                 | RestoreJob::Ring(key)
                 | RestoreJob::Write(key)
-                | RestoreJob::Own(key)
-                | RestoreJob::OwnRing(key),
+                | RestoreJob::PrimaryValue(key)
+                | RestoreJob::PrimaryRing(key),
                 Err(error),
             ) => {
                 run.last_error = Some(error.to_string());
                 run.left_out.insert(key.to_string(), error.to_string());
             }
             // Retry a rejected listing, because the permissions may be fixed.
-            (ask @ (RestoreJob::OwnKeys(_) | RestoreJob::Keys(_)), result) => {
+            (job @ (RestoreJob::PrimaryKeys(_) | RestoreJob::Keys(_)), result) => {
                 run.last_error = result.err().map(|error| error.to_string());
                 run.refusals = run.refusals.saturating_add(1);
-                run.until.get_or_insert(now.mono + shared.config.restore_patience);
+                run.until.get_or_insert(now.mono + shared.config.restore_timeout);
                 let at = now.mono + shared.backoff.delay(run.refusals);
-                match ask {
-                    RestoreJob::OwnKeys(prefix) => list(shared, true, prefix, at),
+                match job {
+                    RestoreJob::PrimaryKeys(prefix) => list(shared, true, prefix, at),
                     RestoreJob::Keys(prefix) => list(shared, false, prefix, at),
                     _ => {}
                 }
@@ -349,8 +353,8 @@ impl Restore {
 
     fn end(&mut self, shared: &mut Shared) {
         let Some(run) = self.0.take() else { return };
-        shared.durable.restores = RestoreStage::None;
-        let left_out = run.left_out.iter().take(NAMED).map(|(key, why)| format!("{key:?} ({why})"));
+        shared.durable.restore_stage = RestoreStage::None;
+        let left_out = run.left_out.iter().take(MAX_LISTED_KEYS).map(|(key, why)| format!("{key:?} ({why})"));
         let left_out = left_out.collect::<Vec<_>>().join(", ");
         shared.event(MigrationEvent::Restored { from: shared.other_kind(), keys: run.joined, left_out });
         release(shared);
@@ -364,28 +368,28 @@ impl Restore {
             since_ms: millis(now.mono.saturating_duration_since(run.since)),
             keys: run.found.len(),
             joined: run.joined,
-            left_out: run.left_out.iter().take(NAMED).map(|(k, v)| (k.clone(), v.clone())).collect(),
+            left_out: run.left_out.iter().take(MAX_LISTED_KEYS).map(|(k, v)| (k.clone(), v.clone())).collect(),
             last_error: run.last_error.clone(),
         })
     }
 
     /// Returns the blocker that keeps the `parity` gate closed during a restore.
-    pub(super) fn keeps_apart(&self, shared: &Shared) -> Option<Objection> {
+    pub(super) fn parity_objection(&self, shared: &Shared) -> Option<Objection> {
         let run = self.0.as_ref()?;
         let (store, primary, joined, keys) = (shared.other_kind(), shared.primary_kind(), run.joined, run.found.len());
         Some(Objection::RestoreRuns { store, primary, joined, keys, error: run.last_error.clone() })
     }
 
     /// Returns the duration and last error of an automatic restore that no longer holds operations.
-    pub(super) fn waits(&self, shared: &Shared, now: Now) -> Option<(Duration, String)> {
-        let run = self.0.as_ref().filter(|run| !shared.restoring && !run.asked)?;
-        Some((now.mono.saturating_duration_since(run.since), run.trouble()))
+    pub(super) fn overdue(&self, shared: &Shared, now: Now) -> Option<(Duration, String)> {
+        let run = self.0.as_ref().filter(|run| !shared.restoring && !run.requested)?;
+        Some((now.mono.saturating_duration_since(run.since), run.error_text()))
     }
 }
 
 /// Starts copying by listing the secondary.
-fn take(shared: &mut Shared, now: Now) {
-    shared.durable.restores = RestoreStage::Takes;
+fn start_copying(shared: &mut Shared, now: Now) {
+    shared.durable.restore_stage = RestoreStage::Copying;
     for prefix in shared.config.prefixes.clone() {
         list(shared, false, prefix, now.mono);
     }

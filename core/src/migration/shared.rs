@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::backoff::Jittered;
+use super::backoff::JitteredBackoff;
 use super::config::MultiConfig;
 use super::durable::Durable;
 use super::event::MigrationEvent;
-use super::job::Asker;
+use super::job::Requester;
 use super::message::{Output, TaskId};
 use super::outbox::{Reason, Stamp};
-use super::policy::{Policy, Sound};
+use super::policy::{DefaultPolicy, Policy};
 use super::requests::Requests;
 use super::side::Side;
 use super::view::{Phase, View};
@@ -29,22 +29,22 @@ pub(super) const REMOTE_FACTOR: u32 = 6;
 pub(super) struct Shared {
     pub(super) config: MultiConfig,
     pub(super) durable: Durable,
-    pub(super) backoff: Jittered,
+    pub(super) backoff: JitteredBackoff,
     pub(super) requests: Requests,
     /// For each side, the keys that it can never hold, with the reasons.
-    pub(super) unfit: [BTreeMap<Arc<str>, String>; 2],
+    pub(super) unstorable: [BTreeMap<Arc<str>, String>; 2],
     /// The actions for the actor, in order.
     pub(super) effects: VecDeque<Output>,
     /// The target side of a running carry-over. Newly seen values are sent there too.
-    pub(super) carrying: Option<Side>,
+    pub(super) carry_over_to: Option<Side>,
     /// Whether operations are held while an empty primary is restored.
     pub(super) restoring: bool,
     pub(super) signals: VecDeque<Signal>,
     /// Whether a guided migration checked the fleet's gates already, so that a flip skips the local check.
     pub(super) guided: bool,
     /// Whether the old store has been retired.
-    pub(super) given_up: bool,
-    /// `Sound`, except in tests.
+    pub(super) retired: bool,
+    /// `DefaultPolicy`, except in tests.
     pub(super) policy: Arc<dyn Policy>,
     /// When expired tombstones were last removed from the known values.
     pub(super) pruned: Instant,
@@ -55,17 +55,17 @@ pub(super) struct Shared {
 #[derive(Debug)]
 pub(super) enum Signal {
     /// The key was just seen to exist. An in-flight response that says otherwise may be stale.
-    Heard(Arc<str>),
+    KeySeen(Arc<str>),
     /// The key is confirmed deleted. Values read earlier must not be copied.
     Deleted(Arc<str>),
     /// The key may be incomplete in the secondary. Compare it and copy any missing data.
     Recheck(Arc<str>),
     /// Values that the backfill skipped as too large now fit.
-    CopyLeftOut,
+    RetrySkipped,
     /// A store was brought up to date. Compare the stores now.
     CompareNow,
     /// Values were skipped as too large. Check their sizes again soon.
-    MeasureSoon,
+    CheckSizesSoon,
     /// Held operations can run.
     Release,
 }
@@ -73,18 +73,18 @@ pub(super) enum Signal {
 impl Shared {
     pub(super) fn new(config: MultiConfig, durable: Durable, now: Now) -> Self {
         Self {
-            backoff: Jittered::new(&config),
+            backoff: JitteredBackoff::new(&config),
             config,
             durable,
             requests: Requests::default(),
-            unfit: Default::default(),
+            unstorable: Default::default(),
             effects: VecDeque::new(),
-            carrying: None,
+            carry_over_to: None,
             restoring: false,
             signals: VecDeque::new(),
             guided: false,
-            given_up: false,
-            policy: Arc::new(Sound),
+            retired: false,
+            policy: Arc::new(DefaultPolicy),
             pruned: now.mono,
             published: None,
         }
@@ -124,12 +124,12 @@ impl Shared {
             mirror_enabled: durable.mirror,
             generation: durable.generation,
             phase,
-            waiting_for_runtime: self.holds(),
+            waiting_for_runtime: self.holds_ops(),
         }
     }
 
     /// Returns whether operations are held because the primary is not known yet or is being restored.
-    pub(super) const fn holds(&self) -> bool {
+    pub(super) const fn holds_ops(&self) -> bool {
         self.durable.waiting || self.restoring
     }
 
@@ -146,11 +146,11 @@ impl Shared {
         self.signals.push_back(signal);
     }
 
-    /// Sends the ready requests of the machines that `may` allows.
-    pub(super) fn send_requests(&mut self, now: Now, may: impl Fn(Asker) -> bool) {
+    /// Sends the ready requests of the machines that `allowed` accepts.
+    pub(super) fn send_requests(&mut self, now: Now, allowed: impl Fn(Requester) -> bool) {
         loop {
             let id = TaskId(self.durable.last_task + 1);
-            let Some((side, task)) = self.requests.next(id, now.mono, &may) else { return };
+            let Some((side, task)) = self.requests.next(id, now.mono, &allowed) else { return };
             self.durable.last_task = id.0;
             self.effects.push_back(Output::Task { id, side, task });
         }
@@ -160,7 +160,7 @@ impl Shared {
     pub(super) fn enqueue(&mut self, side: Side, key: &Arc<str>, delta: &Value, reason: Reason, now: Now) -> u64 {
         let stamp = self.stamp(now);
         // An unstorable key would stay queued forever.
-        if !self.is_unfit(side, key) {
+        if !self.check_unstorable(side, key) {
             self.durable.outbox[side.index()].push_delta(key, delta, stamp, reason, now);
         }
         stamp.seq
@@ -183,7 +183,7 @@ impl Shared {
 
     /// Returns whether writes acknowledged by the primary must also go to `side`.
     pub(super) fn mirrors_to(&self, side: Side) -> bool {
-        side != self.durable.primary && (self.durable.mirror || self.carrying.is_some())
+        side != self.durable.primary && (self.durable.mirror || self.carry_over_to.is_some())
     }
 
     /// Returns the delay of the last mirrored write or the age of the oldest queued write, whichever is greater.
@@ -198,7 +198,7 @@ impl Shared {
 
     /// Returns the time within which every node retries the writes in its outbox.
     pub(super) const fn settle_time(&self) -> Duration {
-        self.config.retry_max.saturating_add(self.config.patience())
+        self.config.retry_max.saturating_add(self.config.request_timeout())
     }
 
     /// Returns how long a write may be in flight. Zero if mirroring is off.

@@ -9,25 +9,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::event::MigrationEvent;
-use super::job::{Asker, Job, SizesJob};
+use super::job::{Job, Requester, SizesJob};
 use super::message::{Task, TaskResult};
 use super::objection::Objection;
 use super::outbox::is_outage;
 use super::shared::{Shared, Signal};
 use super::side::Side;
-use super::status::{Gate, LargeValue, named};
+use super::status::{Gate, LargeValue, format_large_values};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value, ValueSize};
 
 /// Interval between checks. A check reads every key, so a remote primary is checked less often.
-const PERIOD: Duration = Duration::from_secs(60);
-const PERIOD_OF_SERVERS: Duration = Duration::from_secs(300);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const REMOTE_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Delay after a failed check.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Interval while a value is too large, so that an operator's fix is noticed soon.
-const WHILE_TOO_LARGE: Duration = Duration::from_secs(30);
+const TOO_LARGE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The size check's state for the current primary and secondary.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub(super) struct Sizes {
     run: Option<Run>,
     due: Option<Instant>,
     /// Whether a check has finished since the last restart.
-    looked: bool,
+    checked: bool,
     /// Values near or above the limit.
     large: BTreeMap<Arc<str>, ValueSize>,
     /// The error from the last check, if it failed.
@@ -70,7 +70,7 @@ impl Sizes {
 
     /// Discards the results after a flip or when prefixes are added.
     pub(super) fn restart(&mut self, shared: &mut Shared) {
-        shared.requests.withdraw_all(Asker::Sizes);
+        shared.requests.cancel_all(Requester::Sizes);
         *self = Self { learned: self.learned, ..Self::default() };
     }
 
@@ -84,33 +84,33 @@ impl Sizes {
             return;
         }
         if self.run.is_some() {
-            if shared.requests.all_answered(Asker::Sizes) {
+            if shared.requests.is_idle(Requester::Sizes) {
                 self.end(shared, now);
             }
         } else if *self.due.get_or_insert(now.mono) <= now.mono {
             self.run = Some(Run::default());
             for prefix in shared.config.prefixes.clone() {
                 let job = Job::Sizes(SizesJob::List(prefix.clone()));
-                shared.requests.ask(job, shared.durable.primary, Task::List { prefix });
+                shared.requests.submit(job, shared.durable.primary, Task::List { prefix });
             }
         }
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_result(
         &mut self,
         shared: &mut Shared,
         now: Now,
-        ask: SizesJob,
+        job: SizesJob,
         result: Result<TaskResult, StoreError>,
     ) {
         let Some(run) = self.run.as_mut() else { return };
-        match (ask, result) {
+        match (job, result) {
             (SizesJob::List(_), Ok(TaskResult::Keys(keys))) => {
                 for key in keys {
                     let key: Arc<str> = key.into();
                     if run.keys.insert(key.clone()) {
                         let job = Job::Sizes(SizesJob::Read(key.clone()));
-                        shared.requests.ask(job, shared.durable.primary, Task::Get { key });
+                        shared.requests.submit(job, shared.durable.primary, Task::Get { key });
                     }
                 }
             }
@@ -130,23 +130,23 @@ impl Sizes {
     }
 
     fn fail(&mut self, shared: &mut Shared, now: Now, error: String) {
-        shared.requests.withdraw_all(Asker::Sizes);
+        shared.requests.cancel_all(Requester::Sizes);
         self.run = None;
         self.error = Some(error);
-        self.due = Some(now.mono + RETRY);
+        self.due = Some(now.mono + RETRY_DELAY);
     }
 
     fn end(&mut self, shared: &mut Shared, now: Now) {
         let Some(run) = self.run.take() else { return };
-        self.looked = true;
-        shared.look_at_keys(run.keys.iter());
+        self.checked = true;
+        shared.rebuild_unstorable(run.keys.iter());
         self.error = None;
         let period = match shared.primary_kind().is_remote() {
-            _ if run.large.values().any(ValueSize::is_over) => WHILE_TOO_LARGE,
+            _ if run.large.values().any(ValueSize::is_over) => TOO_LARGE_CHECK_INTERVAL,
             // Check often, so that the deletion of an unstorable key is noticed soon.
-            _ if !shared.unfit[shared.other().index()].is_empty() => WHILE_TOO_LARGE,
-            true => PERIOD_OF_SERVERS,
-            false => PERIOD,
+            _ if !shared.unstorable[shared.other().index()].is_empty() => TOO_LARGE_CHECK_INTERVAL,
+            true => REMOTE_CHECK_INTERVAL,
+            false => CHECK_INTERVAL,
         };
         self.due = Some(now.mono + period);
         let before = std::mem::replace(&mut self.large, run.large.clone());
@@ -157,22 +157,22 @@ impl Sizes {
             large.iter().filter(|(_, size)| size.is_over()).map(|(key, _)| key.clone()).collect::<BTreeSet<_>>()
         };
         for key in over(&before).difference(&over(&self.large)) {
-            fits_now(shared, key);
+            on_value_fits(shared, key);
         }
         // Also covers a value that a backfill skipped but that shrank before that run ended.
         if over(&self.large).is_empty() {
-            shared.signal(Signal::CopyLeftOut);
+            shared.signal(Signal::RetrySkipped);
         }
     }
 
     /// Schedules an early check after a backfill skipped oversized values.
-    pub(super) fn look_soon(&mut self, now: Now) {
-        let soon = now.mono + WHILE_TOO_LARGE;
+    pub(super) fn check_soon(&mut self, now: Now) {
+        let soon = now.mono + TOO_LARGE_CHECK_INTERVAL;
         self.due = Some(self.due.map_or(soon, |due| due.min(soon)));
     }
 
     /// Records an oversized value. `refused` means that the store actually rejected it.
-    pub(super) fn note_too_large(
+    pub(super) fn record_too_large(
         &mut self,
         shared: &mut Shared,
         side: Side,
@@ -191,14 +191,14 @@ impl Sizes {
     }
 
     /// Records that the secondary accepted a value, which clears any "too large" state for it.
-    pub(super) fn note_taken(&mut self, shared: &mut Shared, side: Side, key: &Arc<str>) {
+    pub(super) fn record_accepted(&mut self, shared: &mut Shared, side: Side, key: &Arc<str>) {
         if side != shared.durable.primary
             && let Some(taken) = self.large.get(key).copied().filter(ValueSize::is_over)
         {
             self.large.remove(key);
             // The store accepted more than the learned limit, so its limit was raised.
             self.learned[side.index()].take_if(|learned| *learned < taken.size);
-            fits_now(shared, key);
+            on_value_fits(shared, key);
         }
     }
 
@@ -220,7 +220,7 @@ impl Sizes {
     pub(super) fn too_large_for(&self, shared: &Shared) -> Option<Objection> {
         let over: Vec<_> = self.large_values().into_iter().filter(|value| value.size > value.limit).collect();
         let (store, values) = (shared.other_kind(), over.len());
-        (values > 0).then(|| Objection::TooLarge { store, values, such_as: named(&over) })
+        (values > 0).then(|| Objection::TooLarge { store, values, such_as: format_large_values(&over) })
     }
 
     /// Evaluates the `size` gate, which exists only if the secondary has a limit.
@@ -232,8 +232,8 @@ impl Sizes {
             return None;
         }
         let store = shared.config.kind(other);
-        let warning = (!near.is_empty()).then(|| format!("near the limit of {store}: {}", named(&near)));
-        let state = match (over, &self.error, self.looked) {
+        let warning = (!near.is_empty()).then(|| format!("near the limit of {store}: {}", format_large_values(&near)));
+        let state = match (over, &self.error, self.checked) {
             (Some(over), ..) => Err(over),
             (None, error, false) => Err(Objection::SizesUnknown { store, error: error.clone() }),
             (None, _, true) => Ok(format!("every value fits {store}")),
@@ -243,11 +243,11 @@ impl Sizes {
 }
 
 /// Retries the queued writes and the backfill of a formerly oversized value that has shrunk or been deleted.
-fn fits_now(shared: &mut Shared, key: &Arc<str>) {
+fn on_value_fits(shared: &mut Shared, key: &Arc<str>) {
     let (other, store) = (shared.other(), shared.other_kind());
     shared.event(MigrationEvent::ValueFits { store, key: key.to_string() });
     shared.durable.outbox[other.index()].retry_key_now(key);
-    shared.signal(Signal::CopyLeftOut);
+    shared.signal(Signal::RetrySkipped);
 }
 
 /// Emits an event when a value first nears the limit, or crosses it.

@@ -250,16 +250,16 @@ impl Gate {
 }
 
 /// Maximum number of keys listed in a message.
-pub(super) const NAMED: usize = 3;
+pub(super) const MAX_LISTED_KEYS: usize = 3;
 
 /// Formats the first few values with their sizes.
-pub(super) fn named(values: &[LargeValue]) -> String {
+pub(super) fn format_large_values(values: &[LargeValue]) -> String {
     let shown: Vec<_> = values
         .iter()
-        .take(NAMED)
+        .take(MAX_LISTED_KEYS)
         .map(|LargeValue { key, size, limit }| format!("{key:?} has {size} bytes (limit {limit})"))
         .collect();
-    let more = match values.len().saturating_sub(NAMED) {
+    let more = match values.len().saturating_sub(MAX_LISTED_KEYS) {
         0 => String::new(),
         more => format!(", and {more} more"),
     };

@@ -10,18 +10,18 @@ use super::event::MigrationEvent;
 use super::objection::Objection;
 use super::shared::Shared;
 use super::side::Side;
-use super::status::{Gate, NAMED};
+use super::status::{Gate, MAX_LISTED_KEYS};
 use crate::kv::StoreError;
 
 /// Maximum number of unstorable keys tracked per store. Other writers control the total, and a gate lists only three.
-const MOST: usize = 1000;
+const MAX_UNSTORABLE_KEYS: usize = 1000;
 
 impl Shared {
     /// Returns whether `side` can never hold `key`. If so, records and reports the key.
-    pub(super) fn is_unfit(&mut self, side: Side, key: &Arc<str>) -> bool {
+    pub(super) fn check_unstorable(&mut self, side: Side, key: &Arc<str>) -> bool {
         let Some(reason) = self.config.keys.refusal(side, key) else { return false };
-        let found = &mut self.unfit[side.index()];
-        if found.len() < MOST && found.insert(key.clone(), reason.clone()).is_none() {
+        let found = &mut self.unstorable[side.index()];
+        if found.len() < MAX_UNSTORABLE_KEYS && found.insert(key.clone(), reason.clone()).is_none() {
             let store = self.config.kind(side);
             let reason = format!("{store} cannot store this key: {reason}; delete or rename it");
             self.event(MigrationEvent::KeyNotCopied { key: key.to_string(), reason });
@@ -30,7 +30,7 @@ impl Shared {
     }
 
     /// Returns the error for a write to `key` if either store cannot hold it.
-    pub(super) fn refuses_key(&self, key: &str) -> Option<StoreError> {
+    pub(super) fn unstorable_error(&self, key: &str) -> Option<StoreError> {
         [Side::A, Side::B].into_iter().find_map(|side| {
             let reason = self.config.keys.refusal(side, key)?;
             let (store, operation) = (self.config.kind(side), "write");
@@ -41,47 +41,49 @@ impl Shared {
     }
 
     /// Stops tracking a key that no longer exists.
-    pub(super) fn no_longer_unfit(&mut self, key: &str) {
-        for found in &mut self.unfit {
+    pub(super) fn forget_unstorable(&mut self, key: &str) {
+        for found in &mut self.unstorable {
             found.remove(key);
         }
     }
 
     /// Rebuilds the secondary's list of unstorable keys from a full listing of the primary.
-    pub(super) fn look_at_keys<'a>(&mut self, keys: impl Iterator<Item = &'a Arc<str>>) {
+    pub(super) fn rebuild_unstorable<'a>(&mut self, keys: impl Iterator<Item = &'a Arc<str>>) {
         let other = self.durable.primary.other();
-        let before = std::mem::take(&mut self.unfit[other.index()]);
+        let before = std::mem::take(&mut self.unstorable[other.index()]);
         for key in keys {
             if let Some(reason) = self.config.keys.refusal(other, key)
-                && self.unfit[other.index()].len() < MOST
+                && self.unstorable[other.index()].len() < MAX_UNSTORABLE_KEYS
             {
                 if before.contains_key(key) {
-                    self.unfit[other.index()].insert(key.clone(), reason);
+                    self.unstorable[other.index()].insert(key.clone(), reason);
                 } else {
-                    self.is_unfit(other, key);
+                    self.check_unstorable(other, key);
                 }
             }
         }
     }
 
     /// Describes the keys that this node has returned to callers and that `side` cannot hold.
-    pub(super) fn keeps_from(&self, side: Side) -> Option<String> {
-        let found = self.unfit[side.index()].iter().filter(|(key, _)| self.durable.known.contains_key(*key));
-        self.named(side, found.collect()).map(|objection| objection.to_string())
+    pub(super) fn describe_unstorable(&self, side: Side) -> Option<String> {
+        let found = self.unstorable[side.index()].iter().filter(|(key, _)| self.durable.known.contains_key(*key));
+        self.unstorable_objection(side, found.collect()).map(|objection| objection.to_string())
     }
 
     /// Returns the `keys` gate, which exists only while it is closed.
     pub(super) fn keys_gate(&self) -> Option<Gate> {
         let other = self.durable.primary.other();
-        self.named(other, self.unfit[other.index()].iter().collect()).map(|reason| Gate::new("keys", Err(reason)))
+        self.unstorable_objection(other, self.unstorable[other.index()].iter().collect())
+            .map(|reason| Gate::new("keys", Err(reason)))
     }
 
-    fn named(&self, side: Side, found: Vec<(&Arc<str>, &String)>) -> Option<Objection> {
+    fn unstorable_objection(&self, side: Side, found: Vec<(&Arc<str>, &String)>) -> Option<Objection> {
         if found.is_empty() {
             return None;
         }
-        let first: Vec<_> = found.iter().take(NAMED).map(|(key, reason)| format!("{key:?} ({reason})")).collect();
-        let more = match found.len().saturating_sub(NAMED) {
+        let first: Vec<_> =
+            found.iter().take(MAX_LISTED_KEYS).map(|(key, reason)| format!("{key:?} ({reason})")).collect();
+        let more = match found.len().saturating_sub(MAX_LISTED_KEYS) {
             0 => String::new(),
             more => format!(", and {more} more"),
         };

@@ -7,10 +7,10 @@ use crate::kv::Value;
 use crate::ring::ahead;
 
 /// Interval between checks for expired tombstones.
-pub(super) const PRUNE_EVERY: Duration = Duration::from_secs(60);
+pub(super) const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the value without tombstones older than `ttl`, or `None` if it has none. A zero `ttl` disables expiry.
-pub(super) fn without_old_tombstones(value: &Value, ttl: Duration, now: Now) -> Option<Value> {
+pub(super) fn without_expired_tombstones(value: &Value, ttl: Duration, now: Now) -> Option<Value> {
     if ttl.is_zero() {
         return None;
     }

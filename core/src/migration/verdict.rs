@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::evidence::listed;
+use super::evidence::summarize_names;
 use super::gates::{HEARTBEATS, MIRROR, OTHERS, VERSIONS};
 use super::objection::Objection;
 use super::status::{Gate, GateState};
@@ -58,7 +58,7 @@ impl FlipVerdict {
             }));
         }
         let asked: BTreeSet<&str> = nodes.iter().map(|(node, _)| *node).collect();
-        if let Some((_, names)) = listed(members.iter().copied().filter(|member| !asked.contains(member))) {
+        if let Some((_, names)) = summarize_names(members.iter().copied().filter(|member| !asked.contains(member))) {
             let reason = format!("cluster members not checked: {names}");
             found.push(Blocker::of_fleet(OTHERS, GateState::Unknown, reason));
         }

@@ -41,20 +41,20 @@ pub struct AdmittedRing {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reason {
-    Undated,
+    NoTimestamp,
     Future,
     Removed,
     Stale,
 }
 
 /// Maximum number of ids listed in [`AdmittedRing::ahead`].
-const MOST_NAMED: usize = 8;
+const MAX_LISTED_IDS: usize = 8;
 
 /// Minimum number of entries needed to conclude that the local clock is wrong.
 const QUORUM: usize = 3;
 
 /// The timestamp bounds for admission at one moment, in Unix seconds.
-struct Dates {
+struct TimestampBounds {
     /// The allowed clock skew.
     skew: i64,
     /// Later timestamps are in the future.
@@ -63,7 +63,7 @@ struct Dates {
     oldest: Option<i64>,
 }
 
-impl Dates {
+impl TimestampBounds {
     fn new(rules: &RingRules, now: Now) -> Self {
         let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         let (clock, skew) = (now.unix_secs(), seconds(rules.max_clock_skew));
@@ -81,14 +81,14 @@ impl Dates {
 
     /// Returns the reason to refuse an entry, given the local entry and any expired tombstone. The local entry is
     /// looked up lazily because it is rarely needed.
-    fn against<'a>(
+    fn refusal_reason<'a>(
         &self,
         entry: &Instance,
         ours: impl Fn() -> Option<&'a Instance>,
         forgotten: Option<&Instance>,
     ) -> Option<Reason> {
         if entry.timestamp <= 0 {
-            return Some(Reason::Undated);
+            return Some(Reason::NoTimestamp);
         }
         if self.is_ahead(entry.timestamp) {
             let removes = entry.state.is_left()
@@ -116,12 +116,12 @@ pub fn admit(
     rules: &RingRules,
     now: Now,
 ) -> Option<AdmittedRing> {
-    let dates = Dates::new(rules, now);
+    let dates = TimestampBounds::new(rules, now);
     let mut against = BTreeMap::new();
     for (id, entry) in &incoming.instances {
         let ours = || known.and_then(|known| known.instances.get(id));
         let tombstone = forgotten.and_then(|forgotten| forgotten.instances.get(id));
-        if let Some(reason) = dates.against(entry, ours, tombstone) {
+        if let Some(reason) = dates.refusal_reason(entry, ours, tombstone) {
             against.insert(id.clone(), reason);
         }
     }
@@ -130,7 +130,7 @@ pub fn admit(
     }
 
     let mostly = |reason: Reason, quorum: usize, odd: &dyn Fn(i64) -> bool| {
-        against.values().any(|found| *found == reason) && most_are(incoming, known, quorum, odd)
+        against.values().any(|found| *found == reason) && holds_for_majority(incoming, known, quorum, odd)
     };
     // Two entries are enough if both are in the future, as in `ahead::Horizon`. Otherwise, after all clocks were ahead,
     // a node that rejoins two peers with future timestamps would form its own ring.
@@ -160,10 +160,10 @@ impl AdmittedRing {
     /// Counts a refused entry.
     fn refuse(&mut self, id: &Arc<str>, reason: Reason) {
         match reason {
-            Reason::Undated => self.refused.undated += 1,
+            Reason::NoTimestamp => self.refused.undated += 1,
             Reason::Future => {
                 self.refused.future += 1;
-                if self.ahead.len() < MOST_NAMED {
+                if self.ahead.len() < MAX_LISTED_IDS {
                     self.ahead.push(id.clone());
                 }
             }
@@ -174,7 +174,7 @@ impl AdmittedRing {
 }
 
 /// Returns `true` if `odd` holds for the timestamps of most instances, local and incoming combined.
-fn most_are(incoming: &Desc, known: Option<&Desc>, quorum: usize, odd: &dyn Fn(i64) -> bool) -> bool {
+fn holds_for_majority(incoming: &Desc, known: Option<&Desc>, quorum: usize, odd: &dyn Fn(i64) -> bool) -> bool {
     let here = known.into_iter().flat_map(Desc::live).filter(|(id, _)| !incoming.instances.contains_key(id));
     let (mut all, mut odd_ones) = (0_usize, 0_usize);
     for (_, entry) in incoming.live().chain(here).filter(|(_, entry)| entry.timestamp > 0) {

@@ -33,11 +33,11 @@ pub(super) fn latest(clock: i64, skew: Duration) -> i64 {
 impl Horizon {
     /// Computes the horizon for a ring with these entries. `clock` is in Unix seconds.
     pub(crate) fn of<'a>(entries: impl Iterator<Item = &'a Instance>, clock: i64, skew: Duration) -> Self {
-        Self::of_dates(entries.filter(|entry| !entry.state.is_left()).map(|entry| entry.timestamp), clock, skew)
+        Self::from_timestamps(entries.filter(|entry| !entry.state.is_left()).map(|entry| entry.timestamp), clock, skew)
     }
 
     /// Computes the horizon from the timestamps of a ring's live instances.
-    pub(crate) fn of_dates(dates: impl Iterator<Item = i64>, clock: i64, skew: Duration) -> Self {
+    pub(crate) fn from_timestamps(dates: impl Iterator<Item = i64>, clock: i64, skew: Duration) -> Self {
         let latest = latest(clock, skew);
         let (mut all, mut ahead) = (0_usize, 0_usize);
         for date in dates.filter(|date| *date > 0) {
@@ -67,7 +67,7 @@ impl Horizon {
 
 /// Returns `update` without its future entries, or `None` if it has none. Keeps a tombstone that removes a future
 /// entry, because a tombstone must be later than the entry it removes.
-pub fn credible(update: &Desc, stored: Option<&Desc>, clock: i64, skew: Duration) -> Option<Desc> {
+pub fn without_future_entries(update: &Desc, stored: Option<&Desc>, clock: i64, skew: Duration) -> Option<Desc> {
     // The common case, which needs no scan of the stored ring.
     let latest = latest(clock, skew);
     if update.instances.values().all(|entry| entry.timestamp <= latest) {
@@ -89,7 +89,7 @@ pub fn credible(update: &Desc, stored: Option<&Desc>, clock: i64, skew: Duration
 
 /// Returns `stored` without the future entries that `update` has a valid replacement for, or `None` if there are none.
 /// A future tombstone is replaced only by a recent heartbeat.
-pub fn yielding(stored: &Desc, update: &Desc, clock: i64, skew: Duration) -> Option<Desc> {
+pub fn without_superseded_future_entries(stored: &Desc, update: &Desc, clock: i64, skew: Duration) -> Option<Desc> {
     let latest = latest(clock, skew);
     // Entries shared by both rings cannot replace each other, so check only the rest.
     if stored.instances.news_of(&update.instances).all(|(_, old, _)| old.is_none_or(|old| old.timestamp <= latest)) {
@@ -119,7 +119,9 @@ pub fn yielding(stored: &Desc, update: &Desc, clock: i64, skew: Duration) -> Opt
 /// Returns [`ValueError`] if the values have different types or the type's code panicked.
 pub fn join(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
     let rings = stored.downcast_ref::<Desc>().zip(update.downcast_ref::<Desc>());
-    match rings.and_then(|(stored, update)| yielding(stored, update, now.unix_secs(), MAX_CLOCK_SKEW)) {
+    match rings
+        .and_then(|(stored, update)| without_superseded_future_entries(stored, update, now.unix_secs(), MAX_CLOCK_SKEW))
+    {
         Some(stored) => Value::new(stored).join(update, now),
         None => stored.join(update, now),
     }
@@ -131,7 +133,7 @@ pub fn join(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueErr
 /// As [`join`].
 pub fn delta(new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value>, ValueError> {
     let rings = base.and_then(|base| base.downcast_ref::<Desc>().zip(new.downcast_ref::<Desc>()));
-    match rings.and_then(|(base, new)| yielding(base, new, now.unix_secs(), MAX_CLOCK_SKEW)) {
+    match rings.and_then(|(base, new)| without_superseded_future_entries(base, new, now.unix_secs(), MAX_CLOCK_SKEW)) {
         Some(base) => new.delta(Some(&Value::new(base)), now),
         None => new.delta(base, now),
     }
@@ -140,7 +142,7 @@ pub fn delta(new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value
 /// Returns a ring without its future entries, or `None` if it has none or the value is not a ring.
 pub(crate) fn stripped(value: &Value, now: Now) -> Option<Value> {
     let ring = value.downcast_ref::<Desc>();
-    ring.and_then(|ring| credible(ring, None, now.unix_secs(), MAX_CLOCK_SKEW)).map(Value::new)
+    ring.and_then(|ring| without_future_entries(ring, None, now.unix_secs(), MAX_CLOCK_SKEW)).map(Value::new)
 }
 
 /// Like [`stripped`], but returns the value itself if there is nothing to remove.
@@ -171,35 +173,54 @@ mod tests {
     #[test]
     fn future_entry_is_rejected_and_yields_to_its_owners_heartbeat() {
         let stored = ring([("a", NOW + DAY, Active), ("b", NOW, Active), ("c", NOW, Active)]);
-        assert_eq!(kept(credible(&stored, None, NOW, MAX_CLOCK_SKEW)), Some(vec!["b".into(), "c".into()]));
+        assert_eq!(
+            kept(without_future_entries(&stored, None, NOW, MAX_CLOCK_SKEW)),
+            Some(vec!["b".into(), "c".into()])
+        );
         let beat = ring([("a", NOW, Active)]);
-        assert_eq!(kept(yielding(&stored, &beat, NOW, MAX_CLOCK_SKEW)), Some(vec!["b".into(), "c".into()]));
+        assert_eq!(
+            kept(without_superseded_future_entries(&stored, &beat, NOW, MAX_CLOCK_SKEW)),
+            Some(vec!["b".into(), "c".into()])
+        );
         // It yields neither to other instances' heartbeats nor to another future timestamp.
-        assert_eq!(yielding(&stored, &ring([("b", NOW + 1, Active)]), NOW, MAX_CLOCK_SKEW), None);
-        assert_eq!(yielding(&stored, &ring([("a", NOW + 2 * DAY, Active)]), NOW, MAX_CLOCK_SKEW), None);
+        assert_eq!(
+            without_superseded_future_entries(&stored, &ring([("b", NOW + 1, Active)]), NOW, MAX_CLOCK_SKEW),
+            None
+        );
+        assert_eq!(
+            without_superseded_future_entries(&stored, &ring([("a", NOW + 2 * DAY, Active)]), NOW, MAX_CLOCK_SKEW),
+            None
+        );
     }
 
     #[test]
     fn future_tombstone_is_accepted_and_yields_only_to_a_fresh_heartbeat() {
         let stored = ring([("a", NOW + DAY, Active), ("b", NOW, Active)]);
         let removal = ring([("a", NOW + DAY + 1, Left)]);
-        assert_eq!(credible(&removal, Some(&stored), NOW, MAX_CLOCK_SKEW), None);
+        assert_eq!(without_future_entries(&removal, Some(&stored), NOW, MAX_CLOCK_SKEW), None);
         assert_eq!(
-            kept(credible(&removal, None, NOW, MAX_CLOCK_SKEW)),
+            kept(without_future_entries(&removal, None, NOW, MAX_CLOCK_SKEW)),
             Some(vec![]),
             "no matching future entry is known"
         );
         let removed = ring([("a", NOW + DAY + 1, Left), ("b", NOW, Active)]);
-        assert!(yielding(&removed, &ring([("a", NOW - 10, Active)]), NOW, MAX_CLOCK_SKEW).is_some());
-        assert!(yielding(&removed, &ring([("a", NOW - DAY, Active)]), NOW, MAX_CLOCK_SKEW).is_none());
+        assert!(
+            without_superseded_future_entries(&removed, &ring([("a", NOW - 10, Active)]), NOW, MAX_CLOCK_SKEW)
+                .is_some()
+        );
+        assert!(
+            without_superseded_future_entries(&removed, &ring([("a", NOW - DAY, Active)]), NOW, MAX_CLOCK_SKEW)
+                .is_none()
+        );
     }
 
     #[test]
     fn majority_of_future_timestamps_is_attributed_to_the_local_clock() {
         let stored = ring([("a", NOW + DAY, Active), ("b", NOW + DAY, Active), ("c", NOW, Active)]);
-        assert_eq!(credible(&stored, None, NOW, MAX_CLOCK_SKEW), None);
+        assert_eq!(without_future_entries(&stored, None, NOW, MAX_CLOCK_SKEW), None);
         assert_eq!(
-            yielding(&stored, &ring([("a", NOW, Active)]), NOW, MAX_CLOCK_SKEW).map(|desc| desc.instances.len()),
+            without_superseded_future_entries(&stored, &ring([("a", NOW, Active)]), NOW, MAX_CLOCK_SKEW)
+                .map(|desc| desc.instances.len()),
             Some(2)
         );
         let horizon = Horizon::of(stored.instances.values(), NOW, MAX_CLOCK_SKEW);

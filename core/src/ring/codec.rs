@@ -13,11 +13,11 @@ use serde_json::json;
 use self::instance::Buffers;
 use super::desc::{Desc, Instance};
 use super::fields::{Field, Payload, UnknownFields, put_bytes, put_varint, size_of_varint};
-use super::roll::RingRoll;
+use super::roll::RingHeartbeatTracker;
 use super::rules::RingRules;
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
-use crate::kv::roll::Roll;
+use crate::kv::roll::HeartbeatTracker;
 use crate::kv::snappy::{self, Packer};
 use crate::kv::{Codec, CodecError, Joined, Value, ValueError};
 
@@ -52,7 +52,7 @@ impl Codec for RingCodec {
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
-        encode(desc_of(value)?).map_err(|error| bad(format!("cannot compress: {error}")))
+        encode(desc_of(value)?).map_err(|error| codec_error(format!("cannot compress: {error}")))
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
@@ -86,8 +86,8 @@ impl Codec for RingCodec {
         })
     }
 
-    fn roll(&self, key: &str) -> Option<Box<dyn Roll>> {
-        Some(Box::new(RingRoll::new(key)))
+    fn roll(&self, key: &str) -> Option<Box<dyn HeartbeatTracker>> {
+        Some(Box::new(RingHeartbeatTracker::new(key)))
     }
 
     fn admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Admitted {
@@ -116,12 +116,12 @@ impl Codec for RingCodec {
     }
 }
 
-fn bad(reason: impl Into<String>) -> CodecError {
+fn codec_error(reason: impl Into<String>) -> CodecError {
     CodecError::new(RING_CODEC_ID, reason)
 }
 
 fn desc_of(value: &Value) -> Result<&Desc, CodecError> {
-    value.downcast_ref::<Desc>().ok_or_else(|| bad("the value is not a ring"))
+    value.downcast_ref::<Desc>().ok_or_else(|| codec_error("the value is not a ring"))
 }
 
 /// Encodes and compresses a ring. Like Go, writes the value of a map entry even if it is empty.
@@ -154,11 +154,11 @@ const fn size_of_bytes(len: usize) -> usize {
 
 /// Decodes a ring, sharing unchanged data with `known`.
 fn decode(bytes: &[u8], known: &Desc) -> Result<Desc, CodecError> {
-    let mut pieces = snappy::Pieces::of(bytes, MAX_DECLARED).map_err(bad)?;
+    let mut pieces = snappy::Pieces::of(bytes, MAX_DECLARED).map_err(codec_error)?;
     let mut ring =
-        Decoding { known, instances: Vec::new(), unknown: UnknownFields::default(), buffers: Buffers::default() };
+        RingDecoder { known, instances: Vec::new(), unknown: UnknownFields::default(), buffers: Buffers::default() };
     let mut proto = Vec::new();
-    while pieces.append_next(&mut proto).map_err(bad)? {
+    while pieces.append_next(&mut proto).map_err(codec_error)? {
         let read = ring.read(&proto, pieces.is_empty())?;
         proto.drain(..read);
     }
@@ -167,14 +167,14 @@ fn decode(bytes: &[u8], known: &Desc) -> Result<Desc, CodecError> {
 }
 
 /// A partly decoded ring.
-struct Decoding<'a> {
+struct RingDecoder<'a> {
     known: &'a Desc,
     instances: Vec<(Arc<str>, Arc<Instance>)>,
     unknown: UnknownFields,
     buffers: Buffers,
 }
 
-impl Decoding<'_> {
+impl RingDecoder<'_> {
     /// Reads all complete fields and returns the number of bytes consumed. `last` marks the end of the input.
     fn read(&mut self, bytes: &[u8], last: bool) -> Result<usize, CodecError> {
         let mut rest = bytes;
@@ -185,7 +185,7 @@ impl Decoding<'_> {
                 Ok(None) => break,
                 // The field continues in the next piece.
                 Err(_) if !last => break,
-                Err(reason) => return Err(bad(reason)),
+                Err(reason) => return Err(codec_error(reason)),
             }
             rest = behind;
         }
@@ -196,15 +196,15 @@ impl Decoding<'_> {
         let entry = match field {
             Field { tag: INGESTERS, payload: Payload::Bytes(entry) } => *entry,
             Field { tag: INGESTERS, .. } => {
-                return Err(bad("the ring's instance map has the wrong wire type (protobuf)"));
+                return Err(codec_error("the ring's instance map has the wrong wire type (protobuf)"));
             }
-            field => return self.unknown.keep(field, MAX_UNKNOWN).map_err(bad),
+            field => return self.unknown.keep(field, MAX_UNKNOWN).map_err(codec_error),
         };
         if entry.len() > MAX_INSTANCE {
-            return Err(bad(format!("an instance has {} bytes, more than {MAX_INSTANCE}", entry.len())));
+            return Err(codec_error(format!("an instance has {} bytes, more than {MAX_INSTANCE}", entry.len())));
         }
         if self.instances.len() == MAX_INSTANCES {
-            return Err(bad(format!("the ring has more than {MAX_INSTANCES} instances")));
+            return Err(codec_error(format!("the ring has more than {MAX_INSTANCES} instances")));
         }
         let (id, value) = entry_of(entry)?;
         let known = self.known.instances.get_entry(id);
@@ -217,17 +217,17 @@ impl Decoding<'_> {
 /// Splits a map entry into its id (field 1) and its instance (field 2). Other fields are ignored.
 fn entry_of(mut entry: &[u8]) -> Result<(&str, &[u8]), CodecError> {
     let (mut id, mut value): (&[u8], &[u8]) = (&[], &[]);
-    while let Some(field) = Field::next(&mut entry).map_err(bad)? {
+    while let Some(field) = Field::next(&mut entry).map_err(codec_error)? {
         match field {
             Field { tag: 1, payload: Payload::Bytes(bytes) } => id = bytes,
             Field { tag: 2, payload: Payload::Bytes(bytes) } => value = bytes,
             Field { tag: 1 | 2, .. } => {
-                return Err(bad("an entry in the ring's instance map has the wrong wire type (protobuf)"));
+                return Err(codec_error("an entry in the ring's instance map has the wrong wire type (protobuf)"));
             }
             _ => {}
         }
     }
-    let id = std::str::from_utf8(id).map_err(|_| bad("an instance id is not UTF-8"))?;
+    let id = std::str::from_utf8(id).map_err(|_| codec_error("an instance id is not UTF-8"))?;
     Ok((id, value))
 }
 

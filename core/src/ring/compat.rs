@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::desc::{Desc, Instance, InstanceState};
 use super::lattice::normal;
-use crate::kv::digest_map::Named;
+use crate::kv::digest_map::NamedEntry;
 
 /// Merges `other` into `this` by the rules of dskit's `Desc.Merge`, and returns what it would gossip.
 ///
@@ -21,10 +21,11 @@ pub fn merge_dskit(this: &mut Desc, other: &Desc, local_cas: bool, now: i64) -> 
     let present: BTreeSet<Arc<str>> =
         if local_cas { other.instances.keys().cloned().collect() } else { BTreeSet::new() };
 
-    let is_as_new =
-        |(id, one): &Named<Instance>, (its, other): &Named<Instance>| version(one) == version(other) && id == its;
+    let is_as_new = |(id, one): &NamedEntry<Instance>, (its, other): &NamedEntry<Instance>| {
+        version(one) == version(other) && id == its
+    };
     let mut newer = Vec::new();
-    for (id, ours, theirs) in this.instances.news_of_but(&other.instances, is_as_new) {
+    for (id, ours, theirs) in this.instances.differing_entries_by(&other.instances, is_as_new) {
         if version(theirs) > ours.map_or((0, false), |ours| version(ours)) {
             let theirs = normal(theirs);
             tokens_changed |= !ours.map_or(theirs.tokens.is_empty(), |ours| ours.same_tokens(&theirs));

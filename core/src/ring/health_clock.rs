@@ -13,11 +13,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::writes::Writes;
+use super::writes::WriteStallDetector;
 use crate::clock::Now;
 
-/// The longest expected gap between calls to [`HealthClock::look`], which the snapshot publisher makes every second.
-const LONGEST_PAUSE: Duration = Duration::from_secs(4);
+/// The longest expected gap between calls to [`HealthClock::detect_pause`], which the snapshot publisher makes every second.
+const MAX_POLL_GAP: Duration = Duration::from_secs(4);
 
 /// The health clock for one store.
 #[derive(Clone, Debug)]
@@ -30,9 +30,9 @@ pub struct HealthClock {
     /// How far the clock lags the wall clock, and when the lag ends.
     lag: Option<(Duration, Instant)>,
     /// Tracks whether the store accepts heartbeats.
-    writes: Writes,
-    /// The time of the last call to `look`.
-    looked: Option<Now>,
+    writes: WriteStallDetector,
+    /// The time of the last call to `detect_pause`.
+    last_poll: Option<Now>,
 }
 
 impl HealthClock {
@@ -40,31 +40,38 @@ impl HealthClock {
     /// timeout, or live instances become unhealthy when it ends.
     #[must_use]
     pub fn new(grace: Duration) -> Self {
-        Self { grace, contact: None, frozen: None, lag: None, looked: None, writes: Writes::new(grace / 3) }
+        Self {
+            grace,
+            contact: None,
+            frozen: None,
+            lag: None,
+            last_poll: None,
+            writes: WriteStallDetector::new(grace / 3),
+        }
     }
 
     /// Sets how long the clock keeps running while local heartbeats fail and no others arrive. This must exceed the
     /// heartbeat period, and be at least one period shorter than the heartbeat timeout. The default is a third of the
     /// grace period.
     #[must_use]
-    pub const fn with_write_patience(mut self, patience: Duration) -> Self {
-        self.writes.set_patience(patience);
+    pub const fn with_write_timeout(mut self, timeout: Duration) -> Self {
+        self.writes.set_timeout(timeout);
         self
     }
 
     /// Detects a pause and returns its length. Call this before evaluating heartbeats, at least once a second. A long
     /// gap on either clock means that the process was suspended or the wall clock was set forward. The health clock
     /// then resumes from its earlier time for the grace period.
-    pub fn look(&mut self, now: Now) -> Option<Duration> {
-        let last = self.looked.replace(now)?;
+    pub fn detect_pause(&mut self, now: Now) -> Option<Duration> {
+        let last = self.last_poll.replace(now)?;
         let pause = now.mono.saturating_duration_since(last.mono).max(now.unix.saturating_sub(last.unix));
-        if pause <= LONGEST_PAUSE {
+        if pause <= MAX_POLL_GAP {
             return None;
         }
         if self.frozen.is_none() {
-            self.go_on_from(self.health_at(last), now);
+            self.resume_from(self.health_at(last), now);
             // If writes were failing before the pause, restart their timeout too.
-            self.writes.moved(now);
+            self.writes.record_progress(now);
         }
         Some(pause)
     }
@@ -72,8 +79,8 @@ impl HealthClock {
     /// Records that the store responded.
     pub fn store_seen(&mut self, now: Now) {
         if let Some(frozen) = self.frozen.take() {
-            self.go_on_from(frozen, now);
-            self.writes.moved(now);
+            self.resume_from(frozen, now);
+            self.writes.record_progress(now);
         }
         self.contact = Some(now);
     }
@@ -81,33 +88,33 @@ impl HealthClock {
     /// Records whether the local heartbeat was written (`taken`), or was refused or timed out.
     pub fn own_heartbeat(&mut self, taken: bool, now: Now) {
         if taken {
-            self.go_on(now);
+            self.resume(now);
         }
-        self.writes.own(taken, now);
+        self.writes.record_local_write(taken, now);
     }
 
     /// Records that a new heartbeat from any instance arrived through the store.
     pub fn heartbeat_seen(&mut self, now: Now) {
-        self.go_on(now);
-        self.writes.moved(now);
+        self.resume(now);
+        self.writes.record_progress(now);
     }
 
     /// Returns `true` if the clock is stopped because the store is reachable but accepts no heartbeats.
     #[must_use]
-    pub fn takes_no_writes(&self, now: Now) -> bool {
-        self.frozen.is_none() && self.writes.stopped(now).is_some()
+    pub fn writes_stalled(&self, now: Now) -> bool {
+        self.frozen.is_none() && self.writes.stalled_since(now).is_some()
     }
 
     /// Resumes the clock if it was stopped for lack of writes.
-    fn go_on(&mut self, now: Now) {
+    fn resume(&mut self, now: Now) {
         if self.frozen.is_none()
-            && let Some(stopped) = self.writes.stopped(now)
+            && let Some(stopped) = self.writes.stalled_since(now)
         {
-            self.go_on_from(self.judged(stopped), now);
+            self.resume_from(self.lagged_time(stopped), now);
         }
     }
 
-    fn go_on_from(&mut self, stood: Duration, now: Now) {
+    fn resume_from(&mut self, stood: Duration, now: Now) {
         self.lag = Some((now.unix.saturating_sub(stood), now.mono + self.grace));
     }
 
@@ -116,15 +123,15 @@ impl HealthClock {
         if self.frozen.is_none() {
             // An outage that starts within the previous grace period inherits its lag.
             let contact = self.contact.unwrap_or(now);
-            let contact = self.writes.stopped(now).unwrap_or(contact);
-            self.frozen = Some(self.judged(contact));
+            let contact = self.writes.stalled_since(now).unwrap_or(contact);
+            self.frozen = Some(self.lagged_time(contact));
         }
     }
 
     /// Returns the time since the Unix epoch against which to evaluate heartbeats.
     #[must_use]
     pub fn health_at(&self, now: Now) -> Duration {
-        self.frozen.unwrap_or_else(|| self.judged(self.writes.stopped(now).unwrap_or(now)))
+        self.frozen.unwrap_or_else(|| self.lagged_time(self.writes.stalled_since(now).unwrap_or(now)))
     }
 
     /// Returns `true` if the store is unreachable.
@@ -141,7 +148,7 @@ impl HealthClock {
     }
 
     /// Returns the health time while the store is reachable: the wall clock minus any current lag.
-    fn judged(&self, now: Now) -> Duration {
+    fn lagged_time(&self, now: Now) -> Duration {
         match self.lag {
             Some((lag, until)) if now.mono < until => now.unix.saturating_sub(lag),
             _ => now.unix,
@@ -205,19 +212,19 @@ mod tests {
         for back in [suspended, set] {
             let mut health_clock = HealthClock::new(MINUTE);
             health_clock.store_seen(start);
-            assert_eq!(health_clock.look(start), None);
-            assert_eq!(health_clock.look(back), Some(MINUTE));
+            assert_eq!(health_clock.detect_pause(start), None);
+            assert_eq!(health_clock.detect_pause(back), Some(MINUTE));
             assert_eq!(health_clock.health_at(back), start.unix);
             health_clock.store_seen(back);
-            assert_eq!(health_clock.look(back + SECOND * 3), None);
+            assert_eq!(health_clock.detect_pause(back + SECOND * 3), None);
             assert_eq!(health_clock.health_at(back + SECOND * 3), start.unix + SECOND * 3);
             assert_eq!(health_clock.health_at(back + MINUTE), (back + MINUTE).unix);
         }
         // Setting the clock back does not age any heartbeat.
         let mut health_clock = HealthClock::new(MINUTE);
-        health_clock.look(suspended);
+        health_clock.detect_pause(suspended);
         let back = Now { unix: start.unix, ..suspended + SECOND };
-        assert_eq!((health_clock.look(back), health_clock.health_at(back)), (None, start.unix));
+        assert_eq!((health_clock.detect_pause(back), health_clock.health_at(back)), (None, start.unix));
     }
 
     #[test]
@@ -262,7 +269,7 @@ mod tests {
     /// Simulates three instances (the local one first) that try to write every 15 s. `check` receives their ages.
     fn run(taken: impl Fn(usize, u64) -> bool, check: impl Fn(u64, [Duration; 3], bool)) {
         let start = Now::read();
-        let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_patience(SECOND * 30);
+        let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_timeout(SECOND * 30);
         let mut last = [start.unix; 3];
         for (second, number) in (0_u64..2000).zip(0_u32..) {
             let now = start + SECOND * number;
@@ -282,7 +289,7 @@ mod tests {
                 }
             }
             let ages = last.map(|at| health_clock.health_at(now).saturating_sub(at));
-            check(second, ages, health_clock.takes_no_writes(now));
+            check(second, ages, health_clock.writes_stalled(now));
         }
     }
 
@@ -315,7 +322,7 @@ mod tests {
     #[test]
     fn outage_between_periods_of_rejected_writes_does_not_expire_heartbeats() {
         let start = Now::read();
-        let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_patience(SECOND * 30);
+        let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_timeout(SECOND * 30);
         health_clock.store_seen(start);
         health_clock.own_heartbeat(true, start);
         for second in 1..3000_u32 {

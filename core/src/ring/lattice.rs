@@ -28,7 +28,7 @@ impl Mergeable for Desc {
         }
         let unknown = self.unknown.join(&other.unknown);
         let mut change = Vec::new();
-        for (id, ours, theirs) in self.instances.news_of_but(&other.instances, is_equal) {
+        for (id, ours, theirs) in self.instances.differing_entries_by(&other.instances, is_equal) {
             // Many entries are older, and that is cheaper to check than normalisation.
             if ours.is_some_and(|ours| theirs.timestamp < ours.timestamp) {
                 continue;

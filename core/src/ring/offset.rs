@@ -15,23 +15,23 @@ use crate::clock::Now;
 use crate::shared_map::Change;
 
 /// Number of samples kept per instance.
-const KEPT: usize = 3;
+const MAX_SAMPLES: usize = 3;
 /// Samples older than this are ignored.
-const LIFETIME: Duration = Duration::from_secs(300);
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(300);
 /// If the wall clock and the monotonic clock diverge by more than this, a clock was set and all samples are discarded.
-const STEP: Duration = Duration::from_secs(2);
+const CLOCK_STEP_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Clock offset samples from the instances of one ring.
 #[derive(Clone, Debug, Default)]
 pub struct Offsets {
-    others: BTreeMap<Arc<str>, Other>,
+    others: BTreeMap<Arc<str>, PeerSamples>,
     /// The last ring observed.
     seen: Desc,
     last: Option<Now>,
 }
 
 #[derive(Clone, Debug)]
-struct Other {
+struct PeerSamples {
     timestamp: i64,
     /// Heartbeat minus local time, in seconds, oldest first.
     samples: Vec<i64>,
@@ -54,7 +54,7 @@ impl Offsets {
     pub fn observe(&mut self, desc: &Desc, own: Option<&str>, now: Now) {
         if let Some(last) = self.last.replace(now) {
             let passed = last.unix + now.mono.saturating_duration_since(last.mono);
-            if passed.abs_diff(now.unix) > STEP {
+            if passed.abs_diff(now.unix) > CLOCK_STEP_THRESHOLD {
                 for other in self.others.values_mut() {
                     other.samples.clear();
                 }
@@ -69,12 +69,12 @@ impl Offsets {
             let Some(other) = self.others.get_mut(id) else {
                 self.others.insert(
                     id.clone(),
-                    Other { timestamp: entry.timestamp, samples: Vec::with_capacity(KEPT), at: now.mono },
+                    PeerSamples { timestamp: entry.timestamp, samples: Vec::with_capacity(MAX_SAMPLES), at: now.mono },
                 );
                 continue;
             };
             if entry.timestamp > other.timestamp {
-                if other.samples.len() == KEPT {
+                if other.samples.len() == MAX_SAMPLES {
                     other.samples.remove(0);
                 }
                 other.samples.push(entry.timestamp.saturating_sub(now.unix_secs()));
@@ -87,8 +87,9 @@ impl Offsets {
     /// Returns the current estimate, or `None` if no instance has two recent samples.
     #[must_use]
     pub fn estimate(&self, now: Now) -> Option<ClockEstimate> {
-        let recent =
-            |other: &&Other| now.mono.saturating_duration_since(other.at) <= LIFETIME && other.samples.len() > 1;
+        let recent = |other: &&PeerSamples| {
+            now.mono.saturating_duration_since(other.at) <= SAMPLE_LIFETIME && other.samples.len() > 1
+        };
         let mut offsets: Vec<(i64, &Arc<str>)> = self
             .others
             .iter()

@@ -152,7 +152,7 @@ impl RingParity {
         };
         let ids: BTreeSet<&Arc<str>> = last.live().chain(secondary.live()).map(|(id, _)| id).collect();
         let dates = ids.iter().flat_map(|id| live(last, id).or(live(secondary, id))).map(|one| one.timestamp);
-        let horizon = Horizon::of_dates(dates, seconds(now), MAX_CLOCK_SKEW);
+        let horizon = Horizon::from_timestamps(dates, seconds(now), MAX_CLOCK_SKEW);
         let mut apart = Vec::new();
         for id in ids {
             let (ours, theirs) = (live(last, id), live(secondary, id));

@@ -27,7 +27,7 @@ pub use self::desc::{
     OwnerState, Partition, PartitionError, PartitionOwner, PartitionRingDesc, PartitionState, UnknownPartitionState,
 };
 pub use self::health::{OwnerHealth, PartitionFaults, PartitionMonitor};
-pub use self::keeper::{PartitionConfig, PartitionKeeper};
+pub use self::keeper::{PartitionConfig, PartitionLifecycler};
 pub use self::merge::merge_partitions_dskit;
 pub use self::replicas::PartitionReplicas;
 pub use self::ring::PartitionRing;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::desc::{Desc, Instance, InstanceState};
 use super::operation::Operation;
 use super::options::RingOptions;
-use super::ranges::Pieces;
+use super::ranges::Segments;
 use super::snapshot::Snapshot;
 use super::tokens::{key_hash, random_tokens, taken_tokens};
 
@@ -19,7 +19,7 @@ use super::tokens::{key_hash, random_tokens, taken_tokens};
 mod tests;
 
 /// Token count for a new instance when no existing instance has tokens.
-const TOKENS: usize = 128;
+const DEFAULT_TOKEN_COUNT: usize = 128;
 
 /// Maximum number of tokens that a plan generates. A stored ring, at most 16 MiB, holds fewer.
 const MAX_NEW_TOKENS: usize = 1 << 22;
@@ -204,7 +204,7 @@ impl Plan {
         let (mut copies, mut copied, mut primaries, mut ranges) = (0_u64, 0_u64, 0_u64, 0_u64);
         let mut moved_before = false;
         let (mut from, mut to): (Vec<usize>, Vec<usize>) = (Vec::new(), Vec::new());
-        for piece in Pieces::of(before, after, Operation::Reporting) {
+        for piece in Segments::of(before, after, Operation::Reporting) {
             let keys = piece.range.keys();
             let (last_from, last_to) = (std::mem::take(&mut from), std::mem::take(&mut to));
             from.extend(piece.before.iter().map(|number| old[*number as usize]));
@@ -261,7 +261,7 @@ impl Draft {
                 if self.known(id).is_ok() {
                     return Err(PlanError::Taken { id: id.clone() });
                 }
-                let tokens = self.draw(id, &[], tokens.unwrap_or_else(|| usual_tokens(&self.ring)));
+                let tokens = self.generate_tokens(id, &[], tokens.unwrap_or_else(|| median_token_count(&self.ring)));
                 let zone = zone.as_str().into();
                 self.put(id, Instance { zone, tokens, state: InstanceState::Active, ..Instance::default() });
             }
@@ -276,7 +276,7 @@ impl Draft {
             PlannedChange::Tokens { id: Some(id), count } => {
                 let instance = self.known(id)?;
                 let kept = if instance.tokens.len() <= *count { &instance.tokens[..] } else { &[] };
-                let tokens = self.draw(id, kept, *count);
+                let tokens = self.generate_tokens(id, kept, *count);
                 self.put(id, Instance { tokens, ..instance });
             }
             PlannedChange::Tokens { id: None, count } => {
@@ -301,7 +301,7 @@ impl Draft {
     }
 
     /// Returns `kept` plus enough random tokens to reach `count`.
-    fn draw(&mut self, id: &str, kept: &[u32], count: usize) -> Arc<[u32]> {
+    fn generate_tokens(&mut self, id: &str, kept: &[u32], count: usize) -> Arc<[u32]> {
         let taken = self.taken.get_or_insert_with(|| taken_tokens(&self.ring, ""));
         let mut rng = SmallRng::seed_from_u64(self.seed ^ u64::from(key_hash(id)) << 32);
         let mut tokens = random_tokens(count.saturating_sub(kept.len()), taken, &mut rng);
@@ -315,7 +315,7 @@ impl Draft {
 /// Returns an upper bound on the number of tokens that the changes generate.
 fn new_tokens(ring: &Desc, changes: &[PlannedChange]) -> usize {
     let mut instances = ring.live().count();
-    let mut largest = ring.live().map(|(_, one)| one.tokens.len()).fold(TOKENS, usize::max);
+    let mut largest = ring.live().map(|(_, one)| one.tokens.len()).fold(DEFAULT_TOKEN_COUNT, usize::max);
     let needs = changes.iter().map(|change| {
         let (times, count) = match change {
             PlannedChange::Add { tokens, .. } => {
@@ -332,8 +332,8 @@ fn new_tokens(ring: &Desc, changes: &[PlannedChange]) -> usize {
 }
 
 /// Returns the median token count.
-fn usual_tokens(ring: &Desc) -> usize {
+fn median_token_count(ring: &Desc) -> usize {
     let mut counts: Vec<usize> = ring.live().map(|(_, one)| one.tokens.len()).filter(|count| *count > 0).collect();
     counts.sort_unstable();
-    counts.get(counts.len() / 2).copied().unwrap_or(TOKENS)
+    counts.get(counts.len() / 2).copied().unwrap_or(DEFAULT_TOKEN_COUNT)
 }

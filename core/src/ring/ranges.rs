@@ -106,7 +106,7 @@ impl Snapshot {
     pub fn owned(&self, id: &str, op: Operation) -> Vec<KeyRange> {
         let Some(number) = self.number_of(id) else { return Vec::new() };
         let mut owned: Vec<KeyRange> = Vec::new();
-        for piece in Pieces::of(self, self, op).filter(|piece| piece.after.contains(&number)) {
+        for piece in Segments::of(self, self, op).filter(|piece| piece.after.contains(&number)) {
             if !owned.last_mut().is_some_and(|last| last.join(piece.range)) {
                 owned.push(piece.range);
             }
@@ -132,16 +132,16 @@ impl Snapshot {
         self.moves(before, op, |piece| shift(place(old, &piece.before), place(new, &piece.after)).is_some())
     }
 
-    fn moves(&self, before: &Self, op: Operation, counts: impl Fn(&Piece) -> bool) -> Vec<RangeMove> {
+    fn moves(&self, before: &Self, op: Operation, counts: impl Fn(&Segment) -> bool) -> Vec<RangeMove> {
         let mut moves: Vec<RangeMove> = Vec::new();
-        if self.has_circle_of(before) {
+        if self.shares_layout_with(before) {
             return moves;
         }
         let known = self.numbers_in(before);
         // Extending the previous move needs no allocation.
-        let mut last: Option<Piece> = None;
-        let differs = |piece: &Piece| !same(&piece.before, &piece.after, &known);
-        for piece in Pieces::that_may_differ(before, self, op).filter(|piece| differs(piece) && counts(piece)) {
+        let mut last: Option<Segment> = None;
+        let differs = |piece: &Segment| !same(&piece.before, &piece.after, &known);
+        for piece in Segments::skipping_shared(before, self, op).filter(|piece| differs(piece) && counts(piece)) {
             let continues = last.as_ref().is_some_and(|last| last.before == piece.before && last.after == piece.after);
             if !(continues && moves.last_mut().is_some_and(|last| last.range.join(piece.range))) {
                 let (from, to) = (before.ids(&piece.before), self.ids(&piece.after));
@@ -156,11 +156,11 @@ impl Snapshot {
     /// health. This measures the effect of changing the ring or the store that it is read from.
     #[must_use]
     pub fn owners_changed(&self, other: &Self) -> u64 {
-        if self.has_circle_of(other) {
+        if self.shares_layout_with(other) {
             return 0;
         }
         let known = self.numbers_in(other);
-        let pieces = Pieces::that_may_differ(other, self, Operation::Write);
+        let pieces = Segments::skipping_shared(other, self, Operation::Write);
         pieces.filter(|piece| !same(&piece.before, &piece.after, &known)).map(|piece| piece.range.keys()).sum()
     }
 
@@ -180,14 +180,14 @@ fn same(before: &Members, after: &Members, known: &[Option<u32>]) -> bool {
 }
 
 /// A key range with one replica set before and one after.
-pub(super) struct Piece {
+pub(super) struct Segment {
     pub(super) range: KeyRange,
     pub(super) before: Members,
     pub(super) after: Members,
 }
 
 /// An iterator over the pieces of the token space, starting at key 0.
-pub(super) struct Pieces<'a> {
+pub(super) struct Segments<'a> {
     rings: [&'a Snapshot; 2],
     op: Operation,
     /// The remaining tokens of each ring.
@@ -197,14 +197,14 @@ pub(super) struct Pieces<'a> {
     skips: bool,
 }
 
-impl<'a> Pieces<'a> {
+impl<'a> Segments<'a> {
     pub(super) fn of(before: &'a Snapshot, after: &'a Snapshot, op: Operation) -> Self {
         let rings = [before, after];
         Self { rings, op, tokens: rings.map(|ring| ring.tokens_from(0).peekable()), start: Some(0), skips: false }
     }
 
     /// Like `of`, but skips pieces that the two rings' indexes share.
-    fn that_may_differ(before: &'a Snapshot, after: &'a Snapshot, op: Operation) -> Self {
+    fn skipping_shared(before: &'a Snapshot, after: &'a Snapshot, op: Operation) -> Self {
         Self { skips: true, ..Self::of(before, after, op) }
     }
 
@@ -218,10 +218,10 @@ impl<'a> Pieces<'a> {
     }
 }
 
-impl Iterator for Pieces<'_> {
-    type Item = Piece;
+impl Iterator for Segments<'_> {
+    type Item = Segment;
 
-    fn next(&mut self) -> Option<Piece> {
+    fn next(&mut self) -> Option<Segment> {
         if self.skips {
             self.skip();
         }
@@ -237,6 +237,6 @@ impl Iterator for Pieces<'_> {
         // token.
         let key = start + (range.end - start) / 2;
         let [before, after] = self.rings.map(|ring| ring.all_replicas(key, self.op));
-        Some(Piece { range, before, after })
+        Some(Segment { range, before, after })
     }
 }

@@ -17,7 +17,7 @@ pub enum Strategy {
 
 /// The instances selected by a lookup, and the failures tolerated.
 #[derive(Clone, Debug)]
-pub(super) struct Chosen {
+pub(super) struct SelectedReplicas {
     pub(super) members: Members,
     pub(super) max_errors: usize,
     pub(super) max_unavailable_zones: usize,

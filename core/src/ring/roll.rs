@@ -8,59 +8,59 @@ use siphasher::sip128::SipHasher13;
 use super::desc::{Desc, Instance};
 use crate::kv::Value;
 use crate::kv::digest_map::digest_of;
-use crate::kv::roll::{Followed, Roll};
+use crate::kv::roll::{FingerprintChanges, HeartbeatTracker};
 use crate::wire::compact::Beat;
 
 /// After this many seconds of silence, an instance counts as dead rather than as having an overdue heartbeat.
-const DEAD: i64 = 300;
+const DEAD_AFTER_SECS: i64 = 300;
 
-/// See [`Roll`].
+/// See [`HeartbeatTracker`].
 #[derive(Debug)]
-pub(super) struct RingRoll {
+pub(super) struct RingHeartbeatTracker {
     /// The key's contribution to every fingerprint.
     key: u64,
     /// A cheap clone of the last ring seen.
     seen: Desc,
-    /// Instance fingerprints, keyed by the [`place_of`] their ids.
+    /// Instance fingerprints, keyed by the [`id_hash`] their ids.
     prints: BTreeMap<u128, u64>,
     /// The estimated heartbeat period in sixteenths of a second, or 0 before the first heartbeat.
     period: i64,
 }
 
 /// Hashes an id. Numeric keys avoid a cache miss for each string compared during a search in a large ring.
-fn place_of(id: &str) -> u128 {
+fn id_hash(id: &str) -> u128 {
     SipHasher13::new().hash(id.as_bytes()).as_u128()
 }
 
-impl RingRoll {
+impl RingHeartbeatTracker {
     /// Creates a tracker for an empty ring under `key`.
     pub(super) fn new(key: &str) -> Self {
         Self { key: digest_of([key.as_bytes()]) as u64, seen: Desc::default(), prints: BTreeMap::new(), period: 0 }
     }
 
-    fn print(&self, id: &str, instance: &Instance) -> u64 {
+    fn fingerprint(&self, id: &str, instance: &Instance) -> u64 {
         self.key.wrapping_add(instance.digest(id) as u64)
     }
 }
 
-impl Roll for RingRoll {
-    fn follow(&mut self, value: &Value) -> Followed {
-        let (Some(ring), mut followed) = (value.downcast_ref::<Desc>(), Followed::default()) else {
-            return Followed::default();
+impl HeartbeatTracker for RingHeartbeatTracker {
+    fn update(&mut self, value: &Value) -> FingerprintChanges {
+        let (Some(ring), mut followed) = (value.downcast_ref::<Desc>(), FingerprintChanges::default()) else {
+            return FingerprintChanges::default();
         };
         for change in ring.changes_since(&self.seen) {
             let after = change.after.filter(|instance| !instance.state.is_left());
             if let (Some(before), Some(after)) = (change.before, after)
                 && before.same_known_content(after)
             {
-                let gap = 16 * after.timestamp.saturating_sub(before.timestamp).clamp(0, DEAD);
+                let gap = 16 * after.timestamp.saturating_sub(before.timestamp).clamp(0, DEAD_AFTER_SECS);
                 self.period = if self.period == 0 { gap } else { (7 * self.period + gap) / 8 };
                 continue;
             }
-            let new = after.map(|instance| self.print(change.key, instance));
+            let new = after.map(|instance| self.fingerprint(change.key, instance));
             let old = match new {
-                Some(new) => self.prints.insert(place_of(change.key), new),
-                None => self.prints.remove(&place_of(change.key)),
+                Some(new) => self.prints.insert(id_hash(change.key), new),
+                None => self.prints.remove(&id_hash(change.key)),
             };
             if old != new {
                 followed.gone.extend(old.map(|print| (print, change.key.clone())));
@@ -76,8 +76,9 @@ impl Roll for RingRoll {
         let beat = |(id, instance): (&Arc<str>, &Instance)| {
             // Fingerprints do not cover unknown fields, so such entries are sent in full.
             let known = self.seen.instances.get(id).filter(|known| known.same_content(instance))?;
-            let print = self.prints.get(&place_of(id)).filter(|_| instance.unknown.is_empty())?;
-            (known.timestamp < instance.timestamp).then_some(Beat { print: *print, date: instance.timestamp })
+            let print = self.prints.get(&id_hash(id)).filter(|_| instance.unknown.is_empty())?;
+            (known.timestamp < instance.timestamp)
+                .then_some(Beat { fingerprint: *print, timestamp: instance.timestamp })
         };
         change.instances.iter().map(beat).collect()
     }
@@ -93,10 +94,10 @@ impl Roll for RingRoll {
         (!change.instances.is_empty()).then(|| Value::new(change))
     }
 
-    fn dates(&self, value: &Value) -> Vec<Beat> {
+    fn timestamps(&self, value: &Value) -> Vec<Beat> {
         let Some(ring) = value.downcast_ref::<Desc>() else { return Vec::new() };
         let beat = |(id, instance): (&Arc<str>, &Instance)| {
-            Some(Beat { print: *self.prints.get(&place_of(id))?, date: instance.timestamp })
+            Some(Beat { fingerprint: *self.prints.get(&id_hash(id))?, timestamp: instance.timestamp })
         };
         ring.live().filter_map(beat).collect()
     }
@@ -122,16 +123,16 @@ impl Roll for RingRoll {
         let Some(ring) = value.downcast_ref::<Desc>() else { return Vec::new() };
         // A heartbeat is overdue after one and a half periods.
         let late = self.period * 3 / 32 + 1;
-        let lives = |date: i64| (late..DEAD).contains(&now_unix_secs.saturating_sub(date));
+        let lives = |date: i64| (late..DEAD_AFTER_SECS).contains(&now_unix_secs.saturating_sub(date));
         let mut beats: Vec<Beat> = ring
             .live()
             .filter(|(_, instance)| lives(instance.timestamp))
             .filter_map(|(id, instance)| {
-                Some(Beat { print: *self.prints.get(&place_of(id))?, date: instance.timestamp })
+                Some(Beat { fingerprint: *self.prints.get(&id_hash(id))?, timestamp: instance.timestamp })
             })
             .collect();
         if beats.len() > count {
-            beats.select_nth_unstable_by_key(count, |beat| beat.date);
+            beats.select_nth_unstable_by_key(count, |beat| beat.timestamp);
             beats.truncate(count);
         }
         beats
@@ -157,11 +158,11 @@ mod tests {
     #[test]
     fn only_a_timestamp_only_update_is_a_compact_heartbeat() {
         let stored = ring(&[("a", instance(10, &[1])), ("b", instance(10, &[2]))]);
-        let mut roll = RingRoll::new("ring");
-        assert_eq!(roll.follow(&Value::new(stored.clone())).new.len(), 2);
+        let mut roll = RingHeartbeatTracker::new("ring");
+        assert_eq!(roll.update(&Value::new(stored.clone())).new.len(), 2);
         let beat = Value::new(ring(&[("a", instance(15, &[1]))]));
         let beats = roll.beats(&beat).unwrap();
-        assert_eq!(beats, [Beat { print: roll.prints[&place_of("a")], date: 15 }]);
+        assert_eq!(beats, [Beat { fingerprint: roll.prints[&id_hash("a")], timestamp: 15 }]);
         for other in [("a", instance(15, &[3])), ("c", instance(15, &[1])), ("a", instance(10, &[1]))] {
             assert_eq!(roll.beats(&Value::new(ring(&[other]))), None);
         }
@@ -170,18 +171,22 @@ mod tests {
         assert_eq!(heard.unwrap().downcast_ref::<Desc>(), beat.downcast_ref::<Desc>());
         let mut later = stored;
         later.instances.insert("a".into(), instance(15, &[1]));
-        assert_eq!(roll.follow(&Value::new(later)), Followed::default(), "the fingerprint excludes the timestamp");
+        assert_eq!(
+            roll.update(&Value::new(later)),
+            FingerprintChanges::default(),
+            "the fingerprint excludes the timestamp"
+        );
     }
 
     #[test]
     fn fingerprints_track_entry_changes_and_differ_by_key() {
-        let (mut roll, mut other) = (RingRoll::new("a/ring"), RingRoll::new("b/ring"));
+        let (mut roll, mut other) = (RingHeartbeatTracker::new("a/ring"), RingHeartbeatTracker::new("b/ring"));
         let mut desc = ring(&[("a", instance(10, &[1])), ("b", instance(10, &[2]))]);
-        let first = roll.follow(&Value::new(desc.clone()));
-        assert_ne!(first.new, other.follow(&Value::new(desc.clone())).new);
+        let first = roll.update(&Value::new(desc.clone()));
+        assert_ne!(first.new, other.update(&Value::new(desc.clone())).new);
         desc.instances.insert("a".into(), Instance { state: InstanceState::Left, ..instance(11, &[]) });
         desc.instances.insert("b".into(), instance(11, &[3]));
-        let second = roll.follow(&Value::new(desc.clone()));
+        let second = roll.update(&Value::new(desc.clone()));
         assert_eq!(second.gone, first.new);
         assert_eq!(second.new.len(), 1, "a left instance has no fingerprint");
         let newer =

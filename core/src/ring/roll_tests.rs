@@ -14,7 +14,7 @@ use crate::clock::Now;
 use crate::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use crate::kv::{CasAction, Codecs, Value};
 use crate::wire::NodeName;
-use crate::wire::compact::{Compact, Said};
+use crate::wire::compact::{Compact, CompactMessage};
 
 const RING: &str = "ring";
 
@@ -26,7 +26,7 @@ fn store(number: usize) -> GossipStore {
     let codecs = Arc::new(Codecs::default());
     codecs.register_key(RING, Arc::new(RingCodec));
     let mut store = GossipStore::new(GossipConfig { node: Some(name(number)), ..GossipConfig::default() }, codecs);
-    store.want_whole(false);
+    store.set_full_encoding_needed(false);
     store
 }
 
@@ -76,7 +76,8 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
                                     true => broadcast.payload,
                                     false => {
                                         beats += 1;
-                                        Compact { from: name(from), said: Said::Beats(broadcast.beats) }.encode()
+                                        Compact { from: name(from), body: CompactMessage::Beats(broadcast.beats) }
+                                            .encode()
                                     }
                                 };
                                 // Each node forwards to two peers, which forward to two more.
@@ -117,11 +118,11 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
 }
 
 /// Returns the messages that a store sends to individual nodes in response to `message`.
-fn answers(store: &mut GossipStore, now: Now, message: Bytes) -> Vec<Said> {
+fn answers(store: &mut GossipStore, now: Now, message: Bytes) -> Vec<CompactMessage> {
     while store.poll_output().is_some() {}
     store.handle(now, Input::UserMessage(message));
     let said = std::iter::from_fn(|| store.poll_output()).filter_map(|output| match output {
-        Output::Send { bytes, .. } => Some(Compact::decode(bytes).unwrap().said),
+        Output::Send { bytes, .. } => Some(Compact::decode(bytes).unwrap().body),
         _ => None,
     });
     said.collect()
@@ -131,8 +132,8 @@ fn answers(store: &mut GossipStore, now: Now, message: Bytes) -> Vec<Said> {
 fn peer_confirms_a_write_only_if_it_stored_it() {
     let (now, mut writer) = (Now::read(), store(0));
     let confirms = |witness: &mut GossipStore, writer: &GossipStore| {
-        let message = writer.to_keep(RING, &Value::new(ring(writer)), 7).unwrap();
-        let confirms = matches!(answers(witness, now, message)[..], [Said::Kept { id: 7, .. }]);
+        let message = writer.store_request(RING, &Value::new(ring(writer)), 7).unwrap();
+        let confirms = matches!(answers(witness, now, message)[..], [CompactMessage::Stored { id: 7, .. }]);
         assert_eq!(confirms, ring(witness) == ring(writer));
         confirms
     };
@@ -172,11 +173,11 @@ proptest::proptest! {
             Output::Broadcast(broadcast) => broadcast.beats,
             _ => Vec::new(),
         });
-        let said = answers(&mut receiver, later, Compact { from: name(0), said: Said::Beats(beats.collect()) }.encode());
+        let said = answers(&mut receiver, later, Compact { from: name(0), body: CompactMessage::Beats(beats.collect()) }.encode());
         if known == Some(written) {
             assert_eq!((ring(&receiver), said), (ring(&sender), Vec::new()));
         } else {
-            assert!(matches!(said[..], [Said::Ask(_)]) && ring(&receiver) == before, "{said:?}");
+            assert!(matches!(said[..], [CompactMessage::Request(_)]) && ring(&receiver) == before, "{said:?}");
         }
     }
 }

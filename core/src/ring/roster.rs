@@ -10,7 +10,7 @@ use super::options::RingOptions;
 use super::ring_instance::RingInstance;
 
 /// Marks an unused number in `places`.
-const NOBODY: u32 = u32::MAX;
+const UNUSED: u32 = u32::MAX;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -27,11 +27,11 @@ impl Roster {
     /// Builds the roster of the instances visible with these options. Instances in `before` keep their numbers.
     pub(super) fn of(ring: &Desc, options: &RingOptions, before: &Self) -> Self {
         let instances: Vec<RingInstance> =
-            shown(ring, options).map(|(id, instance)| RingInstance::new(id, instance)).collect();
-        let mut places = vec![NOBODY; before.places.len()];
+            visible_instances(ring, options).map(|(id, instance)| RingInstance::new(id, instance)).collect();
+        let mut places = vec![UNUSED; before.places.len()];
         // Both lists are sorted by id.
         let mut known = before.instances.iter().zip(&before.numbers).peekable();
-        let mut numbers = vec![NOBODY; instances.len()];
+        let mut numbers = vec![UNUSED; instances.len()];
         for (place, (one, number)) in (0_u32..).zip(instances.iter().zip(&mut numbers)) {
             while known.next_if(|(old, _)| old.id < one.id).is_some() {}
             if let Some((_, kept)) = known.next_if(|(old, _)| old.id == one.id) {
@@ -40,8 +40,8 @@ impl Roster {
             }
         }
         let mut free = 0;
-        for (place, number) in (0_u32..).zip(&mut numbers).filter(|(_, number)| **number == NOBODY) {
-            while places.get(free).is_some_and(|place| *place != NOBODY) {
+        for (place, number) in (0_u32..).zip(&mut numbers).filter(|(_, number)| **number == UNUSED) {
+            while places.get(free).is_some_and(|place| *place != UNUSED) {
                 free += 1;
             }
             *number = free as u32;
@@ -103,7 +103,7 @@ impl Roster {
     /// Returns a roster of only `members`, which must be in id order. They keep their numbers.
     pub(super) fn part(&self, members: &[u32]) -> Self {
         let instances = members.iter().map(|number| self.at(*number).clone()).collect();
-        let mut places = vec![NOBODY; self.places.len()];
+        let mut places = vec![UNUSED; self.places.len()];
         (0..).zip(members).for_each(|(place, number)| places[*number as usize] = place);
         Self { instances, numbers: members.to_vec(), places }
     }
@@ -116,13 +116,13 @@ impl Roster {
 }
 
 /// Iterates over the entries that are visible with these options.
-pub(super) fn shown<'a>(
+pub(super) fn visible_instances<'a>(
     ring: &'a Desc,
     options: &'a RingOptions,
 ) -> impl Iterator<Item = (&'a Arc<str>, &'a Instance)> {
-    ring.instances.iter().filter(|(_, instance)| is_shown(instance, options))
+    ring.instances.iter().filter(|(_, instance)| is_visible(instance, options))
 }
 
-pub(super) fn is_shown(instance: &Instance, options: &RingOptions) -> bool {
+pub(super) fn is_visible(instance: &Instance, options: &RingOptions) -> bool {
     !instance.state.is_left() && !options.excluded_zones.iter().any(|zone| **zone == *instance.zone)
 }

@@ -13,21 +13,21 @@ use super::offset::ClockOffset;
 use super::rules::{MergeStrategy, RingRules};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
-use crate::kv::roll::Roll;
+use crate::kv::roll::HeartbeatTracker;
 use crate::kv::{Codec, CodecError, Joined, Mergeable, TypeMismatch, Value, ValueError};
 
 impl RingRules {
     /// Returns a ring codec that applies these rules.
     #[must_use]
     pub fn codec(self) -> impl Codec {
-        self.codec_by(ClockOffset::default())
+        self.codec_with_clock(ClockOffset::default())
     }
 
     /// Like [`RingRules::codec`], but corrects the local time by `clock`. Remote entries are then checked against the
     /// peers' time, and removals get timestamps that peers accept.
     #[must_use]
-    pub fn codec_by(self, clock: ClockOffset) -> impl Codec {
-        Ruled { rules: self, clock }
+    pub fn codec_with_clock(self, clock: ClockOffset) -> impl Codec {
+        RulesCodec { rules: self, clock }
     }
 
     /// Merges `update` into `stored` and returns the change, or `None` if nothing changed.
@@ -52,9 +52,9 @@ impl RingRules {
         }
         // Local heartbeats use the uncorrected clock, so accept timestamps up to the later of the two times.
         let latest = theirs.max(now.unix_secs());
-        let credible = ahead::credible(update, Some(known), latest, self.max_clock_skew);
+        let credible = ahead::without_future_entries(update, Some(known), latest, self.max_clock_skew);
         let update = credible.as_ref().unwrap_or(update);
-        if let Some(rest) = ahead::yielding(known, update, theirs, self.max_clock_skew) {
+        if let Some(rest) = ahead::without_superseded_future_entries(known, update, theirs, self.max_clock_skew) {
             joined = rest;
         }
         Ok(match self.merge(&mut joined, update, now) {
@@ -75,11 +75,11 @@ impl RingRules {
         let (mut new, mut base) = (ring(new)?, base.map(ring).transpose()?);
         let skew = self.max_clock_skew;
         let Some(stored) = base.as_mut() else {
-            new = ahead::credible(&new, None, theirs.max(now.unix_secs()), skew).unwrap_or(new);
+            new = ahead::without_future_entries(&new, None, theirs.max(now.unix_secs()), skew).unwrap_or(new);
             return Ok(new.delta(None, now).map(Value::new));
         };
         // `new` contains copies of stored entries, which are not changes.
-        if let Some(rest) = ahead::yielding(stored, &new, theirs, skew) {
+        if let Some(rest) = ahead::without_superseded_future_entries(stored, &new, theirs, skew) {
             *stored = rest;
         }
         // If the local clock is ahead, timestamp removals with the corrected time so that peers accept them.
@@ -120,12 +120,12 @@ impl RingRules {
 }
 
 /// A [`RingCodec`] with custom rules.
-struct Ruled {
+struct RulesCodec {
     rules: RingRules,
     clock: ClockOffset,
 }
 
-impl Codec for Ruled {
+impl Codec for RulesCodec {
     fn id(&self) -> &str {
         RingCodec.id()
     }
@@ -166,7 +166,7 @@ impl Codec for Ruled {
         RingCodec.is_all_of(change, update)
     }
 
-    fn roll(&self, key: &str) -> Option<Box<dyn Roll>> {
+    fn roll(&self, key: &str) -> Option<Box<dyn HeartbeatTracker>> {
         RingCodec.roll(key)
     }
 

@@ -31,13 +31,13 @@ pub enum MemberVerdict {
 }
 
 /// How often tracked instances are rechecked without a new heartbeat.
-const AGAIN: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks a ring's future-timestamped heartbeats, and the instances that gossip reports as dead.
 #[derive(Clone, Debug, Default)]
 pub struct Sightings {
     /// Whether an instance that gossip reports as dead is unhealthy immediately, before its heartbeat expires.
-    heeds_deaths: bool,
+    uses_gossip_deaths: bool,
     /// The time of death by instance, in Unix seconds. A later heartbeat overrides it.
     dead: BTreeMap<Arc<str>, i64>,
     /// Instances that kept sending heartbeats after gossip reported them dead. Gossip is ignored for them while they
@@ -54,8 +54,8 @@ pub struct Sightings {
 
 /// An empty tracker, for evaluating heartbeats alone. It is static because creating and dropping one would add to the
 /// cost of every heartbeat.
-pub(super) static NOTHING_SEEN: Sightings = Sightings {
-    heeds_deaths: false,
+pub(super) static NO_SIGHTINGS: Sightings = Sightings {
+    uses_gossip_deaths: false,
     dead: BTreeMap::new(),
     contradicted: BTreeSet::new(),
     known: BTreeMap::new(),
@@ -81,13 +81,13 @@ impl Sightings {
     /// with another store, an instance that left gossip may be healthy. dskit uses only heartbeats, so do not use it if
     /// all readers must agree on owners at every moment.
     #[must_use]
-    pub fn heeding_deaths() -> Self {
-        Self { heeds_deaths: true, ..Self::default() }
+    pub fn with_gossip_deaths() -> Self {
+        Self { uses_gossip_deaths: true, ..Self::default() }
     }
 
     /// Updates the set of dead instances. If most of the ring appears dead, this node is isolated and the set is
     /// cleared.
-    fn count_the_dead(&mut self, desc: &Desc, now: Now, verdict: &impl Fn(&str) -> MemberVerdict) {
+    fn update_dead(&mut self, desc: &Desc, now: Now, verdict: &impl Fn(&str) -> MemberVerdict) {
         let (mut dead, mut living) = (BTreeMap::new(), 0_usize);
         for (id, entry) in desc.live() {
             let known = self.dead.get(id).copied();
@@ -116,17 +116,17 @@ impl Sightings {
     /// Updates the tracker. Call this on every ring change and once a second. It checks changed entries, and once a
     /// second all tracked ones. It checks every entry only after the clock was set back, which can put heartbeats in
     /// the future.
-    pub fn look(&mut self, desc: &Desc, now: Now, verdict: impl Fn(&str) -> MemberVerdict) {
+    pub fn update(&mut self, desc: &Desc, now: Now, verdict: impl Fn(&str) -> MemberVerdict) {
         let set_back = self.last.replace(now).is_some_and(|last| now.unix < last.unix);
         let mut ids: Vec<Arc<str>> = match set_back {
             true => desc.instances.keys().chain(self.known.keys()).cloned().collect(),
             false => desc.changes_since(&self.seen).map(|change| change.key.clone()).collect(),
         };
-        if self.all_at.is_none_or(|at| now.mono.saturating_duration_since(at) >= AGAIN) {
+        if self.all_at.is_none_or(|at| now.mono.saturating_duration_since(at) >= RECHECK_INTERVAL) {
             self.all_at = Some(now.mono);
             ids.extend(self.known.keys().cloned());
-            if self.heeds_deaths {
-                self.count_the_dead(desc, now, &verdict);
+            if self.uses_gossip_deaths {
+                self.update_dead(desc, now, &verdict);
             }
         }
         for id in ids {
@@ -204,14 +204,14 @@ mod tests {
         let mut sightings = Sightings::default();
         let ahead = 10_000 + 1200;
         for after in [0, 60, 1200, 1260] {
-            sightings.look(&ring(ahead), start + Duration::from_secs(after), |_| MemberVerdict::NoGossip);
+            sightings.update(&ring(ahead), start + Duration::from_secs(after), |_| MemberVerdict::NoGossip);
             assert_eq!(sightings.judged("a", ahead), 10_000, "after {after} s");
         }
         // A new future heartbeat counts from its arrival, and one that is not in the future keeps its timestamp.
         let later = start + Duration::from_secs(1300);
-        sightings.look(&ring(ahead + 1000), later, |_| MemberVerdict::NoGossip);
+        sightings.update(&ring(ahead + 1000), later, |_| MemberVerdict::NoGossip);
         assert_eq!(sightings.judged("a", ahead + 1000), 11_300);
-        sightings.look(&ring(11_000), later, |_| MemberVerdict::NoGossip);
+        sightings.update(&ring(11_000), later, |_| MemberVerdict::NoGossip);
         assert_eq!(sightings.judged("a", 11_000), 11_000);
     }
 
@@ -219,14 +219,14 @@ mod tests {
     fn clock_step_back_does_not_refresh_old_heartbeats() {
         let start = Now { unix: Duration::from_secs(10_000), ..Now::read() };
         let mut sightings = Sightings::default();
-        sightings.look(&ring(10_000), start, |_| MemberVerdict::NoGossip);
+        sightings.update(&ring(10_000), start, |_| MemberVerdict::NoGossip);
         let hour = Duration::from_secs(3600);
         let set_back = |after: u64| {
             let now = start + Duration::from_secs(after);
             Now { unix: now.unix - hour, ..now }
         };
-        sightings.look(&ring(10_000), set_back(1), |_| MemberVerdict::NoGossip);
-        sightings.look(&ring(10_000), set_back(31), |_| MemberVerdict::NoGossip);
+        sightings.update(&ring(10_000), set_back(1), |_| MemberVerdict::NoGossip);
+        sightings.update(&ring(10_000), set_back(31), |_| MemberVerdict::NoGossip);
         assert_eq!(sightings.judged("a", 10_000), 10_000 - 3600 + 1, "thirty seconds old");
     }
 
@@ -238,11 +238,11 @@ mod tests {
             let instances = [("a".into(), entry(of_a)), ("b".into(), entry(9_999)), ("c".into(), entry(9_999))];
             Desc { instances: instances.into(), ..Desc::default() }
         };
-        let mut sightings = Sightings::heeding_deaths();
+        let mut sightings = Sightings::with_gossip_deaths();
         let mut judged = |after: u64, of_a, dead: &'static [&str], verdict| {
             let before = sightings.revision();
             let look = |id: &str| if dead.contains(&id) { verdict } else { MemberVerdict::Live };
-            sightings.look(&ring(of_a), start + Duration::from_secs(after), look);
+            sightings.update(&ring(of_a), start + Duration::from_secs(after), look);
             (sightings.judged("a", of_a), sightings.revision() != before)
         };
         let (gone, unknown) = (MemberVerdict::Gone, MemberVerdict::Unknown);
@@ -265,7 +265,7 @@ mod tests {
         let mut sightings = Sightings::default();
         let ahead = 10_000 + 1200;
         let mut judged = |after: u64, verdict| {
-            sightings.look(&ring(ahead), start + Duration::from_secs(after), |_| verdict);
+            sightings.update(&ring(ahead), start + Duration::from_secs(after), |_| verdict);
             sightings.judged("a", ahead)
         };
         assert_eq!(judged(0, MemberVerdict::Unknown), ahead, "it may gossip under another name");

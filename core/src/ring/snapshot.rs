@@ -27,20 +27,20 @@ pub use self::shard::Shard;
 use super::desc::Desc;
 use super::operation::Operation;
 use super::options::{LookupStrategy, RingOptions};
-use super::replication::{Chosen, RingError, Strategy};
+use super::replication::{RingError, SelectedReplicas, Strategy};
 use super::ring_instance::RingInstance;
-use super::roster::{Roster, shown};
-use super::shuffle::Shards;
+use super::roster::{Roster, visible_instances};
+use super::shuffle::ShardCache;
 use super::topology::{Members, Topology};
 use crate::shared_map::Cursor;
 
 /// Number of keys prefetched together: enough to keep memory busy while using little of the L1 cache.
-const PREFETCHED: usize = 32;
+const PREFETCH_BATCH: usize = 32;
 
 /// An immutable view of a ring at one moment, for lookups. It omits tombstones and excluded zones.
 #[derive(Debug)]
 pub struct Snapshot {
-    circle: Arc<Circle>,
+    layout: Arc<Layout>,
     /// The source value, including heartbeats.
     ring: Desc,
     health: Arc<Health>,
@@ -52,14 +52,14 @@ pub struct Snapshot {
 
 /// The part of a snapshot that heartbeats do not change.
 #[derive(Debug)]
-struct Circle {
+struct Layout {
     options: RingOptions,
     roster: Roster,
     topology: Topology,
     digest: u128,
     /// How many replicas of a key may fail when all are healthy and none extends the set.
     spare: Option<usize>,
-    shards: Shards,
+    shards: ShardCache,
     /// A counter that rotates the first instance called by minimised quorum requests.
     turns: AtomicUsize,
 }
@@ -136,8 +136,8 @@ impl Snapshot {
     #[inline]
     pub(super) fn prefetching(&self, keys: &[u32]) -> impl ExactSizeIterator<Item = u32> {
         keys.iter().enumerate().map(move |(place, key)| {
-            if place % PREFETCHED == 0 {
-                self.circle.topology.prefetch(&keys[place..keys.len().min(place + PREFETCHED)]);
+            if place % PREFETCH_BATCH == 0 {
+                self.layout.topology.prefetch(&keys[place..keys.len().min(place + PREFETCH_BATCH)]);
             }
             *key
         })
@@ -153,10 +153,10 @@ impl Snapshot {
 
     /// Returns the healthy replicas of a key. Inlined into the caller's loop, so that the result can stay in registers.
     #[inline(always)]
-    pub(super) fn choose(&self, key: u32, op: Operation) -> Result<Chosen, RingError> {
+    pub(super) fn choose(&self, key: u32, op: Operation) -> Result<SelectedReplicas, RingError> {
         // Unwrap and rewrap the slow path's result. Returning it directly would force the fast path's result into the
         // same memory, where small stores followed by large loads stall the CPU.
-        let chosen = match self.glance(key, op) {
+        let chosen = match self.fast_lookup(key, op) {
             Some(chosen) => chosen,
             None => self.choose_with(key, op, Strategy::Quorum)?,
         };
@@ -165,20 +165,20 @@ impl Snapshot {
 
     /// The fast path for nearly all lookups: one index read, with all replicas healthy.
     #[inline(always)]
-    fn glance(&self, key: u32, op: Operation) -> Option<Chosen> {
-        let ([one, two, three], width) = self.circle.topology.glance(key)?;
-        let max_errors = self.circle.spare?;
-        let is_odd = |number| self.health.is_odd(number, op);
-        if !self.health.is_calm(op) && (is_odd(one) || is_odd(two) || is_odd(three)) {
+    fn fast_lookup(&self, key: u32, op: Operation) -> Option<SelectedReplicas> {
+        let ([one, two, three], width) = self.layout.topology.fast_lookup(key)?;
+        let max_errors = self.layout.spare?;
+        let needs_slow_path = |number| self.health.needs_slow_path(number, op);
+        if !self.health.is_stable(op) && (needs_slow_path(one) || needs_slow_path(two) || needs_slow_path(three)) {
             return None;
         }
         let members = Members::from_buf_and_len([one, two, three, 0, 0, 0, 0, 0], width);
-        Some(Chosen { members, max_errors, max_unavailable_zones: 0 })
+        Some(SelectedReplicas { members, max_errors, max_unavailable_zones: 0 })
     }
 
     #[inline(never)]
-    fn choose_with(&self, key: u32, op: Operation, strategy: Strategy) -> Result<Chosen, RingError> {
-        self.choose_healthy(&self.circle.topology, key, op, strategy)
+    fn choose_with(&self, key: u32, op: Operation, strategy: Strategy) -> Result<SelectedReplicas, RingError> {
+        self.choose_healthy(&self.layout.topology, key, op, strategy)
     }
 
     /// Returns the single instance responsible for a key: its first healthy replica, or else the next healthy instance
@@ -199,41 +199,41 @@ impl Snapshot {
 
     #[inline]
     pub(super) fn owner_number(&self, key: u32, op: Operation) -> Option<u32> {
-        match self.circle.topology.glance(key) {
+        match self.layout.topology.fast_lookup(key) {
             Some(([first, ..], _)) if self.health.serves(first, op) => Some(first),
-            _ => self.owner_behind(key, op),
+            _ => self.owner_after(key, op),
         }
     }
 
     #[inline(never)]
-    fn owner_behind(&self, key: u32, op: Operation) -> Option<u32> {
-        self.first_serving(&self.circle.topology, key, op, || self.health.count(op) > 0)
+    fn owner_after(&self, key: u32, op: Operation) -> Option<u32> {
+        self.first_serving(&self.layout.topology, key, op, || self.health.count(op) > 0)
     }
 
-    /// Returns the first serving instance after a key. `somebody` reports whether any instance serves, which avoids a
+    /// Returns the first serving instance after a key. `any_serving` reports whether any instance serves, which avoids a
     /// futile walk of the whole ring.
     fn first_serving(
         &self,
         topology: &Topology,
         key: u32,
         op: Operation,
-        somebody: impl FnOnce() -> bool,
+        any_serving: impl FnOnce() -> bool,
     ) -> Option<u32> {
         let serves = |number: &u32| self.health.serves(*number, op);
         let first = topology.settled(key).into_iter().find(serves);
-        first.or_else(|| somebody().then(|| topology.owners_behind(key).find(serves))?)
+        first.or_else(|| any_serving().then(|| topology.owners_after(key).find(serves))?)
     }
 
     /// Returns all instances in id order.
     #[must_use]
     pub fn instances(&self) -> &[RingInstance] {
-        self.circle.roster.instances()
+        self.layout.roster.instances()
     }
 
     /// Returns the instance with this id.
     #[must_use]
     pub fn instance(&self, id: &str) -> Option<&RingInstance> {
-        self.circle.roster.number_of(id).map(|number| self.at(number))
+        self.layout.roster.number_of(id).map(|number| self.at(number))
     }
 
     /// Returns the stored ring that this snapshot was built from, including tombstones and excluded zones.
@@ -245,7 +245,7 @@ impl Snapshot {
     /// Returns `true` if the instance's state serves `op` and its heartbeat was recent when the snapshot was built.
     #[must_use]
     pub fn is_healthy(&self, id: &str, op: Operation) -> bool {
-        self.circle.roster.number_of(id).is_some_and(|number| self.health.serves(number, op))
+        self.layout.roster.number_of(id).is_some_and(|number| self.health.serves(number, op))
     }
 
     /// Returns the number of instances that are healthy for `op`.
@@ -257,14 +257,14 @@ impl Snapshot {
     /// Returns an instance's last heartbeat.
     #[must_use]
     pub fn heartbeat(&self, id: &str) -> Option<Heartbeat> {
-        let (place, number) = self.circle.roster.find(id)?;
+        let (place, number) = self.layout.roster.find(id)?;
         Some(self.judged(place, number, self.ring.instances.get(id)?.timestamp))
     }
 
     /// Iterates over all instances and their last heartbeats, in id order.
     pub fn heartbeats(&self) -> impl Iterator<Item = (&RingInstance, Heartbeat)> {
-        let timestamps = shown(&self.ring, &self.circle.options).map(|(_, instance)| instance.timestamp);
-        let all = self.circle.roster.numbered().zip(timestamps).enumerate();
+        let timestamps = visible_instances(&self.ring, &self.layout.options).map(|(_, instance)| instance.timestamp);
+        let all = self.layout.roster.numbered().zip(timestamps).enumerate();
         all.map(|(place, ((number, one), timestamp))| (one, self.judged(place, number, timestamp)))
     }
 
@@ -283,7 +283,7 @@ impl Snapshot {
     /// Returns the lookup settings.
     #[must_use]
     pub fn options(&self) -> &RingOptions {
-        &self.circle.options
+        &self.layout.options
     }
 
     /// Returns the time since the Unix epoch at which heartbeats were evaluated.
@@ -308,67 +308,67 @@ impl Snapshot {
     /// Returns the ring's fingerprint, which ignores heartbeats; see [`Desc::digest`].
     #[must_use]
     pub fn digest(&self) -> u128 {
-        self.circle.digest
+        self.layout.digest
     }
 
     /// Returns each instance's fraction of the token space within its zone, so that each zone sums to 1. A contested
     /// token counts only for its owner.
     #[must_use]
     pub fn ownership(&self) -> Vec<(Arc<str>, f64)> {
-        let widths = self.circle.topology.owned_widths();
+        let widths = self.layout.topology.owned_widths();
         let share = |number: u32| widths[number as usize] as f64 / 2_f64.powi(32);
-        self.circle.roster.numbered().map(|(number, one)| (one.id.clone(), share(number))).collect()
+        self.layout.roster.numbered().map(|(number, one)| (one.id.clone(), share(number))).collect()
     }
 
     /// Returns the number of zones, including those without tokens. The empty zone counts as one.
     #[must_use]
     pub fn zones(&self) -> usize {
-        self.circle.topology.zone_count()
+        self.layout.topology.zone_count()
     }
 
     /// Returns `true` if both snapshots share their topology, and so differ at most in heartbeats.
-    pub(super) fn has_circle_of(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.circle, &other.circle)
+    pub(super) fn shares_layout_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.layout, &other.layout)
     }
 
     /// Returns the next value of the rotation counter.
     pub(super) fn next_turn(&self) -> usize {
-        self.circle.turns.fetch_add(1, Ordering::Relaxed)
+        self.layout.turns.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns the instance with this number, which must be in use.
     #[inline]
     pub(super) fn at(&self, number: u32) -> &RingInstance {
-        self.circle.roster.at(number)
+        self.layout.roster.at(number)
     }
 
     /// Returns an instance's number.
     pub(super) fn number_of(&self, id: &str) -> Option<u32> {
-        self.circle.roster.number_of(id)
+        self.layout.roster.number_of(id)
     }
 
     /// Returns an exclusive upper bound on the numbers in use.
     pub(super) fn numbers(&self) -> usize {
-        self.circle.roster.numbers()
+        self.layout.roster.numbers()
     }
 
     /// Returns the instance with this number, if any.
     pub(super) fn get_number(&self, number: u32) -> Option<&RingInstance> {
-        self.circle.roster.get(number)
+        self.layout.roster.get(number)
     }
 
     /// Iterates over the tokens from `first` on, with their owners' numbers.
     pub(super) fn tokens_from(&self, first: u32) -> Cursor<'_, u32, u32> {
-        self.circle.topology.tokens_from(first)
+        self.layout.topology.tokens_from(first)
     }
 
     /// Returns the replicas of a key, regardless of health.
     pub(super) fn all_replicas(&self, key: u32, op: Operation) -> Members {
-        self.circle.topology.replicas(key, op)
+        self.layout.topology.replicas(key, op)
     }
 
     /// Returns the last key of the range starting at `key` in which both snapshots share their index, if any.
     pub(super) fn shared_until(&self, other: &Self, key: u32, op: Operation) -> Option<u32> {
-        self.circle.topology.shared_until(&other.circle.topology, key, op)
+        self.layout.topology.shared_until(&other.layout.topology, key, op)
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rand::{Rng, RngExt};
 
 pub use self::balanced::balanced_tokens;
-pub use self::spread::{SPREAD_INSTANCES, SPREAD_TOKENS, SPREAD_ZONES, spread_circle, spread_tokens};
+pub use self::spread::{SPREAD_INSTANCES, SPREAD_TOKENS, SPREAD_ZONES, spread_token_sets, spread_tokens};
 use super::desc::{Desc, Instance, InstanceState};
 
 /// How an instance generates its tokens.

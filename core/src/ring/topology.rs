@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use self::claims::Claims;
 use self::index::{INLINE, Index};
-use self::settled::Settled;
+use self::settled::StableRing;
 use super::desc::InstanceState;
 use super::operation::{Operation, bit_of, has_bit};
 use super::options::{LookupStrategy, RingOptions};
@@ -65,16 +65,16 @@ impl Topology {
         let mut touched = None;
         let claims = before.and_then(|(before, others)| {
             let mut claims = before.claims.clone();
-            touched = claims.follow(others, roster);
+            touched = claims.update(others, roster);
             touched.is_some().then_some(claims)
         });
         let claims = claims.unwrap_or_else(|| Claims::of(roster));
         let mut topology = Self::without_index(roster, options, claims);
         let followed = before.zip(touched).and_then(|((before, _), touched)| {
             let same_rule = before.zone_aware == topology.zone_aware;
-            before.index.as_ref().filter(|_| same_rule)?.follow(&topology.settled_ring(), &touched)
+            before.index.as_ref().filter(|_| same_rule)?.update(&topology.stable_ring(), &touched)
         });
-        topology.index = followed.or_else(|| Index::new(&topology.settled_ring()));
+        topology.index = followed.or_else(|| Index::new(&topology.stable_ring()));
         topology
     }
 
@@ -124,10 +124,10 @@ impl Topology {
     }
 
     /// Returns a view of the ring that ignores joining and leaving states.
-    fn settled_ring(&self) -> Settled<'_> {
+    fn stable_ring(&self) -> StableRing<'_> {
         let zones = self.owners_in_zone.iter().filter(|owners| **owners > 0).count();
         let places = if self.zone_aware { zones + self.owners_without_zone as usize } else { self.owning };
-        Settled { claims: &self.claims, places: &self.places, width: places.min(self.replication_factor) }
+        StableRing { claims: &self.claims, places: &self.places, width: places.min(self.replication_factor) }
     }
 
     /// Builds a topology without the lookup index, which takes a fraction of the memory.
@@ -158,15 +158,15 @@ impl Topology {
     /// Returns the replicas of a key, ignoring health and state. Empty if the ring has no tokens.
     pub(super) fn settled(&self, key: u32) -> Members {
         let indexed = self.index.as_ref().and_then(|index| index.replicas(key));
-        indexed.unwrap_or_else(|| self.settled_ring().replicas(key))
+        indexed.unwrap_or_else(|| self.stable_ring().replicas(key))
     }
 
     /// A fast form of `settled` that works for nearly all keys. Returns the replicas and how many are valid.
     #[inline(always)]
-    pub(super) fn glance(&self, key: u32) -> Option<([u32; INLINE], usize)> {
+    pub(super) fn fast_lookup(&self, key: u32) -> Option<([u32; INLINE], usize)> {
         let index = self.index.as_ref()?;
         // The `min` changes nothing, but proves to the compiler that the result needs no allocation.
-        Some((index.glance(key)?, index.width().min(INLINE)))
+        Some((index.fast_lookup(key)?, index.width().min(INLINE)))
     }
 
     /// Prefetches the index lines for these keys.
@@ -185,8 +185,8 @@ impl Topology {
     }
 
     /// Iterates once around the ring over the owners of the tokens after a key. Owners may repeat.
-    pub(super) fn owners_behind(&self, key: u32) -> impl Iterator<Item = u32> {
-        self.claims.owners_behind(key)
+    pub(super) fn owners_after(&self, key: u32) -> impl Iterator<Item = u32> {
+        self.claims.owners_after(key)
     }
 
     /// Returns the last key of the range starting at `key` in which both topologies share their index, if any.
@@ -212,7 +212,7 @@ impl Topology {
         let mut open_zones = self.owners_in_zone.iter().filter(|owners| **owners > 0).count();
         let mut open_without_zone = self.owners_without_zone;
 
-        for owner in self.claims.owners_behind(key) {
+        for owner in self.claims.owners_after(key) {
             if members.len() >= limit.min(self.owning) || (self.zone_aware && open_zones == 0 && open_without_zone == 0)
             {
                 break;
@@ -222,7 +222,7 @@ impl Topology {
             if seen[word] & bit != 0 {
                 continue;
             }
-            let extends = has_bit(extension, self.states[number]) && !self.is_replaced_by_nobody(number, extension);
+            let extends = has_bit(extension, self.states[number]) && !self.has_no_substitute(number, extension);
             match zones.get_mut(self.zone_of[number] as usize) {
                 Some(zone) if self.zone_aware => {
                     if zone.found > 0 {
@@ -250,7 +250,7 @@ impl Topology {
 
     /// Returns `true` if the instance's whole zone is joining or leaving, so that it has no substitute. It then stays
     /// the zone's only replica, because adding the rest would raise the quorum above the number of healthy replicas.
-    fn is_replaced_by_nobody(&self, number: usize, extension: u32) -> bool {
+    fn has_no_substitute(&self, number: usize, extension: u32) -> bool {
         let states = self.states_in_zone.get(self.zone_of[number] as usize);
         self.zone_aware && !self.gathers_zones && states.is_some_and(|states| states & !extension == 0)
     }

@@ -11,26 +11,26 @@ use crate::clock::Now;
 
 /// Tracks writes to one ring.
 #[derive(Clone, Debug)]
-pub(super) struct Writes {
+pub(super) struct WriteStallDetector {
     /// How long no heartbeat must arrive before writes count as stopped.
-    patience: Duration,
+    timeout: Duration,
     /// Whether the last local heartbeat failed.
     refused: bool,
     /// When a write from any instance was last seen.
     moved: Option<Now>,
 }
 
-impl Writes {
-    pub(super) const fn new(patience: Duration) -> Self {
-        Self { patience, refused: false, moved: None }
+impl WriteStallDetector {
+    pub(super) const fn new(timeout: Duration) -> Self {
+        Self { timeout, refused: false, moved: None }
     }
 
-    pub(super) const fn set_patience(&mut self, patience: Duration) {
-        self.patience = patience;
+    pub(super) const fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
     }
 
     /// Records whether a local heartbeat was accepted.
-    pub(super) fn own(&mut self, taken: bool, now: Now) {
+    pub(super) fn record_local_write(&mut self, taken: bool, now: Now) {
         self.refused = !taken;
         if taken || self.moved.is_none() {
             self.moved = Some(now);
@@ -38,13 +38,13 @@ impl Writes {
     }
 
     /// Restarts the timeout, because a heartbeat arrived or the store became reachable again.
-    pub(super) const fn moved(&mut self, now: Now) {
+    pub(super) const fn record_progress(&mut self, now: Now) {
         self.moved = Some(now);
     }
 
     /// Returns the time of the last write, if writes have stopped.
-    pub(super) fn stopped(&self, now: Now) -> Option<Now> {
+    pub(super) fn stalled_since(&self, now: Now) -> Option<Now> {
         let moved = self.moved.filter(|_| self.refused)?;
-        (now.mono.saturating_duration_since(moved.mono) > self.patience).then_some(moved)
+        (now.mono.saturating_duration_since(moved.mono) > self.timeout).then_some(moved)
     }
 }

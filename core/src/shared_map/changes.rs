@@ -20,7 +20,7 @@ pub struct Change<'a, K, V> {
 }
 
 /// The unvisited part of a map, as a stack with the deepest level last.
-struct Rest<'a, K, V>(SmallVec<[Level<'a, K, V>; DEPTH]>);
+struct Unvisited<'a, K, V>(SmallVec<[Level<'a, K, V>; DEPTH]>);
 
 /// The unvisited part of one node.
 enum Level<'a, K, V> {
@@ -45,7 +45,7 @@ impl<K, V> Next<'_, K, V> {
     }
 }
 
-impl<'a, K, V> Rest<'a, K, V> {
+impl<'a, K, V> Unvisited<'a, K, V> {
     fn of(root: &'a Node<K, V>) -> Self {
         let (mut height, mut node) = (0, root);
         while let Node::Inner(_, children) = node
@@ -78,7 +78,7 @@ impl<'a, K, V> Rest<'a, K, V> {
     }
 
     /// Skips `count` items on the current level.
-    fn pass(&mut self, count: usize) {
+    fn advance(&mut self, count: usize) {
         match self.0.last_mut() {
             Some(Level::Entries(entries)) => *entries = entries.get(count..).unwrap_or_default(),
             Some(Level::Children(children, _)) => *children = children.get(count..).unwrap_or_default(),
@@ -92,7 +92,7 @@ type Same<K, V> = fn(&(K, V), &(K, V)) -> bool;
 
 /// Returns the deepest pair of nodes that contains all differences between two maps. After a single write, such as a
 /// heartbeat, this finds the changed leaf with a few pointer comparisons instead of a full traversal.
-fn where_they_differ<'a, K, V>(
+fn differing_subtrees<'a, K, V>(
     mut before: &'a SharedNode<K, V>,
     mut after: &'a SharedNode<K, V>,
 ) -> (&'a SharedNode<K, V>, &'a SharedNode<K, V>) {
@@ -108,8 +108,8 @@ fn where_they_differ<'a, K, V>(
 
 /// See [`SharedMap::changes_since`](super::SharedMap::changes_since).
 pub(super) struct Changes<'a, K, V> {
-    before: Rest<'a, K, V>,
-    after: Rest<'a, K, V>,
+    before: Unvisited<'a, K, V>,
+    after: Unvisited<'a, K, V>,
     same: Same<K, V>,
 }
 
@@ -122,18 +122,19 @@ impl<'a, K, V> Changes<'a, K, V> {
         let (before, after) = match before.zip(after) {
             Some((before, after)) if Arc::ptr_eq(before, after) => (None, None),
             Some((before, after)) => {
-                let (before, after) = where_they_differ(before, after);
+                let (before, after) = differing_subtrees(before, after);
                 (Some(before), Some(after))
             }
             None => (before, after),
         };
-        let rest =
-            |root: Option<&'a Arc<Node<K, V>>>| root.map_or_else(|| Rest(SmallVec::new()), |root| Rest::of(root));
+        let rest = |root: Option<&'a Arc<Node<K, V>>>| {
+            root.map_or_else(|| Unvisited(SmallVec::new()), |root| Unvisited::of(root))
+        };
         Self { before: rest(before), after: rest(after), same }
     }
 
     /// Skips the items that both maps share at the same height. Returns whether any were skipped.
-    fn pass_shared(&mut self) -> bool {
+    fn skip_shared(&mut self) -> bool {
         let shared = match (self.before.0.last(), self.after.0.last()) {
             (Some(Level::Children(old, height)), Some(Level::Children(new, other))) if height == other => {
                 old.iter().zip(*new).take_while(|(old, new)| Arc::ptr_eq(old, new)).count()
@@ -146,8 +147,8 @@ impl<'a, K, V> Changes<'a, K, V> {
         if shared == 0 {
             return false;
         }
-        self.before.pass(shared);
-        self.after.pass(shared);
+        self.before.advance(shared);
+        self.after.advance(shared);
         true
     }
 }
@@ -158,7 +159,7 @@ impl<'a, K: Ord, V> Iterator for Changes<'a, K, V> {
     fn next(&mut self) -> Option<Self::Item> {
         let (old, new) = loop {
             let (old, new) = (self.before.next(), self.after.next());
-            if self.pass_shared() {
+            if self.skip_shared() {
                 continue;
             }
             // Descend into the higher node first, because it may contain a subtree that the other map shares.
@@ -170,7 +171,7 @@ impl<'a, K: Ord, V> Iterator for Changes<'a, K, V> {
                 if let Next::Node(node, height) = next
                     && height == highest
                 {
-                    rest.pass(1);
+                    rest.advance(1);
                     rest.enter(node, height - 1);
                 }
             }
@@ -185,8 +186,8 @@ impl<'a, K: Ord, V> Iterator for Changes<'a, K, V> {
             (None, None) => return None,
         };
         let (old, new) = (old.filter(|_| order.is_le()), new.filter(|_| order.is_ge()));
-        self.before.pass(usize::from(old.is_some()));
-        self.after.pass(usize::from(new.is_some()));
+        self.before.advance(usize::from(old.is_some()));
+        self.after.advance(usize::from(new.is_some()));
         let (key, _) = old.or(new)?;
         Some(Change { key, before: old.map(|(_, value)| value), after: new.map(|(_, value)| value) })
     }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Child, MOST, Node, SharedMap, most_entries};
+use super::{Child, MAX_WIDTH, Node, SharedMap, max_entries};
 
-/// Returns the initial width of a node with capacity `most`, leaving room to grow.
-const fn fill(most: usize) -> usize {
-    most * 3 / 4
+/// Returns the initial width of a node with the given capacity, leaving room to grow.
+const fn fill(capacity: usize) -> usize {
+    capacity * 3 / 4
 }
 
 /// If a key occurs more than once, the last entry wins.
@@ -30,13 +30,13 @@ impl<K: Ord + Clone, V> SharedMap<K, V> {
             });
         }
         let len = entries.len();
-        let most = most_entries::<K, V>();
-        if (1..=most).contains(&len) {
+        let capacity = max_entries::<K, V>();
+        if (1..=capacity).contains(&len) {
             return Self { root: Some(Arc::new(Node::Leaf(entries))), len };
         }
-        let mut level = nodes(entries, fill(most), Node::Leaf);
+        let mut level = nodes(entries, fill(capacity), Node::Leaf);
         while level.len() > 1 {
-            level = nodes(level, fill(MOST), Node::inner);
+            level = nodes(level, fill(MAX_WIDTH), Node::inner);
         }
         Self { root: level.pop().map(|(_, root)| root), len }
     }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::cursor::DEPTH;
-use super::{Child, MOST, Node, SharedMap, child_of, find, most_entries};
+use super::{Child, MAX_WIDTH, Node, SharedMap, child_of, find, max_entries};
 
-/// Returns the minimum width of a node with capacity `most`. A narrower node is merged with a sibling if both fit.
-const fn least(most: usize) -> usize {
-    most / 4
+/// Returns the minimum width of a node with the given capacity. A narrower node is merged with a sibling if both fit.
+const fn min_width(capacity: usize) -> usize {
+    capacity / 4
 }
 
 /// The index in each node on the path from the root to an entry. The last index is the entry's.
-type Way = SmallVec<[usize; DEPTH]>;
+type Path = SmallVec<[usize; DEPTH]>;
 
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     /// Sets the value of a key and returns the old one.
@@ -57,8 +57,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (way, _) = self.way_to(key)?;
-        self.at_end_of(&way)
+        let (path, _) = self.path_to(key)?;
+        self.value_at_mut(&path)
     }
 
     /// Replaces the value of an existing key if `new` returns `Some`, and returns the old value. Searches once, and
@@ -67,26 +67,26 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (way, old) = self.way_to(key)?;
+        let (path, old) = self.path_to(key)?;
         let new = new(old)?;
-        self.at_end_of(&way).map(|value| std::mem::replace(value, new))
+        self.value_at_mut(&path).map(|value| std::mem::replace(value, new))
     }
 
-    fn way_to<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(Way, &V)>
+    fn path_to<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(Path, &V)>
     where
         K: Borrow<Q>,
     {
-        let (mut node, mut way) = (self.root.as_deref()?, Way::new());
+        let (mut node, mut path) = (self.root.as_deref()?, Path::new());
         loop {
             match node {
                 Node::Leaf(entries) => {
                     let at = find(entries, key).ok()?;
-                    way.push(at);
-                    return Some((way, &entries[at].1));
+                    path.push(at);
+                    return Some((path, &entries[at].1));
                 }
                 Node::Inner(keys, children) => {
                     let at = child_of(keys, key);
-                    way.push(at);
+                    path.push(at);
                     node = &children[at];
                 }
             }
@@ -94,9 +94,9 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 
     /// Returns a mutable reference to the value at the end of a path, copying any shared nodes on it.
-    fn at_end_of(&mut self, way: &Way) -> Option<&mut V> {
+    fn value_at_mut(&mut self, path: &Path) -> Option<&mut V> {
         let mut node = Arc::make_mut(self.root.as_mut()?);
-        for at in way {
+        for at in path {
             match node {
                 Node::Leaf(entries) => return entries.get_mut(*at).map(|(_, value)| value),
                 Node::Inner(_, children) => node = Arc::make_mut(&mut children[*at]),
@@ -121,7 +121,7 @@ fn insert<K: Ord + Clone, V: Clone>(node: &mut Node<K, V>, key: K, value: V) -> 
             Ok(at) => (Some(std::mem::replace(&mut entries[at].1, value)), None),
             Err(at) => {
                 entries.insert(at, (key, value));
-                let half = (entries.len() > most_entries::<K, V>()).then(|| entries.split_off(entries.len() / 2));
+                let half = (entries.len() > max_entries::<K, V>()).then(|| entries.split_off(entries.len() / 2));
                 let half = half.and_then(|half| Some((half.first()?.0.clone(), Arc::new(Node::Leaf(half)))));
                 (None, half)
             }
@@ -144,7 +144,7 @@ fn insert_child<K: Clone, V>(
     let mut list = keys.to_vec();
     list.insert(at, key);
     children.insert(at, child);
-    let middle = if children.len() > MOST { children.len() / 2 } else { children.len() };
+    let middle = if children.len() > MAX_WIDTH { children.len() / 2 } else { children.len() };
     let (other_keys, others) = (list.split_off(middle), children.split_off(middle));
     *keys = list.into();
     let lowest = other_keys.first()?.clone();
@@ -157,17 +157,17 @@ fn remove<K: Borrow<Q> + Clone, Q: Ord + ?Sized, V: Clone>(node: &mut Node<K, V>
         Node::Inner(keys, children) => {
             let at = child_of(keys, key);
             let value = remove(Arc::make_mut(&mut children[at]), key);
-            widen(keys, children, at);
+            rebalance(keys, children, at);
             value
         }
     }
 }
 
 /// Removes the child at `at` if it is empty, or merges it with a sibling if it is too narrow and both fit in one node.
-fn widen<K: Clone, V: Clone>(keys: &mut Arc<[K]>, children: &mut Vec<Arc<Node<K, V>>>, at: usize) {
+fn rebalance<K: Clone, V: Clone>(keys: &mut Arc<[K]>, children: &mut Vec<Arc<Node<K, V>>>, at: usize) {
     let width = |at: usize| children.get(at).map_or(usize::MAX / 2, |child| child.width());
-    let most = children.get(at).map_or(MOST, |child| child.most());
-    if width(at) >= least(most) {
+    let capacity = children.get(at).map_or(MAX_WIDTH, |child| child.capacity());
+    if width(at) >= min_width(capacity) {
         return;
     }
     // An inner node without children has no keys either, so there is nothing to merge.
@@ -175,7 +175,7 @@ fn widen<K: Clone, V: Clone>(keys: &mut Arc<[K]>, children: &mut Vec<Arc<Node<K,
         remove_child(keys, children, at);
         return;
     }
-    let fits = |left: &usize| width(*left) + width(left + 1) <= most;
+    let fits = |left: &usize| width(*left) + width(left + 1) <= capacity;
     let Some(left) = at.checked_sub(1).into_iter().chain([at]).find(fits) else {
         return;
     };

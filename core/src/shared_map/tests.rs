@@ -16,7 +16,7 @@ enum Step {
     Copy,
 }
 
-fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
+fn steps(capacity: usize) -> impl Strategy<Value = Vec<Step>> {
     let key = 0..300_u16;
     let step = prop_oneof![
         4 => (key.clone(), any::<u8>()).prop_map(|(key, value)| Step::Insert(key, value)),
@@ -25,13 +25,13 @@ fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
         1 => (key, any::<u8>()).prop_map(|(key, value)| Step::Raise(key, value)),
         1 => Just(Step::Copy),
     ];
-    proptest::collection::vec(step, 0..most)
+    proptest::collection::vec(step, 0..capacity)
 }
 
 /// Leaves at one depth, nodes neither empty nor too wide, children in order and above their keys.
 fn check<V>(map: &SharedMap<u16, V>) {
     fn node<V>(one: &Node<u16, V>, lowest: Option<u16>, below: Option<u16>) -> (usize, usize) {
-        assert!((1..=one.most()).contains(&one.width()));
+        assert!((1..=one.capacity()).contains(&one.width()));
         match one {
             Node::Leaf(entries) => {
                 assert!(entries.is_sorted_by(|one, next| one.0 < next.0));
@@ -107,7 +107,7 @@ proptest! {
     /// Their leaves have other limits.
     #[test]
     fn large_entries_are_kept_like_small_ones(steps in steps(1500)) {
-        assert_ne!(most_entries::<u16, [u64; 3]>(), most_entries::<u16, u8>());
+        assert_ne!(max_entries::<u16, [u64; 3]>(), max_entries::<u16, u8>());
         let (mut map, mut plain) = (SharedMap::new(), BTreeMap::new());
         let large = |value: u8| [u64::from(value); 3];
         for step in &steps {
@@ -174,6 +174,6 @@ fn changes_since_skips_shared_nodes() {
         new.insert(key, 1);
     }
     // Three leaves, and not a hundred thousand entries.
-    assert!(new.changes_since(&old).count() <= 3 * (MOST + 1));
+    assert!(new.changes_since(&old).count() <= 3 * (MAX_WIDTH + 1));
     assert_eq!(new.changes_since(&new.clone()).count(), 0);
 }

@@ -13,18 +13,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::api::{MemberEvent, Output};
-use super::limits::{NewNames, Reported};
+use super::limits::{NewNameLimiter, ReportLimiter};
 use super::member::{Member, is_compatible};
 use super::shared::Shared;
 use crate::wire::MAX_META;
 use crate::wire::message::{Alive, MemberState, Vsn};
 
 /// Minimum interval between searches for dead members to evict while the table is full of live ones.
-const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How an announcement arrived.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Via {
+pub(super) enum Origin {
     /// In a packet from this address.
     Packet(SocketAddr),
     /// In a push/pull that a peer started.
@@ -32,20 +32,20 @@ pub(super) enum Via {
     /// In the response to a push/pull that this node started.
     Answer {
         /// Whether other members may not know it yet, so that it should be rebroadcast.
-        is_news: bool,
+        rebroadcast: bool,
     },
 }
 
 /// Admits announcements, and counts and reports the rejected ones.
 #[derive(Debug, Default)]
 pub(super) struct Announcements {
-    new_names: NewNames,
+    new_names: NewNameLimiter,
     /// When the table was last found to be full of live members.
     full: Option<Instant>,
     /// Names recently reported to the application because of a name conflict.
-    conflicts: Reported,
+    conflicts: ReportLimiter,
     /// Names recently reported to the application because of an undialable address.
-    undialable: Reported,
+    undialable: ReportLimiter,
 }
 
 impl Announcements {
@@ -54,7 +54,7 @@ impl Announcements {
         &mut self,
         now: Instant,
         alive: &Alive,
-        via: Via,
+        origin: Origin,
         known: Option<&Arc<Member>>,
         shared: &mut Shared,
     ) -> Option<Vsn> {
@@ -64,23 +64,23 @@ impl Announcements {
             _ if alive.addr.is_none() || alive.node.is_empty() || alive.meta.len() > MAX_META => {
                 Some("alive_malformed")
             }
-            _ => disallowed(alive, via, shared),
+            _ => disallowed(alive, origin, shared),
         };
         if let Some(reason) = refusal {
             shared.effects.stats.refuse_message(reason);
             return None;
         }
-        let is_admitted = self.can_be_dialed(now, alive, shared)
+        let is_admitted = self.check_dialable(now, alive, shared)
             && match known {
                 Some(known) => self.owns_name(now, alive, known, shared),
-                None => self.may_be_added(now, alive, via, shared),
+                None => self.admit_new_name(now, alive, origin, shared),
             };
         alive.vsn.filter(|_| is_admitted)
     }
 
     /// Returns whether the announced address can be dialed at all. An unreachable member would be gossiped to every
     /// node and suspected by all of them for as long as it keeps refuting.
-    fn can_be_dialed(&mut self, now: Instant, alive: &Alive, shared: &mut Shared) -> bool {
+    fn check_dialable(&mut self, now: Instant, alive: &Alive, shared: &mut Shared) -> bool {
         // The local name with another address is reported as a conflict instead.
         if shared.is_self(&alive.node) {
             return true;
@@ -106,7 +106,7 @@ impl Announcements {
         }
         shared.effects.stats.refuse_message("alive_conflict");
         if shared.is_self(&alive.node) {
-            shared.name_taken = Some(now);
+            shared.name_conflict_at = Some(now);
         }
         if self.conflicts.is_due(now, &alive.node) {
             shared.effects.event(MemberEvent::Conflict { existing: Arc::clone(known), other: alive.clone() });
@@ -115,14 +115,14 @@ impl Announcements {
     }
 
     /// Returns whether a member with a new name may be added.
-    fn may_be_added(&mut self, now: Instant, alive: &Alive, via: Via, shared: &mut Shared) -> bool {
-        let is_chosen = matches!(via, Via::Answer { .. });
+    fn admit_new_name(&mut self, now: Instant, alive: &Alive, origin: Origin, shared: &mut Shared) -> bool {
+        let is_chosen = matches!(origin, Origin::Answer { .. });
         let refusal = if alive.incarnation == 0 {
             // No real member has incarnation 0. memberlist would add it as dead.
             "alive_incarnation_zero"
         } else if !is_chosen && !self.new_names.try_acquire(now) {
             "too_many_new_members"
-        } else if shared.members.len() >= shared.config.max_members && !self.make_room(now, shared) {
+        } else if shared.members.len() >= shared.config.max_members && !self.evict_dead(now, shared) {
             "too_many_members"
         } else {
             return true;
@@ -132,11 +132,11 @@ impl Announcements {
     }
 
     /// Evicts the older half of the dead and left members. Returns whether any were evicted.
-    fn make_room(&mut self, now: Instant, shared: &mut Shared) -> bool {
-        if self.full.is_some_and(|last| now.saturating_duration_since(last) < SEARCH_PAUSE) {
+    fn evict_dead(&mut self, now: Instant, shared: &mut Shared) -> bool {
+        if self.full.is_some_and(|last| now.saturating_duration_since(last) < EVICTION_INTERVAL) {
             return false;
         }
-        let gone = shared.members.forget_older_half_of_the_dead(&shared.local.name);
+        let gone = shared.members.evict_oldest_dead(&shared.local.name);
         self.full = gone.is_empty().then_some(now);
         shared.effects.stats.members_evicted += gone.len() as u64;
         !gone.is_empty()
@@ -147,11 +147,11 @@ impl Announcements {
 /// and to the sender of the packet.
 ///
 /// Source: memberlist v0.6.0, config.go, `IPAllowed`; net.go, `ensureCanConnect`.
-fn disallowed(alive: &Alive, via: Via, shared: &Shared) -> Option<&'static str> {
+fn disallowed(alive: &Alive, origin: Origin, shared: &Shared) -> Option<&'static str> {
     let networks = &shared.config.allowed_networks;
-    match (via, alive.addr.to_ip()) {
+    match (origin, alive.addr.to_ip()) {
         _ if networks.is_empty() => None,
-        (Via::Packet(from), _) if !networks.allows(from.ip()) => Some("alive_from_disallowed_network"),
+        (Origin::Packet(from), _) if !networks.allows(from.ip()) => Some("alive_from_disallowed_network"),
         (_, Some(ip)) if networks.allows(ip) => None,
         _ => Some("alive_in_disallowed_network"),
     }

@@ -173,7 +173,7 @@ pub enum Output {
         /// Whether it is a join.
         join: bool,
         /// Whether the peer is known to support Annulus-only value types.
-        ours: bool,
+        own_types: bool,
     },
     /// A peer's application state arrived.
     RemoteState {
@@ -198,7 +198,7 @@ pub enum Output {
     },
     /// A packet was rejected because of its label or encryption. This is emitted for every such packet, so the caller
     /// must rate-limit its reports.
-    Stranger {
+    PacketRejected {
         /// The sender's socket address, which is easy to forge.
         from: SocketAddr,
         /// Why it was refused.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::wire::compact::Beat;
 
 /// Maximum number of queued beats. Above it, the most transmitted one is dropped.
-const MOST: usize = 65_536;
+const MAX_BEATS: usize = 65_536;
 
 /// Send order: fewest transmissions first, then oldest first.
 type Rank = (u32, u64);
@@ -23,16 +23,16 @@ impl BeatQueue {
         self.waiting.len()
     }
 
-    pub(super) fn push(&mut self, Beat { print, date }: Beat) {
-        if self.waiting.get(&print).is_some_and(|(known, _)| *known >= date) {
+    pub(super) fn push(&mut self, Beat { fingerprint, timestamp }: Beat) {
+        if self.waiting.get(&fingerprint).is_some_and(|(known, _)| *known >= timestamp) {
             return;
         }
-        self.retire(print);
+        self.retire(fingerprint);
         let rank = (0, self.next);
         self.next += 1;
-        self.waiting.insert(print, (date, rank));
-        self.order.insert((rank, print));
-        if self.waiting.len() > MOST
+        self.waiting.insert(fingerprint, (timestamp, rank));
+        self.order.insert((rank, fingerprint));
+        if self.waiting.len() > MAX_BEATS
             && let Some((_, most_said)) = self.order.last().copied()
         {
             self.retire(most_said);
@@ -40,9 +40,9 @@ impl BeatQueue {
     }
 
     /// Removes the beat with this fingerprint.
-    pub(super) fn retire(&mut self, print: u64) {
-        if let Some((_, rank)) = self.waiting.remove(&print) {
-            self.order.remove(&(rank, print));
+    pub(super) fn retire(&mut self, fingerprint: u64) {
+        if let Some((_, rank)) = self.waiting.remove(&fingerprint) {
+            self.order.remove(&(rank, fingerprint));
         }
     }
 
@@ -50,15 +50,15 @@ impl BeatQueue {
     pub(super) fn fetch(&mut self, count: usize, times: u32, limit: u32) -> Vec<Beat> {
         let taken: Vec<(Rank, u64)> = self.order.iter().take(count).copied().collect();
         let mut beats = Vec::with_capacity(taken.len());
-        for (rank, print) in taken {
-            self.order.remove(&(rank, print));
-            let Some((date, known)) = self.waiting.get_mut(&print) else { continue };
-            beats.push(Beat { print, date: *date });
+        for (rank, fingerprint) in taken {
+            self.order.remove(&(rank, fingerprint));
+            let Some((timestamp, known)) = self.waiting.get_mut(&fingerprint) else { continue };
+            beats.push(Beat { fingerprint, timestamp: *timestamp });
             if rank.0 + times < limit {
                 *known = (rank.0 + times, rank.1);
-                self.order.insert((*known, print));
+                self.order.insert((*known, fingerprint));
             } else {
-                self.waiting.remove(&print);
+                self.waiting.remove(&fingerprint);
             }
         }
         beats
@@ -72,26 +72,26 @@ mod tests {
     #[test]
     fn only_the_latest_heartbeat_is_sent_up_to_the_retransmit_limit() {
         let mut queue = BeatQueue::default();
-        for print in 0..10 {
-            queue.push(Beat { print, date: 5 });
+        for fingerprint in 0..10 {
+            queue.push(Beat { fingerprint, timestamp: 5 });
         }
-        queue.push(Beat { print: 3, date: 4 });
-        queue.push(Beat { print: 4, date: 6 });
+        queue.push(Beat { fingerprint: 3, timestamp: 4 });
+        queue.push(Beat { fingerprint: 4, timestamp: 6 });
         queue.retire(9);
         let mut said = BTreeMap::<(u64, i64), u32>::new();
         while queue.len() > 0 {
-            for Beat { print, date } in queue.fetch(4, 3, 12) {
-                *said.entry((print, date)).or_default() += 3;
+            for Beat { fingerprint, timestamp } in queue.fetch(4, 3, 12) {
+                *said.entry((fingerprint, timestamp)).or_default() += 3;
             }
         }
-        let expected = (0..9).map(|print| ((print, if print == 4 { 6 } else { 5 }), 12)).collect();
+        let expected = (0..9).map(|fingerprint| ((fingerprint, if fingerprint == 4 { 6 } else { 5 }), 12)).collect();
         assert_eq!(said, expected);
     }
 
     #[test]
     fn queue_length_is_bounded() {
         let mut queue = BeatQueue::default();
-        (0..=MOST as u64).for_each(|print| queue.push(Beat { print, date: 0 }));
-        assert_eq!((queue.len(), queue.order.len()), (MOST, MOST));
+        (0..=MAX_BEATS as u64).for_each(|fingerprint| queue.push(Beat { fingerprint, timestamp: 0 }));
+        assert_eq!((queue.len(), queue.order.len()), (MAX_BEATS, MAX_BEATS));
     }
 }

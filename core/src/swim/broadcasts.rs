@@ -32,7 +32,7 @@ pub const MAX_USER_QUEUE_BYTES: usize = 64 << 20;
 
 /// Minimum number of transmissions of a user broadcast. It then misses a given member with probability `e⁻¹²`.
 /// memberlist sends it 4 to 8 times in clusters of under a hundred members.
-pub(super) const LEAST_TRANSMITS: u32 = 12;
+pub(super) const MIN_TRANSMITS: u32 = 12;
 
 /// Returns how many times each node transmits a broadcast.
 ///
@@ -53,19 +53,19 @@ pub fn retransmit_limit(mult: u32, members: usize, gossip_nodes: usize) -> u32 {
 
 /// The latest membership message about a member.
 #[derive(Debug)]
-pub(super) struct AboutMember {
+pub(super) struct MemberBroadcast {
     name: NodeName,
     message: Bytes,
 }
 
-impl Broadcast for AboutMember {
+impl Broadcast for MemberBroadcast {
     type Part = NodeName;
 
     fn parts(&self) -> &[NodeName] {
         std::slice::from_ref(&self.name)
     }
 
-    fn also_replaces(&self) -> Option<NodeName> {
+    fn also_supersedes(&self) -> Option<NodeName> {
         None
     }
 
@@ -83,13 +83,13 @@ type UserPart = (Arc<str>, Option<Arc<str>>);
 
 /// An encoded user broadcast.
 #[derive(Debug)]
-pub(super) struct AboutKey {
+pub(super) struct KeyBroadcast {
     parts: Vec<UserPart>,
     version: u64,
     message: Bytes,
 }
 
-impl AboutKey {
+impl KeyBroadcast {
     fn new(key: &Arc<str>, content: &[String], version: u64, message: Bytes) -> Self {
         let mut parts: Vec<UserPart> =
             content.iter().map(|name| (key.clone(), Some(Arc::from(name.as_str())))).collect();
@@ -100,7 +100,7 @@ impl AboutKey {
     }
 }
 
-impl Broadcast for AboutKey {
+impl Broadcast for KeyBroadcast {
     type Part = UserPart;
 
     fn parts(&self) -> &[UserPart] {
@@ -108,7 +108,7 @@ impl Broadcast for AboutKey {
     }
 
     /// Any broadcast for a key supersedes one without entries.
-    fn also_replaces(&self) -> Option<UserPart> {
+    fn also_supersedes(&self) -> Option<UserPart> {
         self.parts.first().map(|(key, _)| (key.clone(), None))
     }
 
@@ -129,17 +129,17 @@ pub(super) struct Audience {
     /// Whether any does not support the compact encoding.
     pub(super) others: bool,
     /// Whether any supports Annulus-only value types.
-    pub(super) ours: bool,
+    pub(super) own_types: bool,
 }
 
 /// The queues of local and relayed user broadcasts.
 #[derive(Debug)]
-struct Updates {
-    local: TransmitQueue<AboutKey>,
-    relayed: TransmitQueue<AboutKey>,
+struct UserQueues {
+    local: TransmitQueue<KeyBroadcast>,
+    relayed: TransmitQueue<KeyBroadcast>,
 }
 
-impl Updates {
+impl UserQueues {
     fn new() -> Self {
         Self { local: TransmitQueue::new(), relayed: TransmitQueue::new() }
     }
@@ -157,19 +157,19 @@ impl Updates {
 /// The queues, and how they share packets.
 #[derive(Debug)]
 pub(super) struct Broadcasts {
-    pub(super) members: TransmitQueue<AboutMember>,
-    to_all: Updates,
+    pub(super) members: TransmitQueue<MemberBroadcast>,
+    to_all: UserQueues,
     /// Broadcasts of Annulus-only value types.
-    to_ours: Updates,
+    to_annulus: UserQueues,
     /// Heartbeats for members that support the compact encoding.
     pub(super) beats: BeatQueue,
     /// Heartbeats in the full encoding, for all other members. They use memberlist's lower transmit limit, because a
     /// member that misses one gets the next.
-    at_length: TransmitQueue<AboutKey>,
+    full_beats: TransmitQueue<KeyBroadcast>,
     /// Whether user broadcasts go first. Alternates while membership messages are also queued.
     user_first: bool,
     /// Whether the last gossip round was skipped.
-    waited: bool,
+    skipped: bool,
     /// Whether all local writes since the last `take_wrote_beats` were heartbeats. `None` if there were no writes.
     wrote_beats: Option<bool>,
 }
@@ -178,22 +178,22 @@ impl Broadcasts {
     pub(super) fn new() -> Self {
         Self {
             members: TransmitQueue::new(),
-            to_all: Updates::new(),
-            to_ours: Updates::new(),
+            to_all: UserQueues::new(),
+            to_annulus: UserQueues::new(),
             beats: BeatQueue::default(),
-            at_length: TransmitQueue::new(),
+            full_beats: TransmitQueue::new(),
             user_first: false,
-            waited: false,
+            skipped: false,
             wrote_beats: None,
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.members.len() + self.to_all.len() + self.to_ours.len() + self.beats.len() + self.at_length.len()
+        self.members.len() + self.to_all.len() + self.to_annulus.len() + self.beats.len() + self.full_beats.len()
     }
 
     /// Returns whether nothing but compact heartbeats is queued.
-    pub(super) fn are_beats(&self) -> bool {
+    pub(super) fn has_only_beats(&self) -> bool {
         self.beats.len() == self.len()
     }
 
@@ -203,20 +203,20 @@ impl Broadcasts {
     }
 
     /// Returns whether to skip this gossip round. Every other round is skipped while only heartbeats are queued.
-    pub(super) fn may_wait(&mut self) -> bool {
-        self.waited = self.are_beats() && !self.waited;
-        self.waited
+    pub(super) fn should_skip_round(&mut self) -> bool {
+        self.skipped = self.has_only_beats() && !self.skipped;
+        self.skipped
     }
 
     /// Returns the number of queued local user broadcasts.
     pub(super) fn own_len(&self) -> usize {
-        self.to_all.local.len() + self.to_ours.local.len()
+        self.to_all.local.len() + self.to_annulus.local.len()
     }
 
     /// Returns the number and size of the queued user broadcasts.
     pub(super) fn queued_updates(&self) -> QueuedUpdates {
-        let queues = [&self.to_all.relayed, &self.to_ours.relayed, &self.at_length];
-        let bytes = queues.into_iter().chain([&self.to_all.local, &self.to_ours.local]).map(|queue| queue.waiting);
+        let queues = [&self.to_all.relayed, &self.to_annulus.relayed, &self.full_beats];
+        let bytes = queues.into_iter().chain([&self.to_all.local, &self.to_annulus.local]).map(|queue| queue.waiting);
         QueuedUpdates {
             local: self.own_len(),
             relayed: queues.into_iter().map(TransmitQueue::len).sum::<usize>() + self.beats.len(),
@@ -225,50 +225,50 @@ impl Broadcasts {
     }
 
     /// Returns whether any broadcast of an Annulus-only value type is queued.
-    pub(super) fn waits_for_ours(&self) -> bool {
-        self.to_ours.len() > 0
+    pub(super) fn has_annulus_only(&self) -> bool {
+        self.to_annulus.len() > 0
     }
 
     /// Clears the queues that have no recipients left.
-    pub(super) fn forget_unheard(&mut self, audience: Audience) {
-        if !audience.ours && self.to_ours.len() > 0 {
-            self.to_ours = Updates::new();
+    pub(super) fn clear_without_recipients(&mut self, audience: Audience) {
+        if !audience.own_types && self.to_annulus.len() > 0 {
+            self.to_annulus = UserQueues::new();
         }
-        if !audience.others && self.at_length.len() > 0 {
-            self.at_length = TransmitQueue::new();
+        if !audience.others && self.full_beats.len() > 0 {
+            self.full_beats = TransmitQueue::new();
         }
     }
 
     pub(super) fn push_member(&mut self, name: NodeName, message: Bytes) {
-        self.members.push(AboutMember { name, message });
+        self.members.push(MemberBroadcast { name, message });
     }
 
     /// Queues a user broadcast for `audience`. Returns the number of broadcasts evicted from a full queue.
     pub(super) fn push_user(&mut self, broadcast: UserBroadcast, audience: Audience) -> usize {
-        let UserBroadcast { key, content, version, local, only_ours, payload, beats, retires } = broadcast;
+        let UserBroadcast { key, content, version, local, annulus_only, payload, beats, retires } = broadcast;
         retires.into_iter().for_each(|print| self.beats.retire(print));
         let is_beat = !beats.is_empty();
         if local {
             self.wrote_beats = Some(is_beat && self.wrote_beats != Some(false));
         }
-        let in_short = is_beat && audience.compact;
-        if in_short {
+        let is_compact = is_beat && audience.compact;
+        if is_compact {
             beats.into_iter().for_each(|beat| self.beats.push(beat));
         }
         // Skip the full encoding if no current member needs it. Later members get the value with the full state.
-        let nobody = if only_ours { !audience.ours } else { in_short && !audience.others };
-        if payload.is_empty() || nobody {
+        let no_recipients = if annulus_only { !audience.own_types } else { is_compact && !audience.others };
+        if payload.is_empty() || no_recipients {
             return 0;
         }
         let message = encode_message(&Message::User(payload));
-        let updates = if only_ours { &mut self.to_ours } else { &mut self.to_all };
+        let updates = if annulus_only { &mut self.to_annulus } else { &mut self.to_all };
         let queue = match local {
-            _ if in_short && !only_ours => &mut self.at_length,
+            _ if is_compact && !annulus_only => &mut self.full_beats,
             true => &mut updates.local,
-            false if is_beat && !only_ours => &mut self.at_length,
+            false if is_beat && !annulus_only => &mut self.full_beats,
             false => &mut updates.relayed,
         };
-        queue.push(AboutKey::new(&key, &content, version, message));
+        queue.push(KeyBroadcast::new(&key, &content, version, message));
         let mut dropped = 0;
         while queue.memory > MAX_USER_QUEUE_BYTES && queue.len() > 1 {
             queue.drop_largest();
@@ -283,70 +283,70 @@ impl Broadcasts {
 
     /// Queues a broadcast as if no member supported the compact encoding.
     #[cfg(test)]
-    pub(super) fn push_user_of_others(&mut self, broadcast: UserBroadcast) -> usize {
+    pub(super) fn push_user_without_compact(&mut self, broadcast: UserBroadcast) -> usize {
         self.push_user(broadcast, Audience { others: true, ..Audience::default() })
     }
 
     /// Fills `budget` bytes of a compound. `limit` and `user_limit` are the transmit limits of membership messages and
-    /// user broadcasts. `ours` is whether the recipient supports Annulus-only value types.
-    pub(super) fn fetch(&mut self, budget: usize, [limit, user_limit]: [u32; 2], ours: bool) -> Vec<Bytes> {
-        let user_waits = self.to_all.size() + if ours { self.to_ours.size() } else { 0 };
-        if user_waits == 0 || self.members.len() == 0 {
+    /// user broadcasts. `own_types` is whether the recipient supports Annulus-only value types.
+    pub(super) fn fetch(&mut self, budget: usize, [limit, user_limit]: [u32; 2], own_types: bool) -> Vec<Bytes> {
+        let user_queued = self.to_all.size() + if own_types { self.to_annulus.size() } else { 0 };
+        if user_queued == 0 || self.members.len() == 0 {
             let mut parts = self.members.fetch(budget, COMPOUND_PART, limit);
             if parts.is_empty() {
-                parts = self.fetch_user(budget, user_limit, ours);
+                parts = self.fetch_user(budget, user_limit, own_types);
             }
             return parts;
         }
         self.user_first = !self.user_first;
         if self.user_first {
             // On this turn, even a user broadcast that needs the whole packet gets it.
-            let mut parts = self.fetch_user(budget, user_limit, ours);
+            let mut parts = self.fetch_user(budget, user_limit, own_types);
             parts.extend(self.members.fetch(budget.saturating_sub(size(&parts)), COMPOUND_PART, limit));
             return parts;
         }
-        let reserved = (budget / 3).min(user_waits);
+        let reserved = (budget / 3).min(user_queued);
         let mut parts = self.members.fetch(budget - reserved, COMPOUND_PART, limit);
-        parts.extend(self.fetch_user(budget - size(&parts), user_limit, ours));
+        parts.extend(self.fetch_user(budget - size(&parts), user_limit, own_types));
         parts
     }
 
     /// Fills `budget` bytes with heartbeats in the full encoding.
-    pub(super) fn fetch_at_length(&mut self, budget: usize, limit: u32) -> Vec<Bytes> {
-        self.at_length.fetch(budget, COMPOUND_PART, limit)
+    pub(super) fn fetch_full_beats(&mut self, budget: usize, limit: u32) -> Vec<Bytes> {
+        self.full_beats.fetch(budget, COMPOUND_PART, limit)
     }
 
     /// Returns up to `count` full heartbeats longer than `size`, as happens over UDP with a few hundred tokens.
-    pub(super) fn fetch_oversized_at_length(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
-        self.at_length.fetch_longer_than(size, count, limit)
+    pub(super) fn fetch_oversized_full_beats(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
+        self.full_beats.fetch_longer_than(size, count, limit)
     }
 
     /// Fills `budget` bytes with user broadcasts.
-    pub(super) fn fetch_user(&mut self, budget: usize, limit: u32, ours: bool) -> Vec<Bytes> {
+    pub(super) fn fetch_user(&mut self, budget: usize, limit: u32, own_types: bool) -> Vec<Bytes> {
         let mut parts = Vec::new();
-        for queue in self.updates(ours) {
+        for queue in self.updates(own_types) {
             parts.extend(queue.fetch(budget.saturating_sub(size(&parts)), COMPOUND_PART, limit));
         }
         parts
     }
 
     /// Returns up to `count` user broadcasts that are longer than `size` and so do not fit in a packet.
-    pub(super) fn fetch_oversized(&mut self, size: usize, count: usize, limit: u32, ours: bool) -> Vec<Bytes> {
+    pub(super) fn fetch_oversized(&mut self, size: usize, count: usize, limit: u32, own_types: bool) -> Vec<Bytes> {
         let mut messages = Vec::new();
-        for queue in self.updates(ours) {
+        for queue in self.updates(own_types) {
             messages.extend(queue.fetch_longer_than(size, count - messages.len(), limit));
         }
         messages
     }
 
-    /// Returns the user queues in priority order, including those for Annulus-only value types if `ours` is set.
-    fn updates(&mut self, ours: bool) -> impl Iterator<Item = &mut TransmitQueue<AboutKey>> {
-        let (all, only_ours) = (&mut self.to_all, &mut self.to_ours);
+    /// Returns the user queues in priority order, including those for Annulus-only value types if `own_types` is set.
+    fn updates(&mut self, own_types: bool) -> impl Iterator<Item = &mut TransmitQueue<KeyBroadcast>> {
+        let (all, annulus_only) = (&mut self.to_all, &mut self.to_annulus);
         let queues = [
             (true, &mut all.local),
-            (ours, &mut only_ours.local),
+            (own_types, &mut annulus_only.local),
             (true, &mut all.relayed),
-            (ours, &mut only_ours.relayed),
+            (own_types, &mut annulus_only.relayed),
         ];
         queues.into_iter().filter(|(is_told, _)| *is_told).map(|(_, queue)| queue)
     }

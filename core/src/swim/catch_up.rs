@@ -19,14 +19,14 @@ use rand::RngExt;
 use super::push_pulls::Purpose;
 use super::shared::Shared;
 use super::timers::Timer;
-use super::zones::Errand;
+use super::zones::Traffic;
 use crate::wire::message::MemberState;
 
 /// How long after a join the discovery of a new member triggers another push/pull.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// Average delay before the first extra push/pull. It grows by 50% each time.
-const PAUSE: Duration = Duration::from_millis(150);
+const INITIAL_DELAY: Duration = Duration::from_millis(150);
 
 /// Above this many members the delays grow in proportion, because the responses do.
 const SCALE_ABOVE: usize = 200;
@@ -38,9 +38,9 @@ pub(super) struct CatchUp {
     until: Option<Instant>,
     /// The time of the next push/pull. A timer for any other time is stale.
     at: Option<Instant>,
-    pause: Duration,
+    delay: Duration,
     /// The member that this node joined through, until it has been contacted again.
-    through: Option<SocketAddr>,
+    seed: Option<SocketAddr>,
     /// The number of members that this node joined through.
     joins: u32,
     /// Whether another node joined through this one.
@@ -49,21 +49,21 @@ pub(super) struct CatchUp {
 
 impl CatchUp {
     /// Records a successful join and opens the catch-up window.
-    pub(super) fn joined(&mut self, now: Instant, through: SocketAddr, shared: &mut Shared) {
+    pub(super) fn joined(&mut self, now: Instant, seed: SocketAddr, shared: &mut Shared) {
         self.joins = self.joins.saturating_add(1);
         self.until = Some(now + WINDOW);
-        self.pause = PAUSE;
-        self.through = Some(through);
-        self.ask_soon(now, shared);
+        self.delay = INITIAL_DELAY;
+        self.seed = Some(seed);
+        self.schedule_push_pull(now, shared);
     }
 
     /// Records that another node has, or may have, joined through this one.
-    pub(super) fn hosts(&mut self) {
+    pub(super) fn mark_as_seed(&mut self) {
         self.is_host = true;
     }
 
     /// Returns whether the response to an outgoing push/pull may contain members that other nodes do not know yet.
-    pub(super) fn is_news_to_others(&self, purpose: Purpose) -> bool {
+    pub(super) fn should_rebroadcast(&self, purpose: Purpose) -> bool {
         let other_joins = match purpose {
             Purpose::Join(_) => self.joins,
             Purpose::CatchUp => self.joins.saturating_sub(1),
@@ -73,16 +73,16 @@ impl CatchUp {
     }
 
     /// Schedules another push/pull if the window is open. Called after a new member or a failed attempt.
-    pub(super) fn ask_soon(&mut self, now: Instant, shared: &mut Shared) {
+    pub(super) fn schedule_push_pull(&mut self, now: Instant, shared: &mut Shared) {
         let is_open = self.until.is_some_and(|until| now < until);
         if !is_open || self.at.is_some() || shared.is_leaving {
             return;
         }
         let scale = shared.members.len().div_ceil(SCALE_ABOVE).max(1) as f64;
-        let pause = self.pause.mul_f64(scale * shared.effects.rng.random_range(0.5..1.5));
-        self.pause = self.pause.mul_f64(1.5);
-        self.at = Some(now + pause);
-        shared.effects.timers.schedule(now + pause, Timer::CatchUp);
+        let delay = self.delay.mul_f64(scale * shared.effects.rng.random_range(0.5..1.5));
+        self.delay = self.delay.mul_f64(1.5);
+        self.at = Some(now + delay);
+        shared.effects.timers.schedule(now + delay, Timer::CatchUp);
     }
 
     /// Handles [`Timer::CatchUp`] and returns the address to contact.
@@ -94,9 +94,9 @@ impl CatchUp {
         if shared.is_leaving {
             return None;
         }
-        self.through
+        self.seed
             .take()
-            .or_else(|| shared.choose(Errand::State, 1, |m| m.state == MemberState::Alive).first()?.socket_addr())
+            .or_else(|| shared.choose(Traffic::State, 1, |m| m.state == MemberState::Alive).first()?.socket_addr())
     }
 }
 
@@ -112,16 +112,16 @@ mod tests {
     fn catch_up_queries_the_seed_first_and_then_other_members() {
         let now = Now::read();
         let (mut catch_up, mut shared) = (CatchUp::default(), shared(now, 3));
-        catch_up.ask_soon(now.mono, &mut shared);
+        catch_up.schedule_push_pull(now.mono, &mut shared);
         assert_eq!(catch_up.at, None, "a node that never joined has nothing to catch up with");
         catch_up.joined(now.mono, addr(9), &mut shared);
         let due = catch_up.at.unwrap();
         assert_eq!(catch_up.due(due, &mut shared), Some(addr(9)));
         assert_eq!(catch_up.at, None, "repeats only if new members were learned");
-        catch_up.ask_soon(due, &mut shared);
+        catch_up.schedule_push_pull(due, &mut shared);
         let other = catch_up.due(catch_up.at.unwrap(), &mut shared).unwrap();
         assert!([addr(2), addr(3)].contains(&other), "{other}");
-        catch_up.ask_soon(now.mono + WINDOW, &mut shared);
+        catch_up.schedule_push_pull(now.mono + WINDOW, &mut shared);
         assert_eq!(catch_up.at, None, "catch-up stops after the window");
     }
 
@@ -129,16 +129,16 @@ mod tests {
     fn joined_state_is_rebroadcast_only_if_the_node_may_bridge_two_clusters() {
         let now = Now::read();
         let (mut catch_up, mut shared) = (CatchUp::default(), shared(now, 1));
-        let is_news =
-            |catch_up: &CatchUp| [Purpose::Join(1), Purpose::CatchUp].map(|why| catch_up.is_news_to_others(why));
-        assert_eq!(is_news(&catch_up), [false, false]);
+        let rebroadcast =
+            |catch_up: &CatchUp| [Purpose::Join(1), Purpose::CatchUp].map(|why| catch_up.should_rebroadcast(why));
+        assert_eq!(rebroadcast(&catch_up), [false, false]);
         catch_up.joined(now.mono, addr(8), &mut shared);
-        assert_eq!(is_news(&catch_up), [true, false], "another join may lead to another cluster");
+        assert_eq!(rebroadcast(&catch_up), [true, false], "another join may lead to another cluster");
         catch_up.joined(now.mono, addr(9), &mut shared);
-        assert_eq!(is_news(&catch_up), [true, true]);
+        assert_eq!(rebroadcast(&catch_up), [true, true]);
         let mut host = CatchUp::default();
-        host.hosts();
-        assert_eq!(is_news(&host), [true, true]);
-        assert!(CatchUp::default().is_news_to_others(Purpose::Periodic));
+        host.mark_as_seed();
+        assert_eq!(rebroadcast(&host), [true, true]);
+        assert!(CatchUp::default().should_rebroadcast(Purpose::Periodic));
     }
 }

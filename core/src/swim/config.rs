@@ -11,7 +11,7 @@ use crate::wire::PacketOptions;
 use crate::wire::message::{VSN, Vsn};
 
 /// The number of seeds contacted concurrently, and the default number of responses that completes a join.
-pub(super) const JOIN_WIDTH: usize = 3;
+pub(super) const JOIN_CONCURRENCY: usize = 3;
 
 /// Settings of the SWIM membership protocol.
 ///
@@ -113,7 +113,7 @@ impl SwimConfig {
             packet_budget: 1400,
             disable_tcp_pings: false,
             rejoin_interval: Duration::from_secs(30),
-            join_answers: JOIN_WIDTH,
+            join_answers: JOIN_CONCURRENCY,
             dead_reclaim_time: Duration::from_secs(10),
             allowed_networks: Networks::default(),
             max_members: MAX_MEMBERS,

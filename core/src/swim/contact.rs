@@ -13,7 +13,7 @@ pub enum Contact {
     /// The peer responded, and its state was merged.
     Answered,
     /// The address belongs to this node.
-    Ourselves,
+    OwnAddress,
     /// The peer did not respond, or its response was rejected.
     Failed(ContactError),
 }

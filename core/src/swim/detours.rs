@@ -55,7 +55,7 @@ impl Detours {
     }
 
     /// Records the path by which a member responded to a probe.
-    pub(super) fn answered(&mut self, now: Instant, name: &NodeName, way: ProbeWay) {
+    pub(super) fn record(&mut self, now: Instant, name: &NodeName, way: ProbeWay) {
         if way == ProbeWay::Packets {
             return self.forget(name);
         }

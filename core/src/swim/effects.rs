@@ -11,7 +11,7 @@ use super::stats::Stats;
 use super::timers::Timers;
 
 /// Capacity that the output queue keeps when it is empty.
-const OUTPUTS_KEPT: usize = 4;
+const IDLE_OUTPUT_CAPACITY: usize = 4;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl Effects {
         let output = self.outputs.pop_front();
         if output.is_none() {
             // A mass join queues hundreds of large outputs at once. Release that memory afterwards.
-            self.outputs.shrink_to(OUTPUTS_KEPT);
+            self.outputs.shrink_to(IDLE_OUTPUT_CAPACITY);
         }
         output
     }

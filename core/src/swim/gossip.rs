@@ -7,25 +7,25 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::broadcasts::LEAST_TRANSMITS;
+use super::broadcasts::MIN_TRANSMITS;
 use super::effects::Effects;
 use super::member::Member;
 use super::shared::Shared;
 use super::timers::Timer;
-use super::zones::Errand;
-use crate::wire::compact::{BEAT_LEN, Beat, Compact, Said};
+use super::zones::Traffic;
+use crate::wire::compact::{BEAT_LEN, Beat, Compact, CompactMessage};
 use crate::wire::message::{MemberState, Message, NodeName};
 use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message};
 
 /// Maximum overhead of a heartbeat message, excluding the beats and the sender's name.
-const BEATS_HEAD: usize = 16;
+const BEATS_OVERHEAD: usize = 16;
 
 /// Maximum extra packets of heartbeats per member and round. Over UDP this carries about 700 heartbeats per second. At
 /// higher rates, each is retransmitted less often.
-const BEAT_PACKETS: usize = 8;
+const MAX_BEAT_PACKETS: usize = 8;
 
 /// Maximum oversized broadcasts streamed per member and round. Each needs a connection.
-const STREAMED_PER_TARGET: usize = 2;
+const MAX_STREAMS_PER_TARGET: usize = 2;
 
 /// The scheduling state of the periodic rounds. An idle node sets no timer for them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,7 +36,7 @@ pub(super) enum GossipRounds {
     /// The next round is scheduled.
     Scheduled,
     /// No broadcast is queued.
-    Asleep {
+    Idle {
         /// When the last round was due; the next one is a multiple of the interval later.
         last: Instant,
     },
@@ -51,7 +51,7 @@ impl GossipRounds {
 
     /// Schedules the next round if a broadcast is queued.
     pub(super) fn wake(&mut self, now: Instant, shared: &mut Shared) {
-        let Self::Asleep { last } = *self else { return };
+        let Self::Idle { last } = *self else { return };
         if shared.broadcasts.len() == 0 {
             return;
         }
@@ -63,9 +63,9 @@ impl GossipRounds {
 
     /// Handles [`Timer::Gossip`] by running a round.
     pub(super) fn due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
-        *self = Self::Asleep { last: due };
+        *self = Self::Idle { last: due };
         // Heartbeats are always queued, and sending them is most of the work when every packet is a connection.
-        if !shared.broadcasts.may_wait() {
+        if !shared.broadcasts.should_skip_round() {
             gossip(now, shared);
         }
     }
@@ -73,85 +73,85 @@ impl GossipRounds {
 
 /// Schedules early rounds, so that the first members to receive an update relay it within milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Hurry {
+pub(super) struct EarlyRounds {
     at: Option<Instant>,
     last: Option<Instant>,
 }
 
 /// Delay before an early round, to batch updates that arrive together.
-const COLLECT: Duration = Duration::from_millis(2);
+const BATCH_DELAY: Duration = Duration::from_millis(2);
 
-impl Hurry {
+impl EarlyRounds {
     /// Requests an early round. At most four run per gossip interval.
-    pub(super) fn wanted(&mut self, now: Instant, shared: &mut Shared) {
+    pub(super) fn request(&mut self, now: Instant, shared: &mut Shared) {
         let interval = shared.config.gossip_interval;
         if self.at.is_some() || interval.is_zero() || shared.is_leaving {
             return;
         }
-        let soon = now + COLLECT.min(interval / 4);
+        let soon = now + BATCH_DELAY.min(interval / 4);
         let at = self.last.map_or(soon, |last| soon.max(last + interval / 4));
         self.at = Some(at);
-        shared.effects.timers.schedule(at, Timer::GossipSoon);
+        shared.effects.timers.schedule(at, Timer::EarlyGossip);
     }
 
-    /// Handles [`Timer::GossipSoon`].
+    /// Handles [`Timer::EarlyGossip`].
     pub(super) fn due(&mut self, now: Instant, shared: &mut Shared) {
         *self = Self { at: None, last: Some(now) };
-        round(now, What::News, shared.config.gossip_nodes, shared);
+        round(now, RoundScope::Updates, shared.config.gossip_nodes, shared);
     }
 }
 
 /// The broadcasts that a round sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum RoundScope {
     /// All queued broadcasts.
-    Everything,
+    All,
     /// User broadcasts, except those in the heartbeat queues. Membership messages keep their normal pace, because
     /// retransmissions sent in a burst could all be lost together.
-    News,
+    Updates,
 }
 
 /// Runs one full round.
 pub(super) fn gossip(now: Instant, shared: &mut Shared) {
-    round(now, What::Everything, shared.config.gossip_nodes, shared);
+    round(now, RoundScope::All, shared.config.gossip_nodes, shared);
 }
 
 /// Runs a round immediately. A local heartbeat goes to only one member, and the regular rounds spread it further.
 pub(super) fn gossip_now(now: Instant, shared: &mut Shared) {
     if shared.broadcasts.take_wrote_beats() && !shared.audience().compact {
         // The writer is waiting, so leave the full heartbeats of other nodes to the regular round.
-        return round(now, What::News, 1, shared);
+        return round(now, RoundScope::Updates, 1, shared);
     }
-    let nodes = if shared.broadcasts.are_beats() { 1 } else { shared.config.gossip_nodes };
-    round(now, What::Everything, nodes, shared);
+    let nodes = if shared.broadcasts.has_only_beats() { 1 } else { shared.config.gossip_nodes };
+    round(now, RoundScope::All, nodes, shared);
 }
 
-fn round(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
+fn round(now: Instant, scope: RoundScope, nodes: usize, shared: &mut Shared) {
     let audience = shared.audience();
-    shared.broadcasts.forget_unheard(audience);
+    shared.broadcasts.clear_without_recipients(audience);
     if shared.broadcasts.len() == 0 {
         return;
     }
     let window = shared.config.gossip_to_dead_time;
-    let mut targets = shared.choose(Errand::Gossip, nodes, |member| gets_gossip(member, now, window));
-    if shared.broadcasts.waits_for_ours() {
-        targets.extend(shared.missing_ours(&targets, |member| gets_gossip(member, now, window)));
+    let mut targets = shared.choose(Traffic::Gossip, nodes, |member| is_gossip_target(member, now, window));
+    if shared.broadcasts.has_annulus_only() {
+        targets.extend(shared.missing_ours(&targets, |member| is_gossip_target(member, now, window)));
     }
     let room = shared.message_budget().saturating_sub(COMPOUND_HEADER);
     let limits = shared.retransmit_limits();
     let readers = targets.iter().filter(|target| target.reads_compact()).count();
-    let beats = if what == What::Everything { beats(readers, room, shared) } else { Vec::new() };
+    let beats = if scope == RoundScope::All { beats(readers, room, shared) } else { Vec::new() };
     let overflow: Vec<Bytes> = beats.chunks(1).skip(1).flat_map(|message| shared.packets(message, true)).collect();
     // The targets nearly always get the same parts, so reuse the compressed and encrypted packets.
     let mut last: Option<(Vec<Bytes>, bool, Vec<Bytes>)> = None;
     for target in targets {
         let Some(to) = target.socket_addr() else { continue };
-        let (fits, ours) = (room.saturating_sub(COMPOUND_PART), target.reads_own_types());
-        let at_length = what == What::Everything && !target.reads_compact();
-        let mut oversized = shared.broadcasts.fetch_oversized(fits, STREAMED_PER_TARGET, limits[0], ours);
-        if at_length {
-            let left = STREAMED_PER_TARGET - oversized.len();
-            oversized.extend(shared.broadcasts.fetch_oversized_at_length(fits, left, limits[0]));
+        let (fits, own_types) = (room.saturating_sub(COMPOUND_PART), target.reads_own_types());
+        let full_beats = scope == RoundScope::All && !target.reads_compact();
+        let mut oversized = shared.broadcasts.fetch_oversized(fits, MAX_STREAMS_PER_TARGET, limits[0], own_types);
+        if full_beats {
+            let left = MAX_STREAMS_PER_TARGET - oversized.len();
+            oversized.extend(shared.broadcasts.fetch_oversized_full_beats(fits, left, limits[0]));
         }
         for message in oversized {
             shared.effects.stats.broadcasts_streamed += 1;
@@ -164,19 +164,19 @@ fn round(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
             left = left.saturating_sub(beats.len() + COMPOUND_PART);
             parts.push(beats.clone());
         }
-        if what == What::News {
-            parts.extend(shared.broadcasts.fetch_user(left, limits[1], ours));
+        if scope == RoundScope::Updates {
+            parts.extend(shared.broadcasts.fetch_user(left, limits[1], own_types));
         } else {
-            parts.extend(shared.broadcasts.fetch(left, limits, ours));
+            parts.extend(shared.broadcasts.fetch(left, limits, own_types));
         }
-        if at_length {
+        if full_beats {
             let taken: usize = parts.iter().map(|part| part.len() + COMPOUND_PART).sum();
-            parts.extend(shared.broadcasts.fetch_at_length(room.saturating_sub(taken), limits[0]));
+            parts.extend(shared.broadcasts.fetch_full_beats(room.saturating_sub(taken), limits[0]));
         }
         if parts.is_empty() {
             continue;
         }
-        let crc = target.reads_checksums();
+        let crc = target.supports_checksums();
         let packets = match last.take() {
             Some((same, same_crc, packets)) if same == parts && same_crc == crc => packets,
             _ => shared.packets(&parts, crc),
@@ -191,28 +191,30 @@ fn round(now: Instant, what: What, nodes: usize, shared: &mut Shared) {
 fn beats(readers: usize, room: usize, shared: &mut Shared) -> Vec<Bytes> {
     let Ok(times @ 1..) = u32::try_from(readers) else { return Vec::new() };
     let from = &shared.local.name;
-    let fit = |room: usize| (room.saturating_sub(from.as_str().len() + BEATS_HEAD) / BEAT_LEN).max(1);
+    let fit = |room: usize| (room.saturating_sub(from.as_str().len() + BEATS_OVERHEAD) / BEAT_LEN).max(1);
     let (half, whole) = (fit(room / 2), fit(room));
     // The limit does not grow with the cluster: each member's chance of missing a beat stays the same, and it gets the
     // next one.
-    let beats = shared.broadcasts.beats.fetch(half + BEAT_PACKETS * whole, times, LEAST_TRANSMITS);
+    let beats = shared.broadcasts.beats.fetch(half + MAX_BEAT_PACKETS * whole, times, MIN_TRANSMITS);
     let (first, rest) = beats.split_at(half.min(beats.len()));
     let message = |beats: &[Beat]| {
-        encode_message(&Message::User(Compact { from: from.clone(), said: Said::Beats(beats.to_vec()) }.encode()))
+        encode_message(&Message::User(
+            Compact { from: from.clone(), body: CompactMessage::Beats(beats.to_vec()) }.encode(),
+        ))
     };
     first.chunks(half).chain(rest.chunks(whole)).map(message).collect()
 }
 
 /// Sends a message to a random alive member that supports the compact encoding.
 pub(super) fn send_compact(bytes: Bytes, shared: &mut Shared) {
-    let target = shared.choose(Errand::Comparison, 1, |member| member.state == MemberState::Alive);
+    let target = shared.choose(Traffic::Comparison, 1, |member| member.state == MemberState::Alive);
     if let Some(member) = target.first() {
         send_user(&member.name, bytes, shared);
     }
 }
 
 /// Returns whether a member is a gossip target. Recently dead members are, so that they can refute if they are alive.
-fn gets_gossip(member: &Member, now: Instant, window: Duration) -> bool {
+fn is_gossip_target(member: &Member, now: Instant, window: Duration) -> bool {
     match member.state {
         MemberState::Alive | MemberState::Suspect => true,
         MemberState::Dead => now.saturating_duration_since(member.since) <= window,
@@ -227,7 +229,7 @@ pub(super) fn send_user(to: &NodeName, bytes: Bytes, shared: &mut Shared) {
     let Some(member) = shared.members.get(to) else {
         return shared.effects.stats.refuse_message("send_to_unknown_member");
     };
-    let crc = member.reads_checksums();
+    let crc = member.supports_checksums();
     let Some(to): Option<SocketAddr> = member.socket_addr() else { return };
     let message = encode_message(&Message::User(bytes.clone()));
     if message.len() <= shared.message_budget() {

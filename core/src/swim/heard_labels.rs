@@ -13,11 +13,11 @@ use crate::wire::Label;
 pub struct HeardLabels {
     labels: Vec<Label>,
     /// Sorted by address.
-    heard: Vec<Heard>,
+    entries: Vec<Entry>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Heard {
+struct Entry {
     address: Address,
     label: u8,
 }
@@ -45,47 +45,47 @@ impl HeardLabels {
     #[must_use]
     pub fn of(&self, address: SocketAddr) -> Option<&Label> {
         let position = self.position(address.into()).ok()?;
-        self.labels.get(usize::from(self.heard.get(position)?.label))
+        self.labels.get(usize::from(self.entries.get(position)?.label))
     }
 
     fn position(&self, address: Address) -> Result<usize, usize> {
-        self.heard.binary_search_by_key(&address, |heard| heard.address)
+        self.entries.binary_search_by_key(&address, |entry| entry.address)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.heard.len()
+        self.entries.len()
     }
 
     /// Removes all addresses except these.
     pub(super) fn keep(&mut self, addresses: impl Iterator<Item = SocketAddr>) {
         let kept: BTreeSet<Address> = addresses.map(Address::from).collect();
-        self.heard.retain(|heard| kept.contains(&heard.address));
-        self.heard.shrink_to_fit();
+        self.entries.retain(|entry| kept.contains(&entry.address));
+        self.entries.shrink_to_fit();
     }
 
     pub(super) fn set(&mut self, address: SocketAddr, label: &Label) {
         let address = address.into();
         match (self.position(address), self.number(label)) {
-            (Ok(position), Some(label)) => self.heard[position].label = label,
-            (Err(position), Some(label)) => self.heard.insert(position, Heard { address, label }),
+            (Ok(position), Some(label)) => self.entries[position].label = label,
+            (Err(position), Some(label)) => self.entries.insert(position, Entry { address, label }),
             // All label indexes are in use, so a peer is inventing labels. Remove the entry rather than keep a stale
             // one.
             (Ok(position), None) => {
-                self.heard.remove(position);
+                self.entries.remove(position);
             }
             (Err(_), None) => {}
         }
     }
 
     /// Returns whether `label` is new and all label indexes are in use.
-    pub(super) fn has_no_number_for(&self, label: &Label) -> bool {
+    pub(super) fn has_no_index_for(&self, label: &Label) -> bool {
         self.labels.len() > usize::from(u8::MAX) && !self.labels.contains(label)
     }
 
     /// Returns the index of a label, assigning one if necessary. Returns `None` if all are in use.
     fn number(&mut self, label: &Label) -> Option<u8> {
-        if self.has_no_number_for(label) {
-            self.forget_unused();
+        if self.has_no_index_for(label) {
+            self.remove_unused();
         }
         if let Some(known) = self.labels.iter().position(|known| known == label) {
             return u8::try_from(known).ok();
@@ -96,11 +96,11 @@ impl HeardLabels {
     }
 
     /// Removes the labels that no address uses, and renumbers the rest.
-    fn forget_unused(&mut self) {
+    fn remove_unused(&mut self) {
         let old = std::mem::take(&mut self.labels);
         let mut renumbered = BTreeMap::new();
-        for heard in &mut self.heard {
-            heard.label = *renumbered.entry(heard.label).or_insert_with_key(|number| {
+        for entry in &mut self.entries {
+            entry.label = *renumbered.entry(entry.label).or_insert_with_key(|number| {
                 self.labels.push(old[usize::from(*number)].clone());
                 (self.labels.len() - 1) as u8
             });

@@ -15,22 +15,22 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::api::Output;
-use super::config::JOIN_WIDTH;
+use super::config::JOIN_CONCURRENCY;
 use super::contact::{Contact, ContactError};
 use super::shared::Shared;
 use super::timers::Timer;
 
 /// Maximum delay before the first retry of a busy seed. It grows by 50% with each retry.
-const COME_AGAIN: Duration = Duration::from_millis(60);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(60);
 
 /// Maximum retries of busy seeds per join, across all seeds. They take about five seconds in total.
-const MOST_AGAIN: u32 = 10;
+const MAX_BUSY_RETRIES: u32 = 10;
 
 /// Interval at which a join doubles its number of concurrent contacts.
 const WIDEN_AFTER: Duration = Duration::from_millis(500);
 
 /// Maximum concurrent contacts of one join.
-const MAX_WIDTH: usize = 96;
+const MAX_CONCURRENCY: usize = 96;
 
 /// How long the join at startup waits for other seeds once it has the responses that it needs. The first seed to respond
 /// may have just started too, while a slower one holds the cluster's state.
@@ -47,14 +47,14 @@ struct Join {
     waiting: VecDeque<SocketAddr>,
     in_flight: usize,
     /// Maximum concurrent contacts.
-    width: usize,
+    concurrency: usize,
     joined: usize,
     /// Number of responses after which the result is reported early. `None` waits for every contact.
     enough: Option<usize>,
     /// Whether [`Output::JoinDone`] has been emitted.
     reported: bool,
     /// Number of retries of busy seeds so far.
-    again: u32,
+    retries: u32,
     errors: Vec<String>,
 }
 
@@ -77,7 +77,8 @@ impl Joins {
         enough: Option<usize>,
         shared: &mut Shared,
     ) {
-        let mut join = Join { width: JOIN_WIDTH, enough: enough.map(|enough| enough.max(1)), ..Join::default() };
+        let mut join =
+            Join { concurrency: JOIN_CONCURRENCY, enough: enough.map(|enough| enough.max(1)), ..Join::default() };
         if shared.is_leaving {
             join.errors.push("this node has left the cluster".to_owned());
         } else {
@@ -87,7 +88,7 @@ impl Joins {
             seeds.shuffle(&mut shared.effects.rng);
             join.waiting = seeds.into();
         }
-        if join.waiting.len() > join.width {
+        if join.waiting.len() > join.concurrency {
             shared.effects.timers.schedule(now + WIDEN_AFTER, Timer::JoinWiden(id));
         }
         self.by_id.insert(id, join);
@@ -99,7 +100,7 @@ impl Joins {
         if join.joined >= shared.config.join_answers.max(1) || shared.is_leaving {
             join.waiting.clear();
         }
-        let free = join.width.saturating_sub(join.in_flight).min(join.waiting.len());
+        let free = join.concurrency.saturating_sub(join.in_flight).min(join.waiting.len());
         let next: Vec<SocketAddr> = join.waiting.drain(..free).collect();
         join.in_flight += next.len();
         if join.in_flight == 0 {
@@ -115,8 +116,8 @@ impl Joins {
         let Some(join) = self.by_id.get_mut(&id).filter(|join| !join.reported && !join.waiting.is_empty()) else {
             return;
         };
-        join.width = (2 * join.width).min(MAX_WIDTH);
-        if join.width < MAX_WIDTH {
+        join.concurrency = (2 * join.concurrency).min(MAX_CONCURRENCY);
+        if join.concurrency < MAX_CONCURRENCY {
             shared.effects.timers.schedule(now + WIDEN_AFTER, Timer::JoinWiden(id));
         }
     }
@@ -128,17 +129,23 @@ impl Joins {
         }
     }
 
-    /// Schedules [`Timer::JoinAgain`] to retry a busy seed. Returns a failure instead if the retries are used up or
+    /// Schedules [`Timer::JoinRetry`] to retry a busy seed. Returns a failure instead if the retries are used up or
     /// this node is leaving.
-    pub(super) fn come_again(&mut self, now: Instant, id: u64, to: SocketAddr, shared: &mut Shared) -> Option<Contact> {
+    pub(super) fn schedule_retry(
+        &mut self,
+        now: Instant,
+        id: u64,
+        to: SocketAddr,
+        shared: &mut Shared,
+    ) -> Option<Contact> {
         let join = self.by_id.get_mut(&id)?;
-        if join.again == MOST_AGAIN || shared.is_leaving {
+        if join.retries == MAX_BUSY_RETRIES || shared.is_leaving {
             return Some(Contact::Failed(ContactError::from("the peer is busy with too many joins".to_owned())));
         }
-        let longest = COME_AGAIN.mul_f64(1.5_f64.powi(join.again as i32));
-        join.again += 1;
+        let longest = BUSY_RETRY_DELAY.mul_f64(1.5_f64.powi(join.retries as i32));
+        join.retries += 1;
         let pause = longest.mul_f64(shared.effects.rng.random_range(0.2..1.0));
-        shared.effects.timers.schedule(now + pause, Timer::JoinAgain(id, to));
+        shared.effects.timers.schedule(now + pause, Timer::JoinRetry(id, to));
         None
     }
 
@@ -154,7 +161,7 @@ impl Joins {
                 }
             }
             // Neither a success nor an error: all nodes usually share one seed list.
-            Contact::Ourselves => {}
+            Contact::OwnAddress => {}
             Contact::Failed(error) => join.errors.push(format!("{to}: {error}")),
         }
     }

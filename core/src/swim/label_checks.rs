@@ -48,7 +48,7 @@ impl LabelChecks {
             return shared.effects.push(Output::LabelChecked { id, accept: check.answered, silent });
         }
         check.pings_left -= 1;
-        check.ping_those_who_wait(shared);
+        check.ping_pending(shared);
         shared.effects.timers.schedule(now + shared.config.probe_timeout, Timer::LabelCheck(id));
     }
 
@@ -66,7 +66,7 @@ impl LabelChecks {
 }
 
 impl LabelCheck {
-    fn ping_those_who_wait(&self, shared: &mut Shared) {
+    fn ping_pending(&self, shared: &mut Shared) {
         let options = PacketOptions { label: self.label.clone(), ..shared.config.packet.clone() };
         for (seq_no, node) in &self.waiting {
             let Some(to) = shared.members.get(node).and_then(|member| member.socket_addr()) else { continue };

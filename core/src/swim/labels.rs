@@ -14,7 +14,7 @@ use crate::wire::Label;
 pub const MAX_FOREIGN_LABELS: usize = 32;
 
 /// Maximum number of non-member addresses (joining nodes and unknown peers) whose labels are remembered.
-const MAX_STRANGERS: usize = 256;
+const MAX_UNKNOWN_PEERS: usize = 256;
 
 /// Counts of packets and streams with labels that this node does not accept. They come from another cluster, or from
 /// members that a label rollout missed.
@@ -91,13 +91,13 @@ impl Labels {
     }
 
     /// Records the label of a packet from `from`, whether or not the label is accepted.
-    pub(super) fn heard_from(&mut self, from: SocketAddr, label: &Label, members: &MemberTable) {
+    pub(super) fn record_label(&mut self, from: SocketAddr, label: &Label, members: &MemberTable) {
         if self.heard.of(from) == Some(label) {
             return;
         }
         let heard = Arc::make_mut(&mut self.heard);
         // Non-members that invent labels must not use up the label indexes that members need.
-        if heard.len() >= members.len() + MAX_STRANGERS || heard.has_no_number_for(label) {
+        if heard.len() >= members.len() + MAX_UNKNOWN_PEERS || heard.has_no_index_for(label) {
             heard.keep(members.iter().filter_map(|member| member.socket_addr()));
         }
         heard.set(from, label);
@@ -110,7 +110,7 @@ impl Labels {
     /// # Errors
     ///
     /// Fails if this node does not accept the label.
-    pub(super) fn check_answer(&mut self, label: Option<&Label>, shared: &mut Shared) -> Result<(), ContactError> {
+    pub(super) fn check_response(&mut self, label: Option<&Label>, shared: &mut Shared) -> Result<(), ContactError> {
         let Some(label) = label.filter(|label| !shared.config.packet.accepts(label)) else { return Ok(()) };
         self.refused(label);
         shared.effects.stats.refuse_message("label_mismatch");

@@ -40,7 +40,7 @@ impl Leave {
     }
 
     /// Schedules the leave timeout.
-    pub(super) fn limit_time(self, now: Instant, shared: &mut Shared) {
+    pub(super) fn schedule_timeout(self, now: Instant, shared: &mut Shared) {
         let timeout = shared.config.leave_timeout;
         if !timeout.is_zero() {
             shared.effects.timers.schedule(now + timeout, Timer::Leave);
@@ -49,11 +49,11 @@ impl Leave {
 
     /// Sends the leave message directly to a peer whose join exchange was in flight when this node left. The peer may
     /// have added this node even if its response never arrived, and other members may not know the peer.
-    pub(super) fn say_goodbye_to(self, to: SocketAddr, shared: &mut Shared) {
+    pub(super) fn send_leave_to(self, to: SocketAddr, shared: &mut Shared) {
         if self != Self::No
-            && let Some(goodbye) = shared.goodbye()
+            && let Some(leave_message) = shared.leave_message()
         {
-            shared.send(to, &Message::Dead(goodbye));
+            shared.send(to, &Message::Dead(leave_message));
         }
     }
 
@@ -64,7 +64,7 @@ impl Leave {
             return;
         }
         let name = &shared.local.name;
-        let waits = if shared.has_company() { shared.broadcasts.members.has(name) } else { has_contacts };
+        let waits = if shared.has_live_peers() { shared.broadcasts.members.has(name) } else { has_contacts };
         if !waits {
             self.end(shared);
         }
@@ -73,7 +73,7 @@ impl Leave {
     /// Handles [`Timer::Leave`], the leave timeout.
     pub(super) fn timeout_due(&mut self, shared: &mut Shared) {
         if *self == Self::Waiting {
-            shared.effects.stats.goodbyes_unheard += 1;
+            shared.effects.stats.leaves_timed_out += 1;
             self.end(shared);
         }
     }
@@ -96,8 +96,8 @@ mod tests {
     fn leave_completes_after_the_leave_message_reaches_the_retransmit_limit() {
         let (mut leave, mut shared) = (Leave::default(), shared(Now::read(), 3));
         assert!(leave.begin(&mut shared) && shared.is_leaving);
-        let goodbye = shared.goodbye().unwrap();
-        shared.broadcast_member(goodbye.node.clone(), &Message::Dead(goodbye));
+        let leave_message = shared.leave_message().unwrap();
+        shared.broadcast_member(leave_message.node.clone(), &Message::Dead(leave_message));
         assert!(!leave.begin(&mut shared), "already leaving");
         for _ in 0..shared.retransmit_limit() {
             leave.check(false, &mut shared);
@@ -107,7 +107,7 @@ mod tests {
         leave.check(false, &mut shared);
         assert_eq!(outputs(&mut shared), [Output::LeaveDone]);
         leave.timeout_due(&mut shared);
-        assert_eq!(shared.effects.stats.goodbyes_unheard, 0);
+        assert_eq!(shared.effects.stats.leaves_timed_out, 0);
         assert!(!leave.begin(&mut shared));
         assert_eq!(outputs(&mut shared), [Output::LeaveDone], "a repeated leave reports completion again");
     }
@@ -120,6 +120,6 @@ mod tests {
         assert!(outputs(&mut shared).is_empty());
         leave.timeout_due(&mut shared);
         assert_eq!(outputs(&mut shared), [Output::LeaveDone]);
-        assert_eq!(shared.effects.stats.goodbyes_unheard, 1);
+        assert_eq!(shared.effects.stats.leaves_timed_out, 1);
     }
 }

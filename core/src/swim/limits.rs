@@ -20,9 +20,9 @@ const MAX_REPORTED: usize = 64;
 
 /// The rate limiter for new member names.
 #[derive(Debug, Default)]
-pub(super) struct NewNames(TokenBucket);
+pub(super) struct NewNameLimiter(TokenBucket);
 
-impl NewNames {
+impl NewNameLimiter {
     /// Returns whether one more new name is allowed, and counts it if so.
     pub(super) fn try_acquire(&mut self, now: Instant) -> bool {
         self.0.try_acquire(now, Rate { per_second: f64::from(NEW_NAMES_PER_SECOND), burst: NEW_NAMES_BURST })
@@ -32,13 +32,13 @@ impl NewNames {
 /// The names recently reported to the application. Reports need a limit because a rejected announcement recurs with
 /// every gossip round, and an attacker can forge one in every packet.
 #[derive(Debug, Default)]
-pub(super) struct Reported {
+pub(super) struct ReportLimiter {
     /// When the period began.
     since: Option<Instant>,
     names: Vec<NodeName>,
 }
 
-impl Reported {
+impl ReportLimiter {
     /// Returns whether `name` should be reported now, and records it if so.
     pub(super) fn is_due(&mut self, now: Instant, name: &NodeName) -> bool {
         if self.since.is_none_or(|since| now.saturating_duration_since(since) >= REPORT_PERIOD) {

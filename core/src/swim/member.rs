@@ -66,13 +66,13 @@ impl Member {
     }
 
     /// Stores newly announced metadata.
-    pub(super) fn announces(&mut self, announced: Bytes) {
+    pub(super) fn set_announced(&mut self, announced: Bytes) {
         self.meta = application(&announced);
         self.announced = announced;
     }
 
     /// Returns whether it supports stream pings, added in protocol 3 (memberlist v0.6.0, state.go, `probeNode`).
-    pub(super) fn answers_stream_pings(&self) -> bool {
+    pub(super) fn supports_stream_pings(&self) -> bool {
         self.vsn[1] >= 3
     }
 
@@ -82,7 +82,7 @@ impl Member {
     }
 
     /// Returns whether it supports checksums, added in protocol 5 (memberlist v0.6.0, net.go, `rawSendMsgPacket`).
-    pub(super) fn reads_checksums(&self) -> bool {
+    pub(super) fn supports_checksums(&self) -> bool {
         self.vsn[1] >= 5
     }
 

@@ -8,7 +8,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::announcements::Via;
+use super::announcements::Origin;
 use super::contact::{ContactError, ContactErrorKind};
 use super::member::is_compatible;
 use super::rules::MemberMessage;
@@ -20,7 +20,7 @@ use crate::wire::message::{Alive, Dead, MemberState, NodeName, PushNode, PushPul
 /// # Errors
 ///
 /// Fails if the exchange failed or the response is not a push/pull.
-pub(super) fn state_in(answer: Result<Option<StreamMessage>, ContactError>) -> Result<PushPull, ContactError> {
+pub(super) fn remote_state(answer: Result<Option<StreamMessage>, ContactError>) -> Result<PushPull, ContactError> {
     match answer? {
         Some(StreamMessage::PushPull(remote)) => Ok(remote),
         Some(StreamMessage::Error(error)) => Err(ContactError::rejected(&error)),
@@ -49,17 +49,17 @@ pub(super) fn check_versions(peer: Option<&PushNode>, shared: &mut Shared) -> Re
 
 /// Returns whether this node exchanged state with itself. Every node lists itself, so a list that contains only this
 /// node must be its own.
-pub(super) fn is_our_own(remote: &PushPull, shared: &Shared) -> bool {
+pub(super) fn is_own_state(remote: &PushPull, shared: &Shared) -> bool {
     let is_own = |node: &PushNode| shared.is_self(&node.name) && is_at(node, shared.local.addr);
     !remote.nodes.is_empty() && remote.nodes.iter().all(is_own)
 }
 
 /// Converts a push/pull entry to a message, or returns `None` if its state is unknown. Suspicions are attributed to
 /// this node, `own`.
-pub(super) fn message_of(node: PushNode, via: Via, own: &NodeName) -> Option<MemberMessage> {
+pub(super) fn to_message(node: PushNode, origin: Origin, own: &NodeName) -> Option<MemberMessage> {
     let PushNode { name, addr, port, meta, incarnation, state, vsn } = node;
     Some(match state? {
-        MemberState::Alive => MemberMessage::Alive(Alive { incarnation, node: name, addr, port, meta, vsn }, via),
+        MemberState::Alive => MemberMessage::Alive(Alive { incarnation, node: name, addr, port, meta, vsn }, origin),
         MemberState::Left => MemberMessage::Dead(Dead { incarnation, node: name.clone(), from: name }),
         MemberState::Dead | MemberState::Suspect => {
             MemberMessage::Suspect(Suspect { incarnation, node: name, from: own.clone() })

@@ -157,7 +157,7 @@ pub use crate::wire::MAX_META;
 pub use crate::wire::message::UserBroadcast;
 
 use self::catch_up::CatchUp;
-use self::gossip::{GossipRounds, Hurry};
+use self::gossip::{EarlyRounds, GossipRounds};
 use self::joins::Joins;
 use self::label_checks::LabelChecks;
 use self::labels::Labels;
@@ -183,7 +183,7 @@ pub struct Swim {
     probing: Probing,
     responder: Responder,
     gossip_rounds: GossipRounds,
-    hurry: Hurry,
+    early_rounds: EarlyRounds,
     push_pulls: PushPulls,
     joins: Joins,
     rejoin: Rejoin,
@@ -231,12 +231,12 @@ impl Swim {
         let shared = &mut swim.shared;
         swim.rejoin = Rejoin::with_seeds(state.seeds);
         // Another node may have joined through the previous core.
-        swim.catch_up.hosts();
+        swim.catch_up.mark_as_seed();
         let mut suspects = Vec::new();
         for member in state.members {
             match member.state {
                 MemberState::Suspect => suspects.push(member.name.clone()),
-                MemberState::Dead => swim.rejoin.lost(member.since, &member),
+                MemberState::Dead => swim.rejoin.member_failed(member.since, &member),
                 MemberState::Alive | MemberState::Left => {}
             }
             shared.members.insert(member, &mut shared.effects.rng);
@@ -251,7 +251,7 @@ impl Swim {
         }
         swim.start(now.mono);
         if state.left {
-            swim.leave_again(now.mono);
+            swim.resume_leave(now.mono);
         }
         swim.shared.announce();
         swim.push_pulls.begin_with_random(now.mono, 2, Purpose::Repair, &mut swim.shared);
@@ -265,7 +265,7 @@ impl Swim {
             probing: Probing::default(),
             responder: Responder::default(),
             gossip_rounds: GossipRounds::default(),
-            hurry: Hurry::default(),
+            early_rounds: EarlyRounds::default(),
             push_pulls: PushPulls::default(),
             joins: Joins::default(),
             rejoin: Rejoin::default(),
@@ -289,7 +289,7 @@ impl Swim {
         if let Some(at) = effects.random_phase(now, config.push_pull_interval) {
             effects.timers.schedule(at, Timer::PushPull);
         }
-        self.rejoin.soon(now, &mut self.shared);
+        self.rejoin.schedule_soon(now, &mut self.shared);
     }
 
     /// Returns the next pending output. Call it until it returns `None`.

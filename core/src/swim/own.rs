@@ -57,19 +57,19 @@ impl Shared {
         if meta.len() > MAX_META {
             return self.effects.stats.refuse_message("own_meta_too_long");
         }
-        self.zones.follow(&meta);
+        self.zones.update_from_meta(&meta);
         self.announce_meta(meta);
     }
 
     /// Announces `meta` if it differs from the current metadata.
     pub(super) fn announce_meta(&mut self, meta: Bytes) {
-        let meta = self.zones.with_present_role(meta);
-        let is_news = self.members.get(&self.local.name).is_some_and(|own| own.announced != meta);
-        if self.is_leaving || !is_news {
+        let meta = self.zones.with_effective_role(meta);
+        let rebroadcast = self.members.get(&self.local.name).is_some_and(|own| own.announced != meta);
+        if self.is_leaving || !rebroadcast {
             return;
         }
         let changed = self.members.change(&self.local.name, |own| {
-            own.announces(meta.clone());
+            own.set_announced(meta.clone());
             own.incarnation = own.incarnation.saturating_add(1);
         });
         let Some(own) = changed else { return };
@@ -100,7 +100,7 @@ impl Shared {
     }
 
     /// Returns the leave message: a dead message from this node about itself (memberlist v0.6.0, state.go, `deadNode`).
-    pub(super) fn goodbye(&self) -> Option<Dead> {
+    pub(super) fn leave_message(&self) -> Option<Dead> {
         let (node, from) = (self.local.name.clone(), self.local.name.clone());
         Some(Dead { incarnation: self.own_incarnation()?, node, from })
     }

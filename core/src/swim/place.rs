@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 pub const MAX_ZONE: usize = 16;
 
 /// Length of the header before the zone name.
-const HEAD: usize = 3;
+const HEADER_LEN: usize = 3;
 
 /// Maximum encoded length of a place.
-pub(super) const MAX_PLACE: usize = HEAD + MAX_ZONE;
+pub(super) const MAX_PLACE: usize = HEADER_LEN + MAX_ZONE;
 
 const VERSION: u8 = 1;
 
@@ -79,7 +79,7 @@ impl<'a> Place<'a> {
     #[must_use]
     pub fn encode(self) -> Option<Bytes> {
         let Self { zone, role } = self;
-        let mut bytes = BytesMut::with_capacity(HEAD + zone.len());
+        let mut bytes = BytesMut::with_capacity(HEADER_LEN + zone.len());
         bytes.put_slice(&[VERSION, role.number(), u8::try_from(zone.len()).ok()?]);
         bytes.put_slice(zone.as_bytes());
         // Validate with the decoder, so that both directions apply the same rules.
@@ -93,7 +93,7 @@ impl<'a> Place<'a> {
         let (role, len) = (NodeRole::of(*role)?, usize::from(*len));
         let zone = std::str::from_utf8(rest.get(..len)?).ok()?;
         let valid = (1..=MAX_ZONE).contains(&len) && !zone.chars().any(char::is_control);
-        valid.then_some((Self { zone, role }, HEAD + len))
+        valid.then_some((Self { zone, role }, HEADER_LEN + len))
     }
 }
 

@@ -45,7 +45,7 @@ struct Probe {
     /// The members asked to ping the target.
     helpers: Vec<SocketAddr>,
     stream: Option<ExchangeId>,
-    stream_answered: bool,
+    stream_acked: bool,
 }
 
 impl Probing {
@@ -61,7 +61,7 @@ impl Probing {
 
     /// Handles [`Timer::Probe`], the start of an interval.
     pub(super) fn interval_due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
-        shared.effects.timers.again(now, due, shared.config.probe_interval, Timer::Probe);
+        shared.effects.timers.schedule_next(now, due, shared.config.probe_interval, Timer::Probe);
         if self.current.is_some() {
             self.overdue = true;
         } else {
@@ -119,7 +119,7 @@ impl Probing {
             nacks: 0,
             helpers: Vec::new(),
             stream: None,
-            stream_answered: false,
+            stream_acked: false,
         });
         send_ping(to, target, seq_no, shared);
     }
@@ -128,8 +128,8 @@ impl Probing {
     pub(super) fn timeout_due(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) {
         let Some(probe) = self.current.as_mut().filter(|probe| probe.seq_no == seq_no) else { return };
         let Some(target) = shared.members.get(&probe.target).cloned() else { return };
-        probe.ask_helpers(&target, shared);
-        probe.try_stream(now, &target, shared);
+        probe.send_indirect_pings(&target, shared);
+        probe.send_stream_ping(now, &target, shared);
     }
 
     /// Handles a stream reply. Returns `false` if it does not belong to the current probe.
@@ -138,7 +138,7 @@ impl Probing {
             return false;
         };
         // Do not end the probe yet: an ack may still arrive and show that packets, which gossip needs, get through.
-        probe.stream_answered = matches!(reply, Some(StreamMessage::Ack(ack)) if ack.seq_no == probe.seq_no);
+        probe.stream_acked = matches!(reply, Some(StreamMessage::Ack(ack)) if ack.seq_no == probe.seq_no);
         true
     }
 
@@ -148,10 +148,10 @@ impl Probing {
         for timer in probe.timers {
             shared.effects.timers.cancel(timer);
         }
-        let by_helper = probe.helpers.iter().any(|helper| is_same(*helper, from));
+        let by_helper = probe.helpers.iter().any(|helper| is_same_address(*helper, from));
         shared.effects.stats.probes_saved_by_helpers += u64::from(by_helper);
         let way = if by_helper { ProbeWay::Helpers } else { ProbeWay::Packets };
-        self.detours.answered(now, &probe.target, way);
+        self.detours.record(now, &probe.target, way);
         shared.answered_by(&probe.target, way);
         shared.awareness.improve();
         self.begin_overdue(now, shared);
@@ -171,9 +171,9 @@ impl Probing {
     /// it.
     pub(super) fn end_due(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) -> Option<Suspect> {
         let probe = self.current.take_if(|probe| probe.seq_no == seq_no)?;
-        if probe.stream_answered {
+        if probe.stream_acked {
             shared.effects.stats.probes_saved_by_stream += 1;
-            self.detours.answered(now, &probe.target, ProbeWay::Stream);
+            self.detours.record(now, &probe.target, ProbeWay::Stream);
             shared.answered_by(&probe.target, ProbeWay::Stream);
             shared.awareness.improve();
             return None;
@@ -188,7 +188,7 @@ impl Probing {
 
 impl Probe {
     /// Asks random members to ping the target, using this probe's sequence number.
-    fn ask_helpers(&mut self, target: &Member, shared: &mut Shared) {
+    fn send_indirect_pings(&mut self, target: &Member, shared: &mut Shared) {
         for helper in shared.helpers(target) {
             let Some(to) = helper.socket_addr() else { continue };
             self.helpers.push(to);
@@ -202,14 +202,14 @@ impl Probe {
                 nack,
                 source: shared.source(),
             });
-            shared.with_piggyback(to, &helper, &request);
+            shared.send_with_piggyback(to, &helper, &request);
         }
     }
 
     /// Pings over a stream, for the rest of the probe's time (memberlist v0.6.0, net.go, `sendPingAndWaitForAck`).
-    fn try_stream(&mut self, now: Instant, target: &Member, shared: &mut Shared) {
+    fn send_stream_ping(&mut self, now: Instant, target: &Member, shared: &mut Shared) {
         let timeout = self.deadline.saturating_duration_since(now);
-        if shared.config.disable_tcp_pings || !target.answers_stream_pings() || timeout.is_zero() {
+        if shared.config.disable_tcp_pings || !target.supports_stream_pings() || timeout.is_zero() {
             return;
         }
         let Some(to) = target.socket_addr() else { return };
@@ -228,13 +228,13 @@ fn send_ping(to: SocketAddr, target: &Member, seq_no: u32, shared: &mut Shared) 
     if target.state == MemberState::Suspect {
         let (node, from) = (target.name.clone(), shared.local.name.clone());
         let suspect = Message::Suspect(Suspect { incarnation: target.incarnation, node, from });
-        shared.send_parts(to, &[encode_message(&ping), encode_message(&suspect)], target.reads_checksums());
+        shared.send_parts(to, &[encode_message(&ping), encode_message(&suspect)], target.supports_checksums());
     } else {
-        shared.with_piggyback(to, target, &ping);
+        shared.send_with_piggyback(to, target, &ping);
     }
 }
 
 /// Compares two addresses, allowing for the IPv4-mapped form that a dual-stack socket reports.
-fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
+fn is_same_address(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && one.ip().to_canonical() == other.ip().to_canonical()
 }

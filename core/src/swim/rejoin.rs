@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::config::JOIN_WIDTH;
+use super::config::JOIN_CONCURRENCY;
 use super::member::Member;
 use super::shared::Shared;
 use super::timers::Timer;
@@ -19,16 +19,16 @@ use crate::backoff::Backoff;
 use crate::wire::message::NodeName;
 
 /// How long a failed member is retried. After that, its address may belong to another host.
-const FAILED_KEPT: Duration = Duration::from_secs(24 * 3600);
+const FAILED_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of failed members to retry. Above it, the oldest failure is dropped.
-const FAILED_MAX: usize = 256;
+const MAX_FAILED: usize = 256;
 
 /// Initial backoff of a node without live peers. It doubles with each attempt.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Maximum backoff if `rejoin_interval` is zero.
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// The addresses that this node should be connected to.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ pub(super) struct Rejoin {
     /// The time of the next check. A timer for any other time is stale.
     at: Option<Instant>,
     /// The number of consecutive attempts made without a live peer.
-    alone: u32,
+    isolated_attempts: u32,
 }
 
 impl Rejoin {
@@ -56,15 +56,15 @@ impl Rejoin {
         seeds.dedup();
         if seeds != self.seeds {
             self.seeds = seeds;
-            self.soon(now, shared);
+            self.schedule_soon(now, shared);
         }
     }
 
     /// Records that a member failed at time `at`.
-    pub(super) fn lost(&mut self, at: Instant, member: &Member) {
+    pub(super) fn member_failed(&mut self, at: Instant, member: &Member) {
         let Some(addr) = member.socket_addr() else { return };
         self.failed.insert(member.name.clone(), (at, addr));
-        if self.failed.len() > FAILED_MAX
+        if self.failed.len() > MAX_FAILED
             && let Some(oldest) = self.failed.iter().min_by_key(|(_, (since, _))| *since).map(|(name, _)| name.clone())
         {
             self.failed.remove(&oldest);
@@ -72,17 +72,17 @@ impl Rejoin {
     }
 
     /// Stops retrying a member that is alive again.
-    pub(super) fn found(&mut self, name: &NodeName) {
+    pub(super) fn member_recovered(&mut self, name: &NodeName) {
         self.failed.remove(name);
     }
 
     /// Resets the backoff and schedules a check in about one second.
-    pub(super) fn soon(&mut self, now: Instant, shared: &mut Shared) {
-        self.alone = 0;
-        self.after(now, FIRST_PAUSE, shared);
+    pub(super) fn schedule_soon(&mut self, now: Instant, shared: &mut Shared) {
+        self.isolated_attempts = 0;
+        self.schedule_after(now, INITIAL_BACKOFF, shared);
     }
 
-    fn after(&mut self, now: Instant, pause: Duration, shared: &mut Shared) {
+    fn schedule_after(&mut self, now: Instant, pause: Duration, shared: &mut Shared) {
         let at = now + pause.mul_f64(shared.effects.rng.random_range(0.75..1.25));
         self.at = Some(at);
         shared.effects.timers.schedule(at, Timer::Rejoin);
@@ -94,17 +94,17 @@ impl Rejoin {
             return Vec::new();
         }
         self.at = None;
-        self.failed.retain(|_, (since, _)| now.saturating_duration_since(*since) < FAILED_KEPT);
+        self.failed.retain(|_, (since, _)| now.saturating_duration_since(*since) < FAILED_RETENTION);
 
         let live: BTreeSet<SocketAddr> =
             shared.members.iter().filter(|m| m.is_live()).filter_map(|member| member.socket_addr()).collect();
         let missing = |addr: &SocketAddr| *addr != shared.local.addr && !live.contains(addr);
         let seeds: Vec<SocketAddr> = self.seeds.iter().copied().filter(missing).collect();
         let failed: Vec<SocketAddr> = self.failed.values().map(|(_, addr)| *addr).filter(missing).collect();
-        let mut targets = if shared.has_company() {
-            self.some_of(now, &seeds, &failed, shared)
+        let mut targets = if shared.has_live_peers() {
+            self.pick_targets(now, &seeds, &failed, shared)
         } else {
-            self.anybody(now, [seeds, failed].concat(), shared)
+            self.pick_when_isolated(now, [seeds, failed].concat(), shared)
         };
         targets.sort_unstable();
         targets.dedup();
@@ -113,7 +113,7 @@ impl Rejoin {
     }
 
     /// Picks up to two seeds and one failed member. All members do this, and one success merges the partitions.
-    fn some_of(
+    fn pick_targets(
         &mut self,
         now: Instant,
         seeds: &[SocketAddr],
@@ -122,23 +122,23 @@ impl Rejoin {
     ) -> Vec<SocketAddr> {
         let mut targets: Vec<SocketAddr> = seeds.sample(&mut shared.effects.rng, 2).copied().collect();
         targets.extend(failed.choose(&mut shared.effects.rng));
-        self.alone = 0;
+        self.isolated_attempts = 0;
         let interval = shared.config.rejoin_interval;
         if !interval.is_zero() {
-            self.after(now, interval, shared);
+            self.schedule_after(now, interval, shared);
         }
         targets
     }
 
     /// Picks targets for a node without live peers, and schedules the next attempt with exponential backoff.
-    fn anybody(&mut self, now: Instant, everyone: Vec<SocketAddr>, shared: &mut Shared) -> Vec<SocketAddr> {
-        let targets = everyone.sample(&mut shared.effects.rng, JOIN_WIDTH).copied().collect();
+    fn pick_when_isolated(&mut self, now: Instant, everyone: Vec<SocketAddr>, shared: &mut Shared) -> Vec<SocketAddr> {
+        let targets = everyone.sample(&mut shared.effects.rng, JOIN_CONCURRENCY).copied().collect();
         let interval = shared.config.rejoin_interval;
-        let longest = if interval.is_zero() { LONGEST_PAUSE } else { interval };
-        self.alone = self.alone.saturating_add(1);
+        let longest = if interval.is_zero() { MAX_BACKOFF } else { interval };
+        self.isolated_attempts = self.isolated_attempts.saturating_add(1);
         // Add one, because `soon` already used the first backoff step.
-        let pause = Backoff::new(FIRST_PAUSE, longest).pause_after(self.alone.saturating_add(1));
-        self.after(now, pause, shared);
+        let pause = Backoff::new(INITIAL_BACKOFF, longest).delay_after(self.isolated_attempts.saturating_add(1));
+        self.schedule_after(now, pause, shared);
         targets
     }
 }
@@ -164,9 +164,9 @@ mod tests {
         rejoin.set_seeds(now.mono, [1, 2, 3, 8].map(addr).to_vec(), &mut shared);
         assert_eq!(look(&mut rejoin, &mut shared).1, [addr(8)]);
         let failed = Member { addr: addr(9).ip().into(), ..Member::clone(shared.members.get(&"n3".into()).unwrap()) };
-        rejoin.lost(now.mono, &failed);
+        rejoin.member_failed(now.mono, &failed);
         assert_eq!(look(&mut rejoin, &mut shared).1, [addr(8), addr(9)]);
-        rejoin.found(&failed.name);
+        rejoin.member_recovered(&failed.name);
         assert_eq!(look(&mut rejoin, &mut shared).1, [addr(8)]);
     }
 
@@ -174,7 +174,7 @@ mod tests {
     fn isolated_node_retries_seeds_with_exponential_backoff() {
         let now = Now::read();
         let (mut rejoin, mut shared) = (Rejoin::with_seeds(vec![addr(8)]), shared(now, 1));
-        rejoin.soon(now.mono, &mut shared);
+        rejoin.schedule_soon(now.mono, &mut shared);
         let mut last = now.mono;
         for seconds in [1, 2, 4, 8, 16, 30, 30] {
             let (at, targets) = look(&mut rejoin, &mut shared);

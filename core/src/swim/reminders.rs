@@ -38,7 +38,7 @@ impl Reminders {
         } else {
             Message::Dead(Dead { incarnation, node, from })
         };
-        shared.send_parts(to, &[encode_message(&message)], member.reads_checksums());
+        shared.send_parts(to, &[encode_message(&message)], member.supports_checksums());
     }
 
     /// Forgets a member that has announced a higher incarnation.

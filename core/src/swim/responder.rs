@@ -51,7 +51,7 @@ impl Responder {
         // Piggyback broadcasts only for members, so that forged pings cannot use up their transmissions.
         let member = ping.source.as_ref().and_then(|source| shared.members.get(&source.node));
         match member.filter(|member| member.socket_addr() == Some(to)).cloned() {
-            Some(member) => shared.with_piggyback(to, &member, &ack),
+            Some(member) => shared.send_with_piggyback(to, &member, &ack),
             None => shared.send(to, &ack),
         }
     }

@@ -9,12 +9,12 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::Swim;
-use super::announcements::Via;
+use super::announcements::Origin;
 use super::api::{ExchangeId, Input, Output};
 use super::contact::{Contact, ContactError, ContactErrorKind};
 use super::gossip::{gossip, gossip_now, send_compact, send_user};
 use super::merge;
-use super::push_pulls::{AcceptedPushPull, DialedPushPull, IN_SHORT, Purpose};
+use super::push_pulls::{AcceptedPushPull, COMPACT_PLACEHOLDER, DialedPushPull, Purpose};
 use super::rules::{MemberChange, MemberMessage};
 use super::timers::Timer;
 use crate::clock::Now;
@@ -35,7 +35,7 @@ impl Swim {
         while let Some((due, timer)) = self.shared.effects.timers.pop_due(now) {
             self.on_timer(now, due, timer);
         }
-        if std::mem::take(&mut self.shared.zones.must_ask) {
+        if std::mem::take(&mut self.shared.zones.needs_push_pull) {
             self.push_pulls.bridge_lost(now, &mut self.shared);
         }
         self.gossip_rounds.wake(now, &mut self.shared);
@@ -54,20 +54,20 @@ impl Swim {
             Input::UserState { exchange, bytes } => self.on_user_state(now, exchange, bytes),
             Input::Join { id, seeds } => {
                 self.joins.begin(now, id, seeds, None, shared);
-                self.go_on_with_join(now, id);
+                self.continue_join(now, id);
             }
             Input::FirstJoin { id, seeds, enough } => {
                 self.joins.begin(now, id, seeds, Some(enough), shared);
-                self.go_on_with_join(now, id);
+                self.continue_join(now, id);
             }
             Input::SetSeeds(seeds) => self.rejoin.set_seeds(now, seeds, shared),
             Input::Leave => self.on_leave(now),
             Input::Broadcast(broadcast) => {
                 // Heartbeats need no early round: they are frequent, and a member that misses one gets the next.
-                let is_news = broadcast.beats.is_empty() && !broadcast.local;
+                let rebroadcast = broadcast.beats.is_empty() && !broadcast.local;
                 shared.broadcast_user(broadcast);
-                if is_news {
-                    self.hurry.wanted(now, shared);
+                if rebroadcast {
+                    self.early_rounds.request(now, shared);
                 }
             }
             Input::GossipNow => gossip_now(now, shared),
@@ -89,7 +89,7 @@ impl Swim {
             Timer::RelayNack(seq_no) => self.responder.nack_due(seq_no, shared),
             Timer::RelayEnd(seq_no) => self.responder.end_due(seq_no),
             Timer::Gossip => self.gossip_rounds.due(now, due, shared),
-            Timer::GossipSoon => self.hurry.due(now, shared),
+            Timer::EarlyGossip => self.early_rounds.due(now, shared),
             Timer::PushPull => self.push_pulls.interval_due(now, due, shared),
             Timer::Rejoin => {
                 let targets = self.rejoin.due(now, due, shared);
@@ -99,14 +99,14 @@ impl Swim {
                 let target = self.catch_up.due(due, shared);
                 self.contact(now, target, Purpose::CatchUp);
             }
-            Timer::JoinAgain(id, to) if shared.is_leaving => {
+            Timer::JoinRetry(id, to) if shared.is_leaving => {
                 let error = ContactError::from("this node is leaving the cluster".to_owned());
                 self.on_push_pull_end(now, DialedPushPull { to, purpose: Purpose::Join(id) }, Contact::Failed(error));
             }
-            Timer::JoinAgain(id, seed) => self.contact(now, [seed], Purpose::Join(id)),
+            Timer::JoinRetry(id, seed) => self.contact(now, [seed], Purpose::Join(id)),
             Timer::JoinWiden(id) => {
                 self.joins.widen(now, id, shared);
-                self.go_on_with_join(now, id);
+                self.continue_join(now, id);
             }
             Timer::JoinGrace(id) => self.joins.grace_due(id, shared),
             Timer::Suspicion(name) => {
@@ -134,7 +134,7 @@ impl Swim {
             Ok(packet) => packet,
             Err(error) => return self.on_unreadable_packet(from, error),
         };
-        self.labels.heard_from(from, &packet.label, &self.shared.members);
+        self.labels.record_label(from, &packet.label, &self.shared.members);
         for refused in &packet.refused {
             self.shared.effects.stats.refuse_message(refused.reason());
         }
@@ -147,11 +147,11 @@ impl Swim {
         self.shared.effects.stats.refuse_packet(error.reason());
         if let WireError::WrongLabel { got } = &error {
             self.labels.refused(got);
-            self.labels.heard_from(from, got, &self.shared.members);
+            self.labels.record_label(from, got, &self.shared.members);
         }
         // The sender probably belongs to another cluster, or is a member with a different configuration.
         if matches!((&error).into(), ContactErrorKind::Label | ContactErrorKind::Keys) {
-            self.shared.effects.push(Output::Stranger { from, error });
+            self.shared.effects.push(Output::PacketRejected { from, error });
         }
     }
 
@@ -164,7 +164,7 @@ impl Swim {
             Message::IndirectPing(ping) => self.responder.indirect_ping(now, from, &ping, &mut self.shared),
             Message::Ack(ack) => self.on_ack(now, from, &ack),
             Message::Nack(nack) => self.probing.nack(nack),
-            Message::Alive(alive) => self.apply(now, MemberMessage::Alive(alive, Via::Packet(from))),
+            Message::Alive(alive) => self.apply(now, MemberMessage::Alive(alive, Origin::Packet(from))),
             Message::Suspect(suspect) => self.apply(now, MemberMessage::Suspect(suspect)),
             Message::Dead(dead) => self.apply(now, MemberMessage::Dead(dead)),
             Message::User(bytes) => self.on_user_message(bytes),
@@ -210,19 +210,19 @@ impl Swim {
         let gone = match change {
             None => return,
             Some(MemberChange::New(name)) => {
-                self.rejoin.found(&name);
-                return self.catch_up.ask_soon(now, shared);
+                self.rejoin.member_recovered(&name);
+                return self.catch_up.schedule_push_pull(now, shared);
             }
-            Some(MemberChange::Renewed(name)) => return self.rejoin.found(&name),
+            Some(MemberChange::Renewed(name)) => return self.rejoin.member_recovered(&name),
             Some(MemberChange::Failed(member)) => {
-                self.rejoin.lost(now, &member);
+                self.rejoin.member_failed(now, &member);
                 member
             }
             Some(MemberChange::Left(member)) => member,
         };
         self.probing.forget(&gone.name);
-        if !shared.is_self(&gone.name) && !shared.has_company() {
-            self.rejoin.soon(now, shared);
+        if !shared.is_self(&gone.name) && !shared.has_live_peers() {
+            self.rejoin.schedule_soon(now, shared);
         }
     }
 
@@ -239,13 +239,13 @@ impl Swim {
         let answer = match message {
             StreamMessage::PushPull(remote) => {
                 let is_join = remote.join;
-                let in_short = remote.user_state == IN_SHORT;
+                let in_short = remote.user_state == COMPACT_PLACEHOLDER;
                 let accepted = self.push_pulls.accept(now, exchange, from, label, remote, &mut self.shared);
                 if accepted && is_join {
-                    self.catch_up.hosts();
+                    self.catch_up.mark_as_seed();
                 }
                 if accepted && in_short {
-                    self.on_user_state(now, exchange, IN_SHORT);
+                    self.on_user_state(now, exchange, COMPACT_PLACEHOLDER);
                 }
                 // The response is sent once the application's state is available.
                 return;
@@ -274,18 +274,18 @@ impl Swim {
         }
         let Some(dialed) = self.push_pulls.ended(exchange) else { return };
         let before = self.shared.own_incarnation();
-        let contact = match merge::state_in(result) {
+        let contact = match merge::remote_state(result) {
             // The seed is busy with other joins. Do not add it as a member yet, or it would not treat this node as a
             // newcomer on the retry.
             Ok(remote)
                 if dialed.purpose.is_join()
-                    && remote.user_state == IN_SHORT
-                    && !merge::is_our_own(&remote, &self.shared) =>
+                    && remote.user_state == COMPACT_PLACEHOLDER
+                    && !merge::is_own_state(&remote, &self.shared) =>
             {
-                let label = self.labels.check_answer(remote.label.as_ref(), &mut self.shared);
+                let label = self.labels.check_response(remote.label.as_ref(), &mut self.shared);
                 match (label, dialed.purpose) {
                     (Err(error), _) => Contact::Failed(error),
-                    (Ok(()), Purpose::Join(id)) => match self.joins.come_again(now, id, dialed.to, &mut self.shared) {
+                    (Ok(()), Purpose::Join(id)) => match self.joins.schedule_retry(now, id, dialed.to, &mut self.shared) {
                         Some(contact) => contact,
                         None => return,
                     },
@@ -294,7 +294,7 @@ impl Swim {
                     }
                 }
             }
-            Ok(remote) => self.merge_answer(now, dialed, remote),
+            Ok(remote) => self.merge_response(now, dialed, remote),
             Err(error) => Contact::Failed(error),
         };
         let has_refuted = self.shared.own_incarnation() != before;
@@ -313,13 +313,13 @@ impl Swim {
         // The response is already sent, so the peer does not learn if its state is rejected. That is only counted.
         if merge::check_versions(peer, &mut self.shared).is_ok() {
             self.twin.requested(&remote.nodes, &self.shared);
-            self.merge(now, remote, Via::Request);
+            self.merge(now, remote, Origin::Request);
         }
     }
 
-    fn merge_answer(&mut self, now: Instant, dialed: DialedPushPull, remote: PushPull) -> Contact {
+    fn merge_response(&mut self, now: Instant, dialed: DialedPushPull, remote: PushPull) -> Contact {
         let peer = remote.nodes.iter().find(|node| merge::is_at(node, dialed.to));
-        let label = self.labels.check_answer(remote.label.as_ref(), &mut self.shared);
+        let label = self.labels.check_response(remote.label.as_ref(), &mut self.shared);
         if let Err(error) = label.and_then(|()| merge::check_versions(peer, &mut self.shared)) {
             return Contact::Failed(error);
         }
@@ -327,23 +327,23 @@ impl Swim {
             self.twin.joined(now, dialed.to, &remote.nodes, &mut self.shared);
         }
         // A zone learns about other zones only through its bridge.
-        let is_news = self.shared.is_bridge() || self.catch_up.is_news_to_others(dialed.purpose);
-        self.merge(now, remote, Via::Answer { is_news })
+        let rebroadcast = self.shared.is_bridge() || self.catch_up.should_rebroadcast(dialed.purpose);
+        self.merge(now, remote, Origin::Answer { rebroadcast })
     }
 
     /// Merges a peer's state: first the members, then the application's state.
-    fn merge(&mut self, now: Instant, remote: PushPull, via: Via) -> Contact {
-        if merge::is_our_own(&remote, &self.shared) {
-            return Contact::Ourselves;
+    fn merge(&mut self, now: Instant, remote: PushPull, origin: Origin) -> Contact {
+        if merge::is_own_state(&remote, &self.shared) {
+            return Contact::OwnAddress;
         }
         let PushPull { join, nodes, user_state, label: _ } = remote;
         for node in nodes {
-            match merge::message_of(node, via, &self.shared.local.name) {
+            match merge::to_message(node, origin, &self.shared.local.name) {
                 Some(message) => self.apply(now, message),
                 None => self.shared.effects.stats.refuse_message("member_state_unknown"),
             }
         }
-        if !user_state.is_empty() && user_state != IN_SHORT {
+        if !user_state.is_empty() && user_state != COMPACT_PLACEHOLDER {
             self.shared.effects.push(Output::RemoteState { bytes: user_state, join });
         }
         Contact::Answered
@@ -358,7 +358,7 @@ impl Swim {
         }
     }
 
-    fn go_on_with_join(&mut self, now: Instant, id: u64) {
+    fn continue_join(&mut self, now: Instant, id: u64) {
         let targets = self.joins.next(id, &mut self.shared);
         self.contact(now, targets, Purpose::Join(id));
     }
@@ -370,7 +370,7 @@ impl Swim {
         self.shared.effects.stats.push_pulls_failed += u64::from(has_failed);
         if purpose.is_join() {
             self.shared.effects.push(Output::Contacted { to, contact: contact.clone() });
-            self.leave.say_goodbye_to(to, &mut self.shared);
+            self.leave.send_leave_to(to, &mut self.shared);
         }
         match purpose {
             Purpose::Join(id) => {
@@ -378,9 +378,9 @@ impl Swim {
                     self.catch_up.joined(now, to, &mut self.shared);
                 }
                 self.joins.contacted(now, id, to, contact, &mut self.shared);
-                self.go_on_with_join(now, id);
+                self.continue_join(now, id);
             }
-            Purpose::CatchUp if has_failed => self.catch_up.ask_soon(now, &mut self.shared),
+            Purpose::CatchUp if has_failed => self.catch_up.schedule_push_pull(now, &mut self.shared),
             Purpose::CatchUp | Purpose::Periodic | Purpose::Repair | Purpose::Rejoin => {}
         }
     }
@@ -390,23 +390,23 @@ impl Swim {
         if !self.leave.begin(&mut self.shared) {
             return;
         }
-        for dialed in self.push_pulls.give_up_unsent() {
+        for dialed in self.push_pulls.cancel_unsent() {
             let error = ContactError::from("this node is leaving the cluster".to_owned());
             self.on_push_pull_end(now, dialed, Contact::Failed(error));
         }
-        if let Some(goodbye) = self.shared.goodbye() {
-            self.apply(now, MemberMessage::Dead(goodbye));
+        if let Some(leave_message) = self.shared.leave_message() {
+            self.apply(now, MemberMessage::Dead(leave_message));
         }
-        self.leave.limit_time(now, &mut self.shared);
+        self.leave.schedule_timeout(now, &mut self.shared);
         gossip(now, &mut self.shared);
     }
 
     /// Repeats the leave message after a restart of the core, because it is unknown which members received it.
-    pub(super) fn leave_again(&mut self, now: Instant) {
+    pub(super) fn resume_leave(&mut self, now: Instant) {
         self.leave.begin(&mut self.shared);
-        if let Some(goodbye) = self.shared.goodbye() {
-            self.shared.broadcast_member(goodbye.node.clone(), &Message::Dead(goodbye));
+        if let Some(leave_message) = self.shared.leave_message() {
+            self.shared.broadcast_member(leave_message.node.clone(), &Message::Dead(leave_message));
         }
-        self.leave.limit_time(now, &mut self.shared);
+        self.leave.schedule_timeout(now, &mut self.shared);
     }
 }

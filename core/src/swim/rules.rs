@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::announcements::{Announcements, Via};
+use super::announcements::{Announcements, Origin};
 use super::api::MemberEvent;
 use super::member::Member;
 use super::reminders::Reminders;
@@ -27,7 +27,7 @@ pub const INCARNATION_JUMP: u32 = 1 << 16;
 #[derive(Clone, Debug)]
 pub(super) enum MemberMessage {
     /// The member is alive. Admission depends on how the message arrived.
-    Alive(Alive, Via),
+    Alive(Alive, Origin),
     /// A peer could not reach the member.
     Suspect(Suspect),
     /// The member is dead or is leaving.
@@ -59,7 +59,7 @@ impl Rules {
     /// Applies a message, and rebroadcasts it if it is accepted.
     pub(super) fn apply(&mut self, now: Instant, message: MemberMessage, shared: &mut Shared) -> Option<MemberChange> {
         match message {
-            MemberMessage::Alive(alive, via) => self.alive(now, alive, via, shared),
+            MemberMessage::Alive(alive, origin) => self.alive(now, alive, origin, shared),
             MemberMessage::Suspect(suspect) => {
                 self.suspect(now, suspect, shared);
                 None
@@ -79,14 +79,14 @@ impl Rules {
         self.suspicions.start(now, name, shared.local.name.clone(), shared);
     }
 
-    fn alive(&mut self, now: Instant, alive: Alive, via: Via, shared: &mut Shared) -> Option<MemberChange> {
+    fn alive(&mut self, now: Instant, alive: Alive, origin: Origin, shared: &mut Shared) -> Option<MemberChange> {
         let is_self = shared.is_self(&alive.node);
         if is_self && shared.is_leaving {
             return None;
         }
         let known = shared.members.get(&alive.node).cloned();
-        let vsn = self.announcements.admit(now, &alive, via, known.as_ref(), shared)?;
-        let Some(known) = known else { return Some(add(now, alive, vsn, via, shared)) };
+        let vsn = self.announcements.admit(now, &alive, origin, known.as_ref(), shared)?;
+        let Some(known) = known else { return Some(add(now, alive, vsn, origin, shared)) };
         if is_self {
             let is_echo = alive.incarnation == known.incarnation && alive.meta == known.announced && vsn == known.vsn;
             if alive.incarnation >= known.incarnation && !is_echo {
@@ -114,7 +114,7 @@ impl Rules {
         }
         match member.state {
             MemberState::Alive if shared.is_self(&suspect.node) => shared.refute(suspect.incarnation),
-            MemberState::Alive => self.begin_to_suspect(now, suspect, shared),
+            MemberState::Alive => self.start_suspicion(now, suspect, shared),
             // As in memberlist, a higher incarnation is only another confirmation. If it restarted the timeout, a peer
             // could keep a dead member in the cluster.
             MemberState::Suspect => {
@@ -126,7 +126,7 @@ impl Rules {
         }
     }
 
-    fn begin_to_suspect(&mut self, now: Instant, suspect: Suspect, shared: &mut Shared) {
+    fn start_suspicion(&mut self, now: Instant, suspect: Suspect, shared: &mut Shared) {
         shared.effects.stats.suspect_accepted += 1;
         shared.broadcast_member(suspect.node.clone(), &Message::Suspect(suspect.clone()));
         let changed = shared.members.change(&suspect.node, |member| {
@@ -177,9 +177,9 @@ impl Rules {
 }
 
 /// Adds a member that was unknown.
-fn add(now: Instant, alive: Alive, vsn: Vsn, via: Via, shared: &mut Shared) -> MemberChange {
+fn add(now: Instant, alive: Alive, vsn: Vsn, origin: Origin, shared: &mut Shared) -> MemberChange {
     shared.effects.stats.alive_accepted += 1;
-    if !matches!(via, Via::Answer { is_news: false }) {
+    if !matches!(origin, Origin::Answer { rebroadcast: false }) {
         shared.broadcast_member(alive.node.clone(), &Message::Alive(alive.clone()));
     }
     let name = alive.node.clone();
@@ -209,7 +209,7 @@ fn renew(now: Instant, alive: Alive, vsn: Vsn, known: &Member, shared: &mut Shar
         member.incarnation = alive.incarnation;
         member.addr = alive.addr;
         member.port = alive.port;
-        member.announces(alive.meta);
+        member.set_announced(alive.meta);
         member.vsn = vsn;
         if member.state != MemberState::Alive {
             member.state = MemberState::Alive;

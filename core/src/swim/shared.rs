@@ -12,7 +12,7 @@ use rand::rngs::{SmallRng, StdRng};
 
 use super::api::{LocalNode, Output};
 use super::awareness::Awareness;
-use super::broadcasts::{Audience, Broadcasts, LEAST_TRANSMITS, retransmit_limit};
+use super::broadcasts::{Audience, Broadcasts, MIN_TRANSMITS, retransmit_limit};
 use super::config::SwimConfig;
 use super::effects::Effects;
 use super::member::Member;
@@ -31,7 +31,7 @@ pub(super) struct Shared {
     pub(super) members: MemberTable,
     pub(super) zones: Zones,
     /// When another node last announced this node's name. Messages addressed to that name may go to the other node.
-    pub(super) name_taken: Option<Instant>,
+    pub(super) name_conflict_at: Option<Instant>,
     /// The local health score.
     pub(super) awareness: Awareness,
     pub(super) broadcasts: Broadcasts,
@@ -49,7 +49,7 @@ impl Shared {
             config,
             local,
             is_leaving: false,
-            name_taken: None,
+            name_conflict_at: None,
             members: MemberTable::new(&mut nonces),
             broadcasts: Broadcasts::new(),
             effects: Effects::new(rng, nonces),
@@ -62,7 +62,7 @@ impl Shared {
     }
 
     /// Returns whether any other member is alive or suspect.
-    pub(super) fn has_company(&self) -> bool {
+    pub(super) fn has_live_peers(&self) -> bool {
         self.members.iter().any(|member| member.is_live() && member.name != self.local.name)
     }
 
@@ -74,7 +74,7 @@ impl Shared {
             for member in self.members.iter().filter(|member| member.is_live() && member.name != self.local.name) {
                 let which = if member.reads_compact() { &mut audience.compact } else { &mut audience.others };
                 *which = true;
-                audience.ours |= member.reads_own_types();
+                audience.own_types |= member.reads_own_types();
             }
             self.audience = (changes, audience);
         }
@@ -105,7 +105,7 @@ impl Shared {
     /// Returns the transmit limits for membership messages and for user broadcasts.
     pub(super) fn retransmit_limits(&self) -> [u32; 2] {
         let limit = self.retransmit_limit();
-        [limit, limit.max(LEAST_TRANSMITS)]
+        [limit, limit.max(MIN_TRANSMITS)]
     }
 
     /// Sends one message by itself, without a checksum.
@@ -138,17 +138,17 @@ impl Shared {
     /// effect. User broadcasts are not piggybacked to other zones, because probes cross zones all the time.
     ///
     /// Sources: SWIM §4.1; memberlist v0.6.0, net.go, `sendMsg`.
-    pub(super) fn with_piggyback(&mut self, to: SocketAddr, member: &Member, message: &Message) {
+    pub(super) fn send_with_piggyback(&mut self, to: SocketAddr, member: &Member, message: &Message) {
         let first = encode_message(message);
         let room = self.message_budget().saturating_sub(COMPOUND_HEADER + COMPOUND_PART + first.len());
         let limits = self.retransmit_limits();
         let mut parts = vec![first];
         // Annulus-only value types are sent only in gossip rounds.
-        parts.extend(match self.zones.are_apart(member) {
+        parts.extend(match self.zones.is_in_other_zone(member) {
             true => self.broadcasts.members.fetch(room, COMPOUND_PART, limits[0]),
             false => self.broadcasts.fetch(room, limits, false),
         });
-        self.send_parts(to, &parts, member.reads_checksums() && parts.len() > 1);
+        self.send_parts(to, &parts, member.supports_checksums() && parts.len() > 1);
     }
 
     /// Sends one user message over its own stream.

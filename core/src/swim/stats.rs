@@ -49,11 +49,11 @@ pub struct Stats {
     /// Push/pulls accepted from peers.
     pub push_pulls_accepted: u64,
     /// Push/pulls from peers that were rejected because too many were in progress.
-    pub push_pulls_turned_away: u64,
+    pub push_pulls_rejected: u64,
     /// Push/pulls that were not merged because the peer's versions are incompatible.
     pub merges_refused: u64,
     /// Leave messages that were not sent often enough within `leave_timeout`.
-    pub goodbyes_unheard: u64,
+    pub leaves_timed_out: u64,
     /// Target selections that used zone-aware routing.
     pub zone_choices: u64,
     /// Zone-aware selections made while some zone had no live bridge.

@@ -28,7 +28,7 @@ pub(super) struct MemberTable {
 
 impl MemberTable {
     pub(super) fn new(rng: &mut impl Rng) -> Self {
-        Self { members: Vec::new(), index: Map::with_hasher(HashKeys::draw(rng)), changes: 0 }
+        Self { members: Vec::new(), index: Map::with_hasher(HashKeys::random(rng)), changes: 0 }
     }
 
     /// Returns a counter that increases when a member is added, changed or removed. Reordering does not count.
@@ -99,7 +99,7 @@ impl MemberTable {
     }
 
     /// Removes and returns the older half, rounded up, of the dead and left members other than `keep`.
-    pub(super) fn forget_older_half_of_the_dead(&mut self, keep: &NodeName) -> Vec<Arc<Member>> {
+    pub(super) fn evict_oldest_dead(&mut self, keep: &NodeName) -> Vec<Arc<Member>> {
         let mut ages: Vec<_> =
             self.members.iter().filter(|m| m.name != *keep && !m.is_live()).map(|m| m.since).collect();
         if ages.is_empty() {
@@ -121,13 +121,18 @@ impl MemberTable {
         rng: &mut SmallRng,
         wanted: impl Fn(&Member) -> bool,
     ) -> Vec<Arc<Member>> {
-        let places = draw(count, self.members.len(), rng, |i| wanted(&self.members[i]));
+        let places = sample_indexes(count, self.members.len(), rng, |i| wanted(&self.members[i]));
         places.into_iter().filter_map(|i| self.at(i)).cloned().collect()
     }
 }
 
 /// Returns up to `count` distinct random indexes below `len` that satisfy `wanted`.
-pub(super) fn draw(count: usize, len: usize, rng: &mut SmallRng, wanted: impl Fn(usize) -> bool) -> Vec<usize> {
+pub(super) fn sample_indexes(
+    count: usize,
+    len: usize,
+    rng: &mut SmallRng,
+    wanted: impl Fn(usize) -> bool,
+) -> Vec<usize> {
     if count == 0 || len == 0 {
         return Vec::new();
     }

@@ -28,7 +28,7 @@ pub(super) enum Timer {
     /// Send gossip.
     Gossip,
     /// Run an early gossip round.
-    GossipSoon,
+    EarlyGossip,
     /// Start the periodic push/pull.
     PushPull,
     /// Contact missing seeds and failed members.
@@ -36,7 +36,7 @@ pub(super) enum Timer {
     /// Repeat the push/pull after a join.
     CatchUp,
     /// Retry a busy seed for the join with this ID.
-    JoinAgain(u64, SocketAddr),
+    JoinRetry(u64, SocketAddr),
     /// Contact more seeds concurrently for the join with this ID.
     JoinWiden(u64),
     /// Stop waiting for the remaining seeds of the join with this ID.
@@ -73,7 +73,7 @@ impl Timers {
     }
 
     /// Schedules the next round of periodic work that was due at `due`. Rounds that were missed are skipped.
-    pub(super) fn again(&mut self, now: Instant, due: Instant, interval: Duration, timer: Timer) {
+    pub(super) fn schedule_next(&mut self, now: Instant, due: Instant, interval: Duration, timer: Timer) {
         let next = due + interval;
         self.schedule(if next > now { next } else { now + interval }, timer);
     }

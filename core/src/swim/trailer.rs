@@ -15,13 +15,13 @@ use crate::wire::MAX_META;
 
 /// Maximum length of the application's metadata, in bytes. It leaves space for the zone prefix and for the trailer
 /// entries that Annulus nodes depend on.
-pub const MAX_APPLICATION_META: usize = MAX_META - END - 4 - MAX_PLACE - 3;
+pub const MAX_APPLICATION_META: usize = MAX_META - FOOTER_LEN - 4 - MAX_PLACE - 3;
 
 /// The marker that ends a trailer.
-const MARK: [u8; 4] = *b"ann\xb5";
+const MAGIC: [u8; 4] = *b"ann\xb5";
 
 /// Size of the total-length byte and the marker.
-const END: usize = 1 + MARK.len();
+const FOOTER_LEN: usize = 1 + MAGIC.len();
 
 /// The entry type for the address of the node's HTTP API.
 const API: u8 = 2;
@@ -33,7 +33,7 @@ const COMPACT: u8 = 3;
 const OWN_TYPES: u8 = 4;
 
 /// The entry type for the length of the prefix before the application's metadata.
-const FRONT: u8 = 5;
+const PREFIX_LEN: u8 = 5;
 
 /// The entry type for [`Mirroring`]. Its value is one byte.
 const MIRRORING: u8 = 6;
@@ -91,7 +91,7 @@ impl Trailer {
                 COMPACT => trailer.compact = true,
                 OWN_TYPES => trailer.own_types = true,
                 MIRRORING => trailer.mirroring = Some(Mirroring::read(value)),
-                FRONT => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
+                PREFIX_LEN => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
                 _ => {}
             }
         }
@@ -102,14 +102,14 @@ impl Trailer {
     /// and the metadata is returned unchanged if none remain.
     #[must_use]
     pub fn around(&self, application: &Bytes) -> Bytes {
-        let room = MAX_META.saturating_sub(application.len() + END);
+        let room = MAX_META.saturating_sub(application.len() + FOOTER_LEN);
         let has_front = !self.front.is_empty() && self.front.len() + 3 <= room;
         let front = if has_front { &self.front[..] } else { &[] };
         let room = room.saturating_sub(front.len()).min(255);
         let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8)];
         let all: [(u8, &[u8], bool); 5] = [
-            (FRONT, &front_len, has_front),
+            (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types),
             (COMPACT, &[], self.compact),
             (MIRRORING, &mirroring, self.mirroring.is_some()),
@@ -125,12 +125,12 @@ impl Trailer {
         if entries.is_empty() {
             return application.clone();
         }
-        let mut meta = BytesMut::with_capacity(front.len() + application.len() + entries.len() + END);
+        let mut meta = BytesMut::with_capacity(front.len() + application.len() + entries.len() + FOOTER_LEN);
         meta.put_slice(front);
         meta.put_slice(application);
         meta.put_slice(&entries);
         meta.put_u8(entries.len() as u8);
-        meta.put_slice(&MARK);
+        meta.put_slice(&MAGIC);
         meta.freeze()
     }
 }
@@ -154,13 +154,13 @@ impl<'a> Place<'a> {
 
 /// Returns the length of the prefix before the application's metadata. `begin` is the offset of the trailer.
 fn front(meta: &[u8], begin: usize) -> usize {
-    let said = entries(meta, begin).find_map(|(number, value)| (number == FRONT).then(|| value.first())?);
+    let said = entries(meta, begin).find_map(|(number, value)| (number == PREFIX_LEN).then(|| value.first())?);
     said.map(|len| usize::from(*len)).filter(|len| *len <= begin).unwrap_or_default()
 }
 
 /// Iterates over the type and value of each entry in the trailer at offset `begin`.
 fn entries(meta: &[u8], begin: usize) -> impl Iterator<Item = (u8, &[u8])> {
-    let mut rest = meta.get(begin..meta.len() - END).unwrap_or_default();
+    let mut rest = meta.get(begin..meta.len() - FOOTER_LEN).unwrap_or_default();
     std::iter::from_fn(move || {
         let [number, len, more @ ..] = rest else { return None };
         let (value, next) = more.split_at_checked(usize::from(*len))?;
@@ -171,7 +171,7 @@ fn entries(meta: &[u8], begin: usize) -> impl Iterator<Item = (u8, &[u8])> {
 
 /// Returns the offset of the trailer, if there is one.
 fn begin(meta: &[u8]) -> Option<usize> {
-    let before = meta.strip_suffix(&MARK)?;
+    let before = meta.strip_suffix(&MAGIC)?;
     let (len, before) = before.split_last()?;
     let begin = before.len().checked_sub(usize::from(*len))?;
     // Require complete entries, in case other metadata happens to end with the marker.
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(Trailer::default().around(&Bytes::from_static(b"a")), "a");
         // Capability flags take priority over the API address.
         let both = Trailer { compact: true, ..api("http://ring.example.com") };
-        let all = both.around(&Bytes::from(vec![7; MAX_META - END - 10]));
+        let all = both.around(&Bytes::from(vec![7; MAX_META - FOOTER_LEN - 10]));
         assert_eq!(Trailer::of(&all), Some(Trailer { compact: true, ..Trailer::default() }));
         assert_eq!(Trailer::of(&both.around(&Bytes::new())), Some(both));
     }
@@ -256,7 +256,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_metadata_parses_without_panic(meta in proptest::collection::vec(any::<u8>(), 0..64), marked in any::<bool>()) {
-            let meta = Bytes::from([meta, if marked { MARK.to_vec() } else { Vec::new() }].concat());
+            let meta = Bytes::from([meta, if marked { MAGIC.to_vec() } else { Vec::new() }].concat());
             let application = application(&meta);
             let is_inside = |part: &Bytes| part.is_empty() || meta.windows(part.len()).any(|window| window == part);
             prop_assert!(is_inside(&application));

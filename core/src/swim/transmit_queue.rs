@@ -21,7 +21,7 @@ pub(super) trait Broadcast {
     /// Returns the parts that this broadcast covers. Never empty.
     fn parts(&self) -> &[Self::Part];
     /// Returns an additional part that this broadcast supersedes.
-    fn also_replaces(&self) -> Option<Self::Part>;
+    fn also_supersedes(&self) -> Option<Self::Part>;
     /// Returns the version. A broadcast never supersedes one with a higher version.
     fn version(&self) -> u64;
     /// Returns the encoded message.
@@ -82,7 +82,7 @@ impl<T: Broadcast> TransmitQueue<T> {
     pub(super) fn push(&mut self, item: T) {
         let id = self.next_id;
         self.next_id += 1;
-        if let Some(part) = item.also_replaces() {
+        if let Some(part) = item.also_supersedes() {
             self.replace(&part, &item);
         }
         let mut latest = 0;
@@ -159,7 +159,7 @@ impl<T: Broadcast> TransmitQueue<T> {
                 },
             }
         }
-        self.return_sent(taken, limit)
+        self.requeue_sent(taken, limit)
     }
 
     /// Takes up to `count` messages that are longer than `size`, and counts a transmission for each.
@@ -178,7 +178,7 @@ impl<T: Broadcast> TransmitQueue<T> {
                 },
             }
         }
-        self.return_sent(taken, limit)
+        self.requeue_sent(taken, limit)
     }
 
     /// Returns the largest message of up to `room` bytes among those sent `tier` times.
@@ -195,7 +195,7 @@ impl<T: Broadcast> TransmitQueue<T> {
 
     /// Requeues the selected broadcasts that are still below `limit`, and returns all their messages. This runs after
     /// the selection, so that no message is selected twice.
-    fn return_sent(&mut self, taken: Vec<Rank>, limit: u32) -> Vec<Bytes> {
+    fn requeue_sent(&mut self, taken: Vec<Rank>, limit: u32) -> Vec<Bytes> {
         let mut messages = Vec::with_capacity(taken.len());
         for (transmits, len, id) in taken {
             let Some(slot) = self.slots.get_mut(&id.0) else { continue };

@@ -13,12 +13,12 @@ use super::timers::Timer;
 use crate::wire::message::{MemberState, Message, Ping, PushNode};
 
 /// How long after its start a node counts as the later of two. An older node may be serving already.
-const STARTUP: Duration = Duration::from_secs(60);
+const STARTUP_PERIOD: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for the first ack.
-const FIRST_ACK: Duration = Duration::from_secs(3);
+const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a twin that has responded may be silent before it counts as stopped.
-const SILENCE: Duration = Duration::from_secs(10);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Twin {
@@ -38,7 +38,7 @@ struct Check {
 impl Twin {
     /// Creates the state of a process that has just started.
     pub(super) fn starting(now: Instant) -> Self {
-        Self { starting_until: Some(now + STARTUP), check: None }
+        Self { starting_until: Some(now + STARTUP_PERIOD), check: None }
     }
 
     /// Handles the members in a peer's request. If the twin is first seen in a request, this node came first.
@@ -55,13 +55,13 @@ impl Twin {
         }
         let Some(addr) = other_address(nodes, shared) else { return };
         // The twin always lists itself, so its response does not count against a node that is already in a cluster.
-        if addr == seed && shared.has_company() {
+        if addr == seed && shared.has_live_peers() {
             return;
         }
         self.starting_until = None;
         let seq_no = shared.effects.next_seq_no();
         let ping = Ping { seq_no, node: shared.local.name.clone(), source: shared.source() };
-        self.check = Some(Check { addr, ping, until: now + FIRST_ACK });
+        self.check = Some(Check { addr, ping, until: now + FIRST_ACK_TIMEOUT });
         shared.effects.push(Output::Twin { addr, running: true });
         self.due(now, shared);
     }
@@ -86,7 +86,7 @@ impl Twin {
     /// Handles an ack. Returns `true` if it came from the twin.
     pub(super) fn ack(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) -> bool {
         let Some(check) = self.check.as_mut().filter(|check| check.ping.seq_no == seq_no) else { return false };
-        check.until = now + SILENCE;
+        check.until = now + SILENCE_TIMEOUT;
         shared.effects.push(Output::Twin { addr: check.addr, running: true });
         true
     }

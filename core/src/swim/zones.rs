@@ -30,7 +30,7 @@ use rand::rngs::SmallRng;
 
 use super::member::Member;
 use super::place::{NodeRole, Place, with_role};
-use super::table::{MemberTable, draw};
+use super::table::{MemberTable, sample_indexes};
 use crate::wire::message::{MemberState, NodeName};
 
 /// Maximum number of zones tracked, because zone names are easy to forge. Beyond it, members of the smallest zones are
@@ -39,14 +39,14 @@ pub const MAX_ZONES: usize = 16;
 
 /// Number of consecutive cross-zone probes that must need a fallback before a bridge considers itself cut off. It is
 /// more than one because any single packet may be lost.
-const CUT_OFF: u32 = 4;
+const CUT_OFF_PROBES: u32 = 4;
 
 /// Number of members that immediately start state exchanges when their zone loses its last bridge.
-const RESCUERS: usize = 3;
+const REPAIR_MEMBERS: usize = 3;
 
 /// The purpose for which targets are chosen. Each has its own eligible members and its own rotation through the zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Errand {
+pub(super) enum Traffic {
     /// Sending queued broadcasts.
     Gossip,
     /// Sending broadcasts of Annulus-only value types.
@@ -57,9 +57,9 @@ pub(super) enum Errand {
     State,
 }
 
-impl Errand {
+impl Traffic {
     /// Returns whether a member is eligible.
-    fn suits(self, member: &Member) -> bool {
+    fn is_eligible(self, member: &Member) -> bool {
         match self {
             Self::Gossip | Self::State => true,
             Self::OwnTypes => member.reads_own_types(),
@@ -75,18 +75,18 @@ impl Errand {
 
 /// The configured zone and role of this node.
 #[derive(Debug, PartialEq, Eq)]
-struct Home {
+struct LocalZone {
     zone: Arc<str>,
     role: NodeRole,
 }
 
-impl Home {
+impl LocalZone {
     fn of(meta: &[u8]) -> Option<Self> {
         Place::of(meta).map(|place| Self { zone: place.zone.into(), role: place.role })
     }
 
     /// Returns whether a member is known to be in another zone.
-    fn is_apart(&self, member: &Member) -> bool {
+    fn is_in_other_zone(&self, member: &Member) -> bool {
         member.place().is_some_and(|place| place.zone != &*self.zone)
     }
 }
@@ -95,45 +95,45 @@ impl Home {
 #[derive(Debug, Default)]
 pub(super) struct Zones {
     /// `None` if zone-aware routing is disabled.
-    home: Option<Home>,
+    home: Option<LocalZone>,
     /// The number of consecutive cross-zone probes that succeeded only through a fallback.
     detours: u32,
-    crossings: [Crossing; 4],
+    candidate_cache: [Candidates; 4],
     /// Set when the local zone has lost its last bridge and this node must start the recovery exchanges.
-    pub(super) must_ask: bool,
+    pub(super) needs_push_pull: bool,
 }
 
 impl Zones {
     /// Creates the state for a node that announces `meta`.
     pub(super) fn of(meta: &[u8]) -> Self {
-        Self { home: Home::of(meta), ..Self::default() }
+        Self { home: LocalZone::of(meta), ..Self::default() }
     }
 
     /// Resets the state if new metadata changes this node's zone or role.
-    pub(super) fn follow(&mut self, meta: &[u8]) {
-        if Home::of(meta) != self.home {
+    pub(super) fn update_from_meta(&mut self, meta: &[u8]) {
+        if LocalZone::of(meta) != self.home {
             *self = Self::of(meta);
         }
     }
 
     /// Returns whether a member is known to be in a different zone than this node.
-    pub(super) fn are_apart(&self, member: &Member) -> bool {
-        self.home.as_ref().is_some_and(|home| home.is_apart(member))
+    pub(super) fn is_in_other_zone(&self, member: &Member) -> bool {
+        self.home.as_ref().is_some_and(|home| home.is_in_other_zone(member))
     }
 
     /// Returns `meta` with the role to announce: a bridge that is cut off becomes a plain member.
-    pub(super) fn with_present_role(&self, meta: Bytes) -> Bytes {
+    pub(super) fn with_effective_role(&self, meta: Bytes) -> Bytes {
         let Some(home) = &self.home else { return meta };
-        let role = if self.detours < CUT_OFF { home.role } else { NodeRole::Member };
+        let role = if self.detours < CUT_OFF_PROBES { home.role } else { NodeRole::Member };
         if Place::of(&meta).is_none_or(|said| said.role == role) { meta } else { with_role(&meta, role) }
     }
 }
 
 /// The cached candidates for one errand.
 #[derive(Debug, Default)]
-struct Crossing {
+struct Candidates {
     /// The table's change count when the cache was built.
-    made: Option<u64>,
+    built_at: Option<u64>,
     /// The members in the local zone or without a known zone, excluding this node.
     near: Vec<NodeName>,
     /// For each other zone, the members that handle its cross-zone traffic.
@@ -141,7 +141,7 @@ struct Crossing {
     /// Whether this node acts as a bridge.
     is_bridge: bool,
     /// The number of live members in the local zone, including this node.
-    mates: usize,
+    zone_size: usize,
     /// Whether the local zone has a live bridge.
     has_bridge: bool,
     /// Whether any zone lacks a live bridge.
@@ -165,22 +165,22 @@ impl<'a> Zone<'a> {
 
     /// Returns the members that handle cross-zone traffic: the live bridges, or else all live members. If there are
     /// none, the zone may only be partitioned, so returns its suspect and dead members.
-    fn speakers(self) -> Vec<NodeName> {
+    fn gateways(self) -> Vec<NodeName> {
         let first = [self.bridges, self.live, self.lost].into_iter().find(|names| !names.is_empty());
         first.into_iter().flatten().cloned().collect()
     }
 }
 
-impl Crossing {
+impl Candidates {
     /// Rebuilds the cache if the table changed. Returns whether the local zone has just lost its last bridge and this
-    /// node is among the first [`RESCUERS`] live members by name.
-    fn look(&mut self, errand: Errand, home: &Home, own: &NodeName, members: &MemberTable) -> bool {
-        if self.made == Some(members.changes()) {
+    /// node is among the first [`REPAIR_MEMBERS`] live members by name.
+    fn refresh(&mut self, traffic: Traffic, home: &LocalZone, own: &NodeName, members: &MemberTable) -> bool {
+        if self.built_at == Some(members.changes()) {
             return false;
         }
         let was_bridged = self.has_bridge;
         let (mut zones, mut near) = (BTreeMap::<&str, Zone<'_>>::new(), Vec::new());
-        for member in members.iter().filter(|member| member.state != MemberState::Left && errand.suits(member)) {
+        for member in members.iter().filter(|member| member.state != MemberState::Left && traffic.is_eligible(member)) {
             let Some(place) = member.place() else {
                 near.push(&member.name);
                 continue;
@@ -203,17 +203,17 @@ impl Crossing {
             others.sort_by_key(|(name, _)| *name);
         }
         let lacks_bridge = |zone: &Zone<'_>| !zone.live.is_empty() && zone.bridges.is_empty();
-        let has_company = others.iter().any(|(_, zone)| !zone.live.is_empty());
-        self.has_gap = has_company && (lacks_bridge(&ours) || others.iter().any(|(_, zone)| lacks_bridge(zone)));
+        let has_live_peers = others.iter().any(|(_, zone)| !zone.live.is_empty());
+        self.has_gap = has_live_peers && (lacks_bridge(&ours) || others.iter().any(|(_, zone)| lacks_bridge(zone)));
         self.has_bridge = !ours.bridges.is_empty();
         self.is_bridge = !self.has_bridge || ours.bridges.contains(&own);
-        self.mates = ours.live.len();
+        self.zone_size = ours.live.len();
         let rank = ours.live.iter().filter(|name| **name < own).count();
         near.extend(ours.all());
         self.near = near.into_iter().filter(|name| *name != own).cloned().collect();
-        self.far = others.into_iter().map(|(_, zone)| zone.speakers()).filter(|names| !names.is_empty()).collect();
-        self.made = Some(members.changes());
-        was_bridged && !self.has_bridge && has_company && rank < RESCUERS
+        self.far = others.into_iter().map(|(_, zone)| zone.gateways()).filter(|names| !names.is_empty()).collect();
+        self.built_at = Some(members.changes());
+        was_bridged && !self.has_bridge && has_live_peers && rank < REPAIR_MEMBERS
     }
 
     /// Picks a cross-zone target from the next zone in the rotation that has one.
@@ -226,7 +226,7 @@ impl Crossing {
         let count = self.far.len();
         for step in 0..count {
             let zone = self.turns[1].wrapping_add(step) % count;
-            if let Some(found) = some_of(&self.far[zone], 1, members, rng, wanted).pop() {
+            if let Some(found) = sample(&self.far[zone], 1, members, rng, wanted).pop() {
                 self.turns[1] = zone + 1;
                 return Some(found);
             }
@@ -236,7 +236,7 @@ impl Crossing {
 }
 
 /// Returns up to `count` random members from `names` that satisfy `wanted`.
-fn some_of(
+fn sample(
     names: &[NodeName],
     count: usize,
     members: &MemberTable,
@@ -244,5 +244,5 @@ fn some_of(
     wanted: &impl Fn(&Member) -> bool,
 ) -> Vec<Arc<Member>> {
     let member = |i: usize| members.get(&names[i]).filter(|member| wanted(member));
-    draw(count, names.len(), rng, |i| member(i).is_some()).into_iter().filter_map(member).cloned().collect()
+    sample_indexes(count, names.len(), rng, |i| member(i).is_some()).into_iter().filter_map(member).cloned().collect()
 }

@@ -28,7 +28,7 @@ const MAX_VSN: usize = 255;
 /// The fields of a suspect and of a dead message.
 const ACCUSATION: [&str; 3] = ["Incarnation", "Node", "From"];
 
-fn nobody() -> NodeName {
+fn empty_name() -> NodeName {
     NodeName::from("")
 }
 
@@ -44,14 +44,14 @@ impl SourceFields {
     fn into_source(self) -> Option<Source> {
         let nameless = self.node.as_ref().is_none_or(NodeName::is_empty);
         let absent = self.addr.is_none() && self.port == 0 && nameless;
-        (!absent).then(|| Source { addr: self.addr, port: self.port, node: self.node.unwrap_or_else(nobody) })
+        (!absent).then(|| Source { addr: self.addr, port: self.port, node: self.node.unwrap_or_else(empty_name) })
     }
 
     fn read(&mut self, reader: &mut Reader<'_, '_>, field: &str) -> Result<(), WireError> {
         match field {
             "SourceAddr" => self.addr = reader.address()?,
             "SourcePort" => self.port = reader.uint16()?,
-            "SourceNode" => self.node = Some(reader.speaker()?),
+            "SourceNode" => self.node = Some(reader.sender_name()?),
             _ => reader.skip()?,
         }
         Ok(())
@@ -88,7 +88,7 @@ pub(super) fn read_ping(bytes: &[u8], budget: &mut Budget) -> Result<Ping, WireE
         }
         Ok(())
     })?;
-    Ok(Ping { seq_no, node: node.unwrap_or_else(nobody), source: source.into_source() })
+    Ok(Ping { seq_no, node: node.unwrap_or_else(empty_name), source: source.into_source() })
 }
 
 pub(super) fn write_ping(ping: &Ping) -> Vec<u8> {
@@ -116,7 +116,7 @@ pub(super) fn read_indirect_ping(bytes: &[u8], budget: &mut Budget) -> Result<In
         }
         Ok(())
     })?;
-    Ok(IndirectPing { seq_no, target, port, node: node.unwrap_or_else(nobody), nack, source: source.into_source() })
+    Ok(IndirectPing { seq_no, target, port, node: node.unwrap_or_else(empty_name), nack, source: source.into_source() })
 }
 
 pub(super) fn write_indirect_ping(ping: &IndirectPing) -> Vec<u8> {
@@ -179,11 +179,11 @@ fn read_accusation(
         match field {
             "Incarnation" => incarnation = reader.uint32()?,
             "Node" => node = Some(reader.name()?),
-            _ => from = Some(reader.speaker()?),
+            _ => from = Some(reader.sender_name()?),
         }
         Ok(())
     })?;
-    Ok((incarnation, node.unwrap_or_else(nobody), from.unwrap_or_else(nobody)))
+    Ok((incarnation, node.unwrap_or_else(empty_name), from.unwrap_or_else(empty_name)))
 }
 
 fn write_accusation(kind: u8, incarnation: u32, node: &NodeName, from: &NodeName) -> Vec<u8> {
@@ -228,7 +228,7 @@ pub(super) fn read_alive(bytes: &[u8], budget: &mut Budget) -> Result<Alive, Wir
         }
         Ok(())
     })?;
-    Ok(Alive { incarnation, node: node.unwrap_or_else(nobody), addr, port, meta, vsn })
+    Ok(Alive { incarnation, node: node.unwrap_or_else(empty_name), addr, port, meta, vsn })
 }
 
 pub(super) fn write_alive(alive: &Alive) -> Vec<u8> {
@@ -308,7 +308,7 @@ pub(super) fn read_push_node(bytes: &[u8], budget: &mut Budget) -> Result<PushNo
         }
         Ok(())
     })?;
-    Ok(PushNode { name: name.unwrap_or_else(nobody), addr, port, meta, incarnation, state, vsn })
+    Ok(PushNode { name: name.unwrap_or_else(empty_name), addr, port, meta, incarnation, state, vsn })
 }
 
 pub(super) fn write_push_node(writer: &mut Writer, node: &PushNode) {

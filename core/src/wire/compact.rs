@@ -2,24 +2,24 @@
 //!
 //! They travel as user messages, so they work with every transport, label and key. They are sent only to members that
 //! advertise support in their [`Trailer`](crate::swim::Trailer). dskit would parse one as protobuf and count it as
-//! invalid, because no protobuf message starts with [`FIRST`].
+//! invalid, because no protobuf message starts with [`MAGIC`].
 //!
-//! All numbers are little-endian. An entry of a value is identified by its **fingerprint** (`print` in the code): a
+//! All numbers are little-endian. An entry of a value is identified by its **fingerprint**: a
 //! 64-bit hash of the key, the entry's name and all of its content except the timestamp. A node that knows the
 //! fingerprint therefore already has the entry's content.
 //!
-//! Every message starts with [`FIRST`], the kind, and the length-prefixed name of the sender.
+//! Every message starts with [`MAGIC`], the kind, and the length-prefixed name of the sender.
 //!
 //! | kind | body |
 //! |---|---|
 //! | 1 beats | a base timestamp; then per entry its fingerprint and its offset from the base (zigzag varint) |
-//! | 2 ask | fingerprints, 8 bytes each |
-//! | 3 tell | 1 for a response, else 0; then key-value pairs as in the state of a push/pull |
+//! | 2 request | fingerprints, 8 bytes each |
+//! | 3 entries | 1 for a response, else 0; then key-value pairs as in the state of a push/pull |
 //! | 4 compare | the sum of all fingerprints; then the same as beats |
 //! | 5 sketch | symbols: sum (8 bytes), check (4 bytes), count (zigzag varint) |
-//! | 6 larger | the number of symbols requested (4 bytes) |
-//! | 7 keep | a request ID (8 bytes); then key-value pairs as in the state of a push/pull |
-//! | 8 kept | the request ID; the sender's time in milliseconds since the Unix epoch (8 bytes) |
+//! | 6 request sketch | the number of symbols requested (4 bytes) |
+//! | 7 store | a request ID (8 bytes); then key-value pairs as in the state of a push/pull |
+//! | 8 stored | the request ID; the sender's time in milliseconds since the Unix epoch (8 bytes) |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -27,7 +27,7 @@ pub use super::message::Beat;
 use super::message::NodeName;
 
 /// The first byte of every compact message. It is an invalid protobuf tag (field 0, wire type 7).
-pub const FIRST: u8 = 0x07;
+pub const MAGIC: u8 = 0x07;
 
 /// Maximum encoded size of a beat whose timestamp is within a minute of the first one, in bytes.
 pub const BEAT_LEN: usize = 10;
@@ -49,20 +49,20 @@ pub struct Compact {
     /// The sender, which also receives any response.
     pub from: NodeName,
     /// The message body.
-    pub said: Said,
+    pub body: CompactMessage,
 }
 
 /// The body of a compact message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum CompactMessage {
     /// Heartbeats: new timestamps for otherwise unchanged entries.
     Beats(Vec<Beat>),
     /// Requests the entries with these fingerprints.
-    Ask(Vec<u64>),
+    Request(Vec<u64>),
     /// Delivers full entries.
-    Tell {
+    Entries {
         /// Whether this is a response. If so, the receiver does not reply with its own newer entries.
-        is_answer: bool,
+        is_response: bool,
         /// Key-value pairs, encoded as in the state of a push/pull.
         pairs: Bytes,
     },
@@ -76,16 +76,16 @@ pub enum Said {
     /// A sketch of the sender's state, sent when a comparison finds a difference.
     Sketch(Vec<Symbol>),
     /// Requests a sketch with this many symbols, because the previous one was too small to find the differences.
-    Larger(u32),
+    RequestSketch(u32),
     /// Asks the receiver to store entries and acknowledge them.
-    Keep {
+    Store {
         /// The request ID, repeated in the acknowledgement.
         id: u64,
         /// Key-value pairs, encoded as in the state of a push/pull.
         pairs: Bytes,
     },
-    /// Acknowledges a `Keep` request.
-    Kept {
+    /// Acknowledges a `Store` request.
+    Stored {
         /// The ID of the request.
         id: u64,
         /// The sender's time, in milliseconds since the Unix epoch.
@@ -113,12 +113,12 @@ pub enum CompactError {
 /// Returns whether a user message is in the compact encoding.
 #[must_use]
 pub fn is_compact(message: &[u8]) -> bool {
-    message.first() == Some(&FIRST)
+    message.first() == Some(&MAGIC)
 }
 
 /// The path by which a message delivers updates, for tracking how updates reach a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Delivery {
     /// A regular broadcast.
     Broadcast,
     /// A heartbeat. These always fit in small packets, so they do not show whether other updates arrive.
@@ -127,13 +127,13 @@ pub enum Way {
     Repair,
 }
 
-impl Way {
+impl Delivery {
     /// Classifies a user message.
     #[must_use]
     pub fn of(message: &[u8]) -> Self {
         match message {
-            [FIRST, 1 | 4, ..] => Self::Beats,
-            [FIRST, 3, ..] => Self::Repair,
+            [MAGIC, 1 | 4, ..] => Self::Beats,
+            [MAGIC, 3, ..] => Self::Repair,
             _ => Self::Broadcast,
         }
     }
@@ -146,32 +146,34 @@ impl Compact {
         let mut out = BytesMut::with_capacity(64);
         let name = self.from.as_str().as_bytes();
         let name = name.get(..name.len().min(255)).unwrap_or_default();
-        out.put_slice(&[FIRST, self.said.kind(), name.len() as u8]);
+        out.put_slice(&[MAGIC, self.body.kind(), name.len() as u8]);
         out.put_slice(name);
-        match &self.said {
-            Said::Beats(beats) => put_beats(&mut out, beats),
-            Said::Ask(prints) => prints.iter().for_each(|print| out.put_u64_le(*print)),
-            Said::Tell { is_answer, pairs } => {
-                out.put_u8(u8::from(*is_answer));
+        match &self.body {
+            CompactMessage::Beats(beats) => put_beats(&mut out, beats),
+            CompactMessage::Request(fingerprints) => {
+                fingerprints.iter().for_each(|fingerprint| out.put_u64_le(*fingerprint))
+            }
+            CompactMessage::Entries { is_response, pairs } => {
+                out.put_u8(u8::from(*is_response));
                 out.put_slice(pairs);
             }
-            Said::Compare { sum, stale } => {
+            CompactMessage::Compare { sum, stale } => {
                 out.put_u64_le(*sum);
                 put_beats(&mut out, stale);
             }
-            Said::Sketch(symbols) => {
+            CompactMessage::Sketch(symbols) => {
                 for Symbol { sum, check, count } in symbols {
                     out.put_u64_le(*sum);
                     out.put_u32_le(*check);
                     put_signed(&mut out, i64::from(*count));
                 }
             }
-            Said::Larger(symbols) => out.put_u32_le(*symbols),
-            Said::Keep { id, pairs } => {
+            CompactMessage::RequestSketch(symbols) => out.put_u32_le(*symbols),
+            CompactMessage::Store { id, pairs } => {
                 out.put_u64_le(*id);
                 out.put_slice(pairs);
             }
-            Said::Kept { id, unix_millis } => {
+            CompactMessage::Stored { id, unix_millis } => {
                 out.put_u64_le(*id);
                 out.put_i64_le(*unix_millis);
             }
@@ -186,7 +188,7 @@ impl Compact {
     pub fn decode(mut bytes: Bytes) -> Result<Self, CompactError> {
         let short = |_| CompactError::Truncated;
         let (first, kind) = (bytes.try_get_u8().map_err(short)?, bytes.try_get_u8().map_err(short)?);
-        if first != FIRST {
+        if first != MAGIC {
             return Err(CompactError::Damaged);
         }
         let len = usize::from(bytes.try_get_u8().map_err(short)?);
@@ -196,17 +198,20 @@ impl Compact {
         let name = bytes.split_to(len);
         let name = std::str::from_utf8(&name).ok().filter(|name| !name.is_empty()).ok_or(CompactError::NoName)?;
         let from = NodeName::from(name);
-        let said = match kind {
-            1 => Said::Beats(get_beats(&mut bytes)?),
+        let body = match kind {
+            1 => CompactMessage::Beats(get_beats(&mut bytes)?),
             2 => {
-                let mut prints = Vec::with_capacity(bytes.len() / 8);
+                let mut fingerprints = Vec::with_capacity(bytes.len() / 8);
                 while bytes.has_remaining() {
-                    prints.push(bytes.try_get_u64_le().map_err(short)?);
+                    fingerprints.push(bytes.try_get_u64_le().map_err(short)?);
                 }
-                Said::Ask(prints)
+                CompactMessage::Request(fingerprints)
             }
-            3 => Said::Tell { is_answer: bytes.try_get_u8().map_err(short)? != 0, pairs: std::mem::take(&mut bytes) },
-            4 => Said::Compare { sum: bytes.try_get_u64_le().map_err(short)?, stale: get_beats(&mut bytes)? },
+            3 => CompactMessage::Entries {
+                is_response: bytes.try_get_u8().map_err(short)? != 0,
+                pairs: std::mem::take(&mut bytes),
+            },
+            4 => CompactMessage::Compare { sum: bytes.try_get_u64_le().map_err(short)?, stale: get_beats(&mut bytes)? },
             5 => {
                 let mut symbols = Vec::with_capacity(bytes.len() / 13);
                 while bytes.has_remaining() {
@@ -214,42 +219,44 @@ impl Compact {
                     let count = i32::try_from(get_signed(&mut bytes)?).map_err(|_| CompactError::Damaged)?;
                     symbols.push(Symbol { sum, check, count });
                 }
-                Said::Sketch(symbols)
+                CompactMessage::Sketch(symbols)
             }
-            6 => Said::Larger(bytes.try_get_u32_le().map_err(short)?),
-            7 => Said::Keep { id: bytes.try_get_u64_le().map_err(short)?, pairs: std::mem::take(&mut bytes) },
-            8 => Said::Kept {
+            6 => CompactMessage::RequestSketch(bytes.try_get_u32_le().map_err(short)?),
+            7 => {
+                CompactMessage::Store { id: bytes.try_get_u64_le().map_err(short)?, pairs: std::mem::take(&mut bytes) }
+            }
+            8 => CompactMessage::Stored {
                 id: bytes.try_get_u64_le().map_err(short)?,
                 unix_millis: bytes.try_get_i64_le().map_err(short)?,
             },
             kind => return Err(CompactError::Unknown(kind)),
         };
-        if bytes.has_remaining() { Err(CompactError::Damaged) } else { Ok(Self { from, said }) }
+        if bytes.has_remaining() { Err(CompactError::Damaged) } else { Ok(Self { from, body }) }
     }
 }
 
-impl Said {
+impl CompactMessage {
     const fn kind(&self) -> u8 {
         match self {
             Self::Beats(_) => 1,
-            Self::Ask(_) => 2,
-            Self::Tell { .. } => 3,
+            Self::Request(_) => 2,
+            Self::Entries { .. } => 3,
             Self::Compare { .. } => 4,
             Self::Sketch(_) => 5,
-            Self::Larger(_) => 6,
-            Self::Keep { .. } => 7,
-            Self::Kept { .. } => 8,
+            Self::RequestSketch(_) => 6,
+            Self::Store { .. } => 7,
+            Self::Stored { .. } => 8,
         }
     }
 }
 
 fn put_beats(out: &mut BytesMut, beats: &[Beat]) {
-    let Some(first) = beats.first().map(|beat| beat.date) else { return };
+    let Some(first) = beats.first().map(|beat| beat.timestamp) else { return };
     out.reserve(8 + BEAT_LEN * beats.len());
     out.put_i64_le(first);
-    for Beat { print, date } in beats {
-        out.put_u64_le(*print);
-        put_signed(out, date.wrapping_sub(first));
+    for Beat { fingerprint, timestamp } in beats {
+        out.put_u64_le(*fingerprint);
+        put_signed(out, timestamp.wrapping_sub(first));
     }
 }
 
@@ -260,8 +267,8 @@ fn get_beats(bytes: &mut Bytes) -> Result<Vec<Beat>, CompactError> {
     let first = bytes.try_get_i64_le().map_err(|_| CompactError::Truncated)?;
     let mut beats = Vec::with_capacity(bytes.len() / 9);
     while bytes.has_remaining() {
-        let print = bytes.try_get_u64_le().map_err(|_| CompactError::Truncated)?;
-        beats.push(Beat { print, date: first.wrapping_add(get_signed(bytes)?) });
+        let fingerprint = bytes.try_get_u64_le().map_err(|_| CompactError::Truncated)?;
+        beats.push(Beat { fingerprint, timestamp: first.wrapping_add(get_signed(bytes)?) });
     }
     Ok(beats)
 }
@@ -298,35 +305,38 @@ mod tests {
     use super::*;
 
     fn beats() -> impl Strategy<Value = Vec<Beat>> {
-        proptest::collection::vec((any::<u64>(), any::<i64>()).prop_map(|(print, date)| Beat { print, date }), 0..20)
+        proptest::collection::vec(
+            (any::<u64>(), any::<i64>()).prop_map(|(fingerprint, timestamp)| Beat { fingerprint, timestamp }),
+            0..20,
+        )
     }
 
-    fn said() -> impl Strategy<Value = Said> {
+    fn body() -> impl Strategy<Value = CompactMessage> {
         let bytes = || proptest::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from);
         let symbol =
             (any::<u64>(), any::<u32>(), any::<i32>()).prop_map(|(sum, check, count)| Symbol { sum, check, count });
         prop_oneof![
-            beats().prop_map(Said::Beats),
-            proptest::collection::vec(any::<u64>(), 0..20).prop_map(Said::Ask),
-            (any::<bool>(), bytes()).prop_map(|(is_answer, pairs)| Said::Tell { is_answer, pairs }),
-            (any::<u64>(), beats()).prop_map(|(sum, stale)| Said::Compare { sum, stale }),
-            proptest::collection::vec(symbol, 0..20).prop_map(Said::Sketch),
-            any::<u32>().prop_map(Said::Larger),
-            (any::<u64>(), bytes()).prop_map(|(id, pairs)| Said::Keep { id, pairs }),
-            (any::<u64>(), any::<i64>()).prop_map(|(id, unix_millis)| Said::Kept { id, unix_millis }),
+            beats().prop_map(CompactMessage::Beats),
+            proptest::collection::vec(any::<u64>(), 0..20).prop_map(CompactMessage::Request),
+            (any::<bool>(), bytes()).prop_map(|(is_response, pairs)| CompactMessage::Entries { is_response, pairs }),
+            (any::<u64>(), beats()).prop_map(|(sum, stale)| CompactMessage::Compare { sum, stale }),
+            proptest::collection::vec(symbol, 0..20).prop_map(CompactMessage::Sketch),
+            any::<u32>().prop_map(CompactMessage::RequestSketch),
+            (any::<u64>(), bytes()).prop_map(|(id, pairs)| CompactMessage::Store { id, pairs }),
+            (any::<u64>(), any::<i64>()).prop_map(|(id, unix_millis)| CompactMessage::Stored { id, unix_millis }),
         ]
     }
 
     proptest! {
         #[test]
-        fn compact_messages_round_trip(said in said()) {
-            let message = Compact { from: NodeName::from("n1"), said };
+        fn compact_messages_round_trip(body in body()) {
+            let message = Compact { from: NodeName::from("n1"), body };
             prop_assert_eq!(Compact::decode(message.encode()), Ok(message));
         }
 
         #[test]
         fn hostile_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 0_u8..10) {
-            for (at, byte) in [FIRST, kind, 1, b'n'].into_iter().enumerate() {
+            for (at, byte) in [MAGIC, kind, 1, b'n'].into_iter().enumerate() {
                 if let Some(place) = bytes.get_mut(at) {
                     *place = byte;
                 }
@@ -337,9 +347,11 @@ mod tests {
 
     #[test]
     fn a_heartbeat_takes_ten_bytes() {
-        let beat =
-            |at: u64| Beat { print: at.wrapping_mul(0x9e37_79b9_7f4a_7c15), date: 1_700_000_000 + at as i64 % 60 };
-        let encoded = |beats| Compact { from: NodeName::from("n1"), said: Said::Beats(beats) }.encode();
+        let beat = |at: u64| Beat {
+            fingerprint: at.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            timestamp: 1_700_000_000 + at as i64 % 60,
+        };
+        let encoded = |beats| Compact { from: NodeName::from("n1"), body: CompactMessage::Beats(beats) }.encode();
         let (few, many) = (encoded((0..1).map(beat).collect()), encoded((0..101).map(beat).collect()));
         assert!(many.len() - few.len() <= 100 * BEAT_LEN, "{}", many.len());
         assert!(is_compact(&few));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use weezl::{BitOrder, LzwStatus, decode};
 
 use super::budget::Budget;
-use super::decode_trace::Unpacked;
+use super::decode_trace::DecompressionInfo;
 use super::error::WireError;
 use super::kind;
 use super::lzw;
@@ -74,7 +74,7 @@ fn write(algorithm: u32, packed: &[u8]) -> Vec<u8> {
 ///
 /// Returns [`WireError::UnknownCompression`], [`WireError::NotDecompressed`], a msgpack error, [`WireError::Empty`] if
 /// the output is empty, or [`WireError::TooLong`] if it exceeds `max` or the algorithm's best ratio.
-pub(super) fn decode(body: &[u8], max: usize, budget: &mut Budget) -> Result<(Bytes, Unpacked), WireError> {
+pub(super) fn decode(body: &[u8], max: usize, budget: &mut Budget) -> Result<(Bytes, DecompressionInfo), WireError> {
     let (mut algorithm, mut packed): (u64, &[u8]) = (0, &[]);
     let (mut algorithm_at, mut start) = (0, 0);
     Reader::new(body, budget, "compressed").structure(&["Algo", "Buf"], |reader, field| {
@@ -103,7 +103,7 @@ pub(super) fn decode(body: &[u8], max: usize, budget: &mut Budget) -> Result<(By
         return Err(budget.stopped(start, WireError::Empty));
     }
     budget.bytes(plain.len())?;
-    let unpacked = Unpacked { algorithm: algorithm as u8, packed: packed.len(), plain: plain.len() };
+    let unpacked = DecompressionInfo { algorithm: algorithm as u8, packed: packed.len(), plain: plain.len() };
     Ok((plain.into(), unpacked))
 }
 

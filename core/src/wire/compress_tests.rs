@@ -21,7 +21,7 @@ const LZW: [(&str, &str); 4] = [
 ];
 
 fn lzw(plain: &[u8]) -> Vec<u8> {
-    lzw::encode_anyway(plain)
+    lzw::encode_unconditionally(plain)
 }
 
 fn decode_to(message: &[u8], max: usize) -> Result<Bytes, WireError> {

@@ -22,7 +22,7 @@
 use bytes::{Buf, BytesMut};
 use rand::CryptoRng;
 
-use super::decode_trace::Opened;
+use super::decode_trace::DecryptionInfo;
 use super::error::WireError;
 use super::keyring::{Key, Keyring, NONCE, TAG};
 
@@ -110,7 +110,7 @@ pub(super) fn seal(
 ///
 /// Returns [`WireError::NotEncrypted`] if the first byte is not an encryption version. All decryption failures return
 /// [`WireError::NotDecrypted`], so that the error does not reveal which check failed.
-pub(super) fn open(mut blob: BytesMut, keys: &Keyring, aad: &[u8]) -> Result<(BytesMut, Opened), WireError> {
+pub(super) fn open(mut blob: BytesMut, keys: &Keyring, aad: &[u8]) -> Result<(BytesMut, DecryptionInfo), WireError> {
     let version = match blob.first() {
         None => return Err(WireError::Empty),
         Some(0) => EncryptionVersion::V0,
@@ -131,7 +131,7 @@ pub(super) fn open(mut blob: BytesMut, keys: &Keyring, aad: &[u8]) -> Result<(By
         blob.fill(0);
         return Err(WireError::NotDecrypted);
     };
-    let opened = Opened { version: version.byte(), key, sealed: blob.len(), plain };
+    let opened = DecryptionInfo { version: version.byte(), key, sealed: blob.len(), plain };
     blob.advance(HEADER);
     blob.truncate(plain);
     Ok((blob, opened))

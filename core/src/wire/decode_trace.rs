@@ -42,7 +42,7 @@ impl Stage {
 
 /// Details of a decrypted layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Opened {
+pub(super) struct DecryptionInfo {
     /// Its version byte.
     pub(super) version: u8,
     /// The index of the key that decrypted it.
@@ -55,7 +55,7 @@ pub(super) struct Opened {
 
 /// Details of a decompressed layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Unpacked {
+pub(super) struct DecompressionInfo {
     /// The number of the algorithm.
     pub(super) algorithm: u8,
     /// Compressed length, in bytes.
@@ -70,9 +70,9 @@ pub(super) struct DecodeTrace {
     pub(super) stage: Stage,
     /// The byte offset in the current layer at which the decoder stopped.
     pub(super) offset: usize,
-    pub(super) opened: Option<Opened>,
+    pub(super) opened: Option<DecryptionInfo>,
     pub(super) crc: Option<u32>,
-    pub(super) unpacked: Option<Unpacked>,
+    pub(super) unpacked: Option<DecompressionInfo>,
 }
 
 impl DecodeTrace {

@@ -30,7 +30,7 @@ use super::packet::{PacketOptions, Unsealed, decode_message, decode_part, unpack
 use super::stream::{StreamDecoder, StreamSide};
 
 /// Minimum length of an encrypted blob: a version byte, a nonce and a tag.
-const SHORTEST_BLOB: usize = 29;
+const MIN_ENCRYPTED_LEN: usize = 29;
 
 /// The result of inspecting a packet or stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl Inspection {
     }
 
     /// Appends the layers recorded in `trace`, outermost first.
-    fn walked(&mut self, label: Label, trace: &DecodeTrace) {
+    fn record_layers(&mut self, label: Label, trace: &DecodeTrace) {
         if !label.is_empty() {
             self.layers.push(Layer::Label(label));
         }
@@ -178,13 +178,13 @@ fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions)
     let (mut budget, mut trace) = (Budget::packet_of(options.max_unpacked), DecodeTrace::default());
     let label = label::split(bytes).ok().flatten().map_or(Label::NONE, |(label, _)| Label::received(label));
     let unsealed = unseal(bytes, options, &mut trace);
-    let unpacked = unsealed.and_then(|Unsealed { bytes, doubtful, .. }| {
+    let unpacked = unsealed.and_then(|Unsealed { bytes, maybe_encrypted, .. }| {
         // Without the right key, an encrypted packet looks like a damaged ping.
-        let sealed = doubtful || options.keyring.is_empty() && looks_encrypted(&bytes);
-        unpack(bytes, &mut budget, &mut trace).map(|bytes| (bytes, sealed, doubtful))
+        let sealed = maybe_encrypted || options.keyring.is_empty() && looks_encrypted(&bytes);
+        unpack(bytes, &mut budget, &mut trace).map(|bytes| (bytes, sealed, maybe_encrypted))
     });
-    seen.walked(label, &trace);
-    let (bytes, sealed, doubtful) = match unpacked {
+    seen.record_layers(label, &trace);
+    let (bytes, sealed, maybe_encrypted) = match unpacked {
         Ok(unpacked) => unpacked,
         Err(error) => return seen.stop(trace.stage, trace.offset, error),
     };
@@ -194,12 +194,12 @@ fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions)
     let read = decode_message(&bytes, 0..bytes.len(), &mut budget);
     let doubt = match &read {
         _ if !sealed => None,
-        Ok(message) if says_nothing(message) => Some("its fields are empty".to_owned()),
+        Ok(message) if is_blank(message) => Some("its fields are empty".to_owned()),
         Ok(_) => None,
         Err(error) => Some(error.to_string()),
     };
     match (read, doubt) {
-        (_, Some(_)) if doubtful => seen.stop(Stage::Encryption, 0, WireError::NotDecrypted),
+        (_, Some(_)) if maybe_encrypted => seen.stop(Stage::Encryption, 0, WireError::NotDecrypted),
         (_, Some(why)) => {
             let other = if bytes.first() == Some(&kind::PING) { "ping" } else { "indirect ping" };
             let reason = format!("encrypted, and no key was given (or this is a damaged {other}: {why})");
@@ -212,11 +212,11 @@ fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions)
 
 /// Guesses whether a packet is encrypted. There is no marker: the version bytes 0 and 1 are also the ping types.
 fn looks_encrypted(bytes: &[u8]) -> bool {
-    matches!(bytes.first(), Some(&(kind::PING | kind::INDIRECT_PING))) && bytes.len() >= SHORTEST_BLOB
+    matches!(bytes.first(), Some(&(kind::PING | kind::INDIRECT_PING))) && bytes.len() >= MIN_ENCRYPTED_LEN
 }
 
 /// Detects an empty ping, which a random nonce can decode as. Real pings have sequence numbers from 1 up.
-fn says_nothing(message: &Message) -> bool {
+fn is_blank(message: &Message) -> bool {
     match message {
         Message::Ping(ping) => ping.seq_no == 0 && ping.node.is_empty(),
         Message::IndirectPing(ping) => ping.seq_no == 0 && ping.node.is_empty(),
@@ -266,7 +266,7 @@ fn inspect_stream(seen: &mut Inspection, bytes: &[u8], options: &PacketOptions, 
     let trace = decoder.trace();
     // A dialed stream has no label header. Its decoder holds the local label, which is not a layer.
     let label = if side == StreamSide::Accepted { decoder.label().clone() } else { Label::NONE };
-    seen.walked(label, &trace);
+    seen.record_layers(label, &trace);
     match polled {
         Ok(Some(message)) => seen.messages.push(Inspected::Stream(message)),
         Ok(None) => seen.stop(trace.stage, trace.offset, WireError::Truncated),

@@ -10,13 +10,13 @@
 const CLEAR: u32 = 256;
 const END: u32 = 257;
 /// The dictionary is cleared instead of assigning this code.
-const FULL: u32 = 4095;
+const MAX_CODE: u32 = 4095;
 
 /// Number of slots in the dictionary's hash table. At most half are used.
-const PLACES: usize = 1 << 13;
+const TABLE_SLOTS: usize = 1 << 13;
 
 /// Output bytes allowed before the encoder may give up, because compression is poor while the dictionary is small.
-const TRIAL: usize = 4096;
+const TRIAL_LEN: usize = 4096;
 
 /// Compresses `plain`. Returns `None` if the output is longer than the input, either at the end or at any point after
 /// the first few thousand bytes.
@@ -24,16 +24,16 @@ const TRIAL: usize = 4096;
 /// Giving up early matters: gossip in a large ring is mostly random tokens, and trying to compress all of them would
 /// cost as much as all of a node's other work.
 pub(super) fn encode(plain: &[u8]) -> Option<Vec<u8>> {
-    let mut out = Output::new(plain.len());
-    let saves = |read: usize, written: usize| written <= read.max(TRIAL).min(plain.len());
+    let mut out = BitWriter::new(plain.len());
+    let saves = |read: usize, written: usize| written <= read.max(TRIAL_LEN).min(plain.len());
     write(plain, &mut out, saves).then(|| out.finish()).filter(|bytes| bytes.len() <= plain.len())
 }
 
 /// Compresses while `saves(bytes_read, bytes_written)` holds. Returns whether it reached the end of the input.
-fn write(plain: &[u8], out: &mut Output, saves: impl Fn(usize, usize) -> bool) -> bool {
+fn write(plain: &[u8], out: &mut BitWriter, saves: impl Fn(usize, usize) -> bool) -> bool {
     out.write(CLEAR);
     if let Some((first, rest)) = plain.split_first() {
-        let mut strings = Strings([0; PLACES]);
+        let mut strings = Dictionary([0; TABLE_SLOTS]);
         let mut longest = u32::from(*first);
         for (read, byte) in rest.iter().enumerate() {
             let key = longest << 8 | u32::from(*byte);
@@ -62,25 +62,25 @@ fn write(plain: &[u8], out: &mut Output, saves: impl Fn(usize, usize) -> bool) -
 
 /// Compresses even if the output is longer than the input.
 #[cfg(test)]
-pub(super) fn encode_anyway(plain: &[u8]) -> Vec<u8> {
-    let mut out = Output::new(plain.len());
+pub(super) fn encode_unconditionally(plain: &[u8]) -> Vec<u8> {
+    let mut out = BitWriter::new(plain.len());
     write(plain, &mut out, |_, _| true);
     out.finish()
 }
 
 /// The dictionary, as an open-addressing hash table. A slot's upper 20 bits are the key (the prefix's code and the next
 /// byte), and its lower 12 bits are the string's code. A free slot is zero.
-struct Strings([u32; PLACES]);
+struct Dictionary([u32; TABLE_SLOTS]);
 
-impl Strings {
+impl Dictionary {
     /// Returns the code of a string, or the free slot in which to insert it.
     #[inline]
     fn find(&self, key: u32) -> Result<u32, usize> {
         // Fibonacci hashing: the upper bits of the product depend on all of the key.
-        let mut place = (key.wrapping_mul(0x9E37_79B1) >> (u32::BITS - PLACES.trailing_zeros())) as usize;
+        let mut place = (key.wrapping_mul(0x9E37_79B1) >> (u32::BITS - TABLE_SLOTS.trailing_zeros())) as usize;
         loop {
-            match self.0[place % PLACES] {
-                0 => return Err(place % PLACES),
+            match self.0[place % TABLE_SLOTS] {
+                0 => return Err(place % TABLE_SLOTS),
                 known if known >> 12 == key => return Ok(known & 0xFFF),
                 _ => place += 1,
             }
@@ -89,7 +89,7 @@ impl Strings {
 }
 
 /// Packs codes into bytes.
-struct Output {
+struct BitWriter {
     bytes: Vec<u8>,
     /// Pending bits that do not fill a 32-bit word yet. `count` is their number.
     bits: u64,
@@ -100,7 +100,7 @@ struct Output {
     last: u32,
 }
 
-impl Output {
+impl BitWriter {
     fn new(room: usize) -> Self {
         Self { bytes: Vec::with_capacity(room + 8), bits: 0, count: 0, width: 9, last: END }
     }
@@ -123,7 +123,7 @@ impl Output {
         if self.last == 1 << self.width {
             self.width += 1;
         }
-        if self.last < FULL {
+        if self.last < MAX_CODE {
             return true;
         }
         self.write(CLEAR);

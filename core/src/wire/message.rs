@@ -274,7 +274,7 @@ pub struct UserBroadcast {
     /// until they have been sent.
     pub local: bool,
     /// Whether the value has an Annulus-only type. If so, it is not sent to other members.
-    pub only_ours: bool,
+    pub annulus_only: bool,
     /// The encoded message. Empty if only `beats` needs to be sent.
     pub payload: Bytes,
     /// The same change in the [`compact`](super::compact) encoding, if it consists only of heartbeats.
@@ -366,7 +366,7 @@ pub enum StreamMessage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Beat {
     /// The entry's fingerprint, which identifies both the entry and its content.
-    pub print: u64,
+    pub fingerprint: u64,
     /// The entry's timestamp, in seconds since the Unix epoch.
-    pub date: i64,
+    pub timestamp: i64,
 }

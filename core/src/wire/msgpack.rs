@@ -206,7 +206,7 @@ impl<'a, 'b> Reader<'a, 'b> {
 
     /// Reads the name of a message's sender. Go accepts names that [`Self::name`] rejects, and reports from such
     /// members are still valid, so an invalid name is replaced with the empty one.
-    pub(super) fn speaker(&mut self) -> Result<NodeName, WireError> {
+    pub(super) fn sender_name(&mut self) -> Result<NodeName, WireError> {
         let name = std::str::from_utf8(self.borrowed()?).unwrap_or_default();
         let name = if name.len() > MAX_NAME || name.chars().any(char::is_control) { "" } else { name };
         self.budget.bytes(name.len())?;

@@ -142,10 +142,10 @@ pub struct Packet {
 /// drop the packet and count it by [`WireError::reason`].
 pub fn decode_packet(bytes: &Bytes, options: &PacketOptions) -> Result<Packet, WireError> {
     let (mut budget, mut trace) = (Budget::packet_of(options.max_unpacked), DecodeTrace::default());
-    let Unsealed { label, bytes, doubtful } = unseal(bytes, options, &mut trace)?;
+    let Unsealed { label, bytes, maybe_encrypted } = unseal(bytes, options, &mut trace)?;
     match decode_plain(bytes, &mut budget, &mut trace) {
         Ok(packet) => Ok(Packet { label, ..packet }),
-        Err(_) if doubtful => Err(WireError::NotDecrypted),
+        Err(_) if maybe_encrypted => Err(WireError::NotDecrypted),
         Err(error) => Err(error),
     }
 }
@@ -156,7 +156,7 @@ pub(super) struct Unsealed {
     pub(super) bytes: Bytes,
     /// The packet looked encrypted, but no key decrypted it. It is treated as plaintext because `verify_incoming` is
     /// off.
-    pub(super) doubtful: bool,
+    pub(super) maybe_encrypted: bool,
 }
 
 /// Removes the label and the encryption.
@@ -175,19 +175,19 @@ pub(super) fn unseal(bytes: &Bytes, options: &PacketOptions, trace: &mut DecodeT
     })?;
     let sealed = bytes.slice(header..);
     if options.keyring.is_empty() {
-        return Ok(Unsealed { label: options.label_of(label), bytes: sealed, doubtful: false });
+        return Ok(Unsealed { label: options.label_of(label), bytes: sealed, maybe_encrypted: false });
     }
     trace.enter(Stage::Encryption);
     // Authenticate the received label, which may differ from the local one while the cluster changes its label.
     match crypt::open(BytesMut::from(&sealed[..]), &options.keyring, label) {
         Ok((plain, opened)) => {
             trace.opened = Some(opened);
-            Ok(Unsealed { label: options.label_of(label), bytes: plain.freeze(), doubtful: false })
+            Ok(Unsealed { label: options.label_of(label), bytes: plain.freeze(), maybe_encrypted: false })
         }
         Err(error) if options.verify_incoming => Err(error),
         Err(error) => {
-            let doubtful = error == WireError::NotDecrypted;
-            Ok(Unsealed { label: options.label_of(label), bytes: sealed, doubtful })
+            let maybe_encrypted = error == WireError::NotDecrypted;
+            Ok(Unsealed { label: options.label_of(label), bytes: sealed, maybe_encrypted })
         }
     }
 }
@@ -321,11 +321,11 @@ pub fn encode_packets(parts: &[Bytes], options: &PacketOptions, crc: bool, nonce
 }
 
 /// Shorter packets, such as those of an idle cluster, are not compressed: the layer itself takes about 16 bytes.
-const COMPRESS_FROM: usize = 128;
+const MIN_COMPRESS_LEN: usize = 128;
 
 /// Adds the layers around the message or compound.
 fn wrap(packet: Bytes, options: &PacketOptions, crc: bool, nonces: &mut impl CryptoRng) -> Bytes {
-    let shorter = if packet.len() < COMPRESS_FROM { None } else { compress::encode(&packet, options.compression) };
+    let shorter = if packet.len() < MIN_COMPRESS_LEN { None } else { compress::encode(&packet, options.compression) };
     let packet = shorter.map_or(packet, Bytes::from);
     let key = options.sealing_key();
     if options.label.is_empty() && !crc && key.is_none() {

@@ -20,16 +20,16 @@ use crate::env::Env;
 use crate::stores::writers::{Turn, Writers};
 
 /// Timeout for requests to the gossip actor.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum attempts of a request if the actor crashes while handling it.
-const ATTEMPTS: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// Maximum attempts of a compare-and-swap with an asynchronous callback that conflicts with other writers.
 const CAS_ATTEMPTS: u32 = 100;
 
 /// Maximum backoff after repeated conflicts.
-const CAS_PAUSE: Duration = Duration::from_millis(50);
+const MAX_CAS_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A handle to the gossip store. Reads are served from the published values. A write is merged in the caller's task,
 /// which then waits until the membership actor has passed it to the transport.
@@ -63,14 +63,14 @@ impl GossipClient {
         }
         let mut joined = self.joined.clone();
         joined.wait_for(|joined| *joined == JoinState::Done).await.map_err(|_| CLOSED)?;
-        self.up_to_here().await?;
+        self.barrier().await?;
         self.up_to_date.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// Waits until all data received from peers so far has been merged.
-    async fn up_to_here(&self) -> Result<(), StoreError> {
-        match within(ask(self.actor.clone(), ATTEMPTS, || UpToHere)).await? {
+    async fn barrier(&self) -> Result<(), StoreError> {
+        match with_timeout(ask(self.actor.clone(), MAX_ATTEMPTS, || UpToHere)).await? {
             Ok(()) => Ok(()),
             Err(_) => Err(CLOSED),
         }
@@ -87,9 +87,9 @@ impl GossipClient {
         if expires {
             self.actor.do_send(UpToHere);
         }
-        let mut sending = Sending { actor: &self.actor, over: false };
-        let sent = within(sending::send(&self.shared, broadcasts)).await;
-        sending.over = true;
+        let mut sending = RebroadcastGuard { actor: &self.actor, done: false };
+        let sent = with_timeout(sending::send(&self.shared, broadcasts)).await;
+        sending.done = true;
         // A store error takes precedence over a send error.
         let outcome = outcome?;
         match sent? {
@@ -113,7 +113,7 @@ impl GossipClient {
     async fn decide_and_write(&self, key: Arc<str>, mut decide: Decide) -> Result<CasOutcome, StoreError> {
         self.joined().await?;
         // Writers queue in order, so that none starves. A writer that times out in the queue proceeds without its turn.
-        let mut turn = self.writers.turn(&key, PATIENCE).await.unwrap_or(Turn::none());
+        let mut turn = self.writers.turn(&key, REQUEST_TIMEOUT).await.unwrap_or(Turn::none());
         let mut pause = Duration::from_millis(1);
         for attempt in 1..=CAS_ATTEMPTS {
             let (current, version) = self.shared.contents.current(&key);
@@ -125,7 +125,7 @@ impl GossipClient {
             if attempt > 3 {
                 let share = self.env.rng().random::<f64>();
                 tokio::time::sleep(pause.mul_f64(share)).await;
-                pause = (pause * 2).min(CAS_PAUSE);
+                pause = (pause * 2).min(MAX_CAS_BACKOFF);
             }
         }
         Err(StoreError::Conflict { key: key.to_string(), attempts: CAS_ATTEMPTS })
@@ -136,23 +136,23 @@ const CLOSED: StoreError = StoreError::Closed(StoreKind::Memberlist);
 
 /// Guards updates in transit to the membership actor. A cancelled caller may drop the only copy, so they are
 /// rebroadcast in that case.
-struct Sending<'a> {
+struct RebroadcastGuard<'a> {
     actor: &'a Addr<Gossip>,
-    over: bool,
+    done: bool,
 }
 
-impl Drop for Sending<'_> {
+impl Drop for RebroadcastGuard<'_> {
     fn drop(&mut self) {
-        if !self.over {
+        if !self.done {
             self.actor.do_send(RebroadcastOwn);
         }
     }
 }
 
 /// Waits for an actor's response, with a timeout.
-async fn within<T>(answer: impl Future<Output = T>) -> Result<T, StoreError> {
-    let late = |_| StoreError::Timeout { store: StoreKind::Memberlist, after: PATIENCE };
-    tokio::time::timeout(PATIENCE, answer).await.map_err(late)
+async fn with_timeout<T>(answer: impl Future<Output = T>) -> Result<T, StoreError> {
+    let late = |_| StoreError::Timeout { store: StoreKind::Memberlist, after: REQUEST_TIMEOUT };
+    tokio::time::timeout(REQUEST_TIMEOUT, answer).await.map_err(late)
 }
 
 impl Store for GossipClient {
@@ -178,7 +178,7 @@ impl Store for GossipClient {
         let key = key.to_owned();
         Box::pin(async move {
             self.joined().await?;
-            self.up_to_here().await?;
+            self.barrier().await?;
             Ok(self.shared.hub.get(&key))
         })
     }
@@ -187,7 +187,7 @@ impl Store for GossipClient {
         let prefix = prefix.to_owned();
         Box::pin(async move {
             self.joined().await?;
-            self.up_to_here().await?;
+            self.barrier().await?;
             Ok(self.shared.hub.list(&prefix))
         })
     }

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 /// A peer's confirmation that it has stored a write.
 #[derive(Clone, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct Confirmation {
     pub(crate) by: NodeName,
     /// The peer's clock, in milliseconds since the Unix epoch.
     pub(crate) unix_millis: i64,
@@ -21,12 +21,12 @@ pub(crate) struct Confirmations(Mutex<Waiting>);
 #[derive(Debug, Default)]
 struct Waiting {
     next: u64,
-    by_id: BTreeMap<u64, mpsc::UnboundedSender<Kept>>,
+    by_id: BTreeMap<u64, mpsc::UnboundedSender<Confirmation>>,
 }
 
 impl Confirmations {
     /// Returns a new write id and a receiver for its confirmations.
-    pub(crate) fn enter(&self) -> (u64, mpsc::UnboundedReceiver<Kept>) {
+    pub(crate) fn register(&self) -> (u64, mpsc::UnboundedReceiver<Confirmation>) {
         let (sender, kept) = mpsc::unbounded_channel();
         let mut waiting = self.0.lock();
         waiting.next += 1;
@@ -38,7 +38,7 @@ impl Confirmations {
     }
 
     /// Delivers a peer's confirmation of the write `id`.
-    pub(super) fn kept(&self, id: u64, kept: Kept) {
+    pub(super) fn confirm(&self, id: u64, kept: Confirmation) {
         if let Some(sender) = self.0.lock().by_id.get(&id) {
             let _ = sender.send(kept);
         }

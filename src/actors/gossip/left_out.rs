@@ -11,34 +11,34 @@ use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
 /// Maximum keys reported individually. The rest are only counted.
-const NAMED: usize = 16;
+const MAX_REPORTED_KEYS: usize = 16;
 
 /// The problem code.
 const LEFT_OUT: &str = "push_pull_left_out";
 
 /// Interval after which omitted keys are rechecked. Annulus nodes rarely exchange their full state, so the next
 /// push/pull may be far off.
-const BELIEVED: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The reported keys that did not fit in the last push/pull.
 #[derive(Debug, Default)]
-pub(crate) struct LeftOutKeys(Mutex<Known>);
+pub(crate) struct LeftOutKeys(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct State {
     keys: BTreeSet<Arc<str>>,
     /// The time of the last check and the size limit that it used.
-    looked: Option<(Instant, usize)>,
+    last_check: Option<(Instant, usize)>,
 }
 
 impl LeftOutKeys {
     /// Returns the size limit to check against, if keys were omitted and a recheck is due.
-    pub(super) fn to_look_at(&self, now: Instant) -> Option<usize> {
+    pub(super) fn recheck_due(&self, now: Instant) -> Option<usize> {
         let mut known = self.0.lock();
-        let (at, room) = known.looked.filter(|_| !known.keys.is_empty())?;
-        let is_due = now.saturating_duration_since(at) >= BELIEVED;
+        let (at, room) = known.last_check.filter(|_| !known.keys.is_empty())?;
+        let is_due = now.saturating_duration_since(at) >= RECHECK_INTERVAL;
         is_due.then(|| {
-            known.looked = Some((now, room));
+            known.last_check = Some((now, room));
             room
         })
     }
@@ -47,13 +47,13 @@ impl LeftOutKeys {
     /// largest first.
     pub(super) fn report(&self, events: &EventHub, store: &GossipStore, left_out: &[LeftOut], room: usize) {
         let mut known = self.0.lock();
-        known.looked = Some((events.env().instant(), room));
+        known.last_check = Some((events.env().instant(), room));
         if known.keys.is_empty() && left_out.is_empty() {
             return;
         }
         let keys = store.stats().keys;
         let mut named = BTreeSet::new();
-        for LeftOut { key, size } in left_out.iter().take(NAMED) {
+        for LeftOut { key, size } in left_out.iter().take(MAX_REPORTED_KEYS) {
             let text = format!(
                 "this key ({size} bytes) is left out of push/pull, because all {keys} keys together exceed the {room} \
                  bytes that a peer accepts. Its changes spread only by broadcast, so a node that joins later or \
@@ -62,7 +62,7 @@ impl LeftOutKeys {
             events.raise(LEFT_OUT, key, Severity::Warning, text);
             named.insert(key.clone());
         }
-        if let Some(more) = left_out.len().checked_sub(NAMED).filter(|more| *more > 0) {
+        if let Some(more) = left_out.len().checked_sub(MAX_REPORTED_KEYS).filter(|more| *more > 0) {
             let text = format!(
                 "{more} more keys do not fit in a push/pull; only the largest are listed. Make values smaller, or \
                  delete unused keys"

@@ -6,13 +6,13 @@ use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
 /// Lifetime of the `future_heartbeat` problem. The core reports rejections once a minute.
-const REFUSED_LASTS: Duration = Duration::from_secs(150);
+const FUTURE_HEARTBEAT_TTL: Duration = Duration::from_secs(150);
 
 /// Lifetime of the `key_dated_ahead` problem: three default push/pull intervals.
-const DATED_AHEAD_LASTS: Duration = Duration::from_secs(90);
+const FUTURE_KEY_TTL: Duration = Duration::from_secs(90);
 
 /// Lifetime of the `gossip_store_full` problem: three default push/pull intervals.
-const NO_ROOM_LASTS: Duration = Duration::from_secs(90);
+const STORE_FULL_TTL: Duration = Duration::from_secs(90);
 
 /// Reports that an entry was rejected because its timestamp is in the future.
 pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
@@ -21,24 +21,24 @@ pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
          of this node's clock. Mimir, Loki and Tempo nodes accept the entry and count it as healthy. Correct the \
          clock of the node that wrote it"
     );
-    events.raise_for(REFUSED_LASTS, "future_heartbeat", &format!("{key}/{id}"), Severity::Warning, text);
+    events.raise_for(FUTURE_HEARTBEAT_TTL, "future_heartbeat", &format!("{key}/{id}"), Severity::Warning, text);
 }
 
 /// Reports that data from peers was dropped because the store is full.
-pub(super) fn no_room(events: &EventHub, key: &str, reason: &str) {
+pub(super) fn store_full(events: &EventHub, key: &str, reason: &str) {
     let text = format!(
         "the gossip store is full and dropped data that peers sent for key {key}: {reason}. Delete unused keys, or raise \
          memberlist.max_keys and memberlist.max_bytes on all nodes"
     );
-    events.raise_for(NO_ROOM_LASTS, "gossip_store_full", "", Severity::Warning, text);
+    events.raise_for(STORE_FULL_TTL, "gossip_store_full", "", Severity::Warning, text);
 }
 
 /// Reports that a key's timestamp is in the future.
-pub(super) fn dated_ahead(events: &EventHub, key: &str, ahead: Duration) {
+pub(super) fn future_timestamp(events: &EventHub, key: &str, ahead: Duration) {
     let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
     let text = format!(
         "key {key} (and possibly others) has a creation or deletion time {ahead} ahead of this node's clock. Either the \
          writer's clock was wrong or this node's clock is. No data is lost. Compare the nodes' clocks"
     );
-    events.raise_for(DATED_AHEAD_LASTS, "key_dated_ahead", "", Severity::Warning, text);
+    events.raise_for(FUTURE_KEY_TTL, "key_dated_ahead", "", Severity::Warning, text);
 }

@@ -12,13 +12,13 @@ use annulus_core::swim::UserBroadcast;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::confirmations::{Confirmations, Kept};
+use super::confirmations::{Confirmation, Confirmations};
 use super::left_out::LeftOutKeys;
 use super::report;
 use crate::actors::events::{EventHub, NodeEvent};
-use crate::actors::news::News;
+use crate::actors::news::UpdateSources;
 use crate::actors::protocol::{BroadcastUpdates, SayInShort};
-use crate::actors::watch_hub::{Notifying, WatchHub};
+use crate::actors::watch_hub::{NotifyConfig, WatchHub};
 use crate::env::Env;
 
 /// State that survives restarts of the actor.
@@ -37,15 +37,15 @@ pub(crate) struct GossipShared {
     /// Broadcasts local changes to the members.
     pub(crate) broadcasts: OnceLock<Recipient<BroadcastUpdates>>,
     /// Sends compact messages to the stores of other nodes.
-    pub(crate) in_short: OnceLock<Recipient<SayInShort>>,
+    pub(crate) compact_sender: OnceLock<Recipient<SayInShort>>,
     /// Tasks waiting for peers to confirm a write.
     pub(crate) confirmations: Confirmations,
     /// Whether some members do not support the compact encoding.
-    pub(crate) whole_wanted: Arc<AtomicBool>,
+    pub(crate) needs_full_encoding: Arc<AtomicBool>,
     /// Keys that did not fit in the last push/pull.
     pub(crate) left_out: LeftOutKeys,
     /// Counts whether updates arrive by broadcast or by push/pull.
-    pub(crate) news: Arc<News>,
+    pub(crate) news: Arc<UpdateSources>,
     /// Compare-and-swap counters.
     pub(crate) cas: CasCounts,
     /// Whether a local write failed because it could not be sent to any peer.
@@ -57,7 +57,7 @@ impl GossipShared {
     pub(crate) fn new(
         node: &str,
         config: GossipConfig,
-        notifying: Notifying,
+        notifying: NotifyConfig,
         codecs: Arc<Codecs>,
         events: EventHub,
     ) -> Self {
@@ -71,11 +71,11 @@ impl GossipShared {
             hub: Arc::new(WatchHub::new(notifying)),
             events,
             broadcasts: OnceLock::new(),
-            in_short: OnceLock::new(),
+            compact_sender: OnceLock::new(),
             confirmations: Confirmations::default(),
-            whole_wanted: Arc::new(AtomicBool::new(true)),
+            needs_full_encoding: Arc::new(AtomicBool::new(true)),
             left_out: LeftOutKeys::default(),
-            news: Arc::new(News::new(node)),
+            news: Arc::new(UpdateSources::new(node)),
             cas: CasCounts::default(),
             unsent: AtomicBool::new(false),
         }
@@ -89,7 +89,7 @@ impl GossipShared {
     /// Locks the store for one operation.
     pub(super) fn store(&self) -> MutexGuard<'_, GossipStore> {
         let mut store = self.store.lock();
-        store.want_whole(self.whole_wanted.load(Ordering::Relaxed));
+        store.set_full_encoding_needed(self.needs_full_encoding.load(Ordering::Relaxed));
         store
     }
 
@@ -120,19 +120,21 @@ impl GossipShared {
             match output {
                 // Publish each key once per batch.
                 Output::Changed { key, entry } => _ = changed.insert(key, entry),
-                Output::NoRoom { key, reason } => report::no_room(&self.events, &key, &reason),
+                Output::NoRoom { key, reason } => report::store_full(&self.events, &key, &reason),
                 Output::Refused { key, refused, ahead } => {
                     for id in ahead {
                         report::refused(&self.events, &key, &id);
                     }
                     self.events.publish(NodeEvent::EntriesRefused { key: key.to_string(), refused });
                 }
-                Output::DatedAhead { key, ahead } => report::dated_ahead(&self.events, &key, ahead),
+                Output::DatedAhead { key, ahead } => report::future_timestamp(&self.events, &key, ahead),
                 Output::Broadcast(broadcast) => broadcasts.push(broadcast),
-                Output::Send { to, bytes } => self.say(SayInShort::To(to, bytes)),
-                Output::SendAnybody(bytes) => self.say(SayInShort::Anybody(bytes)),
-                Output::Exchange => self.say(SayInShort::Exchange),
-                Output::Kept { id, by, unix_millis } => self.confirmations.kept(id, Kept { by, unix_millis }),
+                Output::Send { to, bytes } => self.send_compact(SayInShort::To(to, bytes)),
+                Output::SendAnybody(bytes) => self.send_compact(SayInShort::Anybody(bytes)),
+                Output::Exchange => self.send_compact(SayInShort::Exchange),
+                Output::Kept { id, by, unix_millis } => {
+                    self.confirmations.confirm(id, Confirmation { by, unix_millis })
+                }
             }
         }
         for (key, entry) in changed {
@@ -144,13 +146,13 @@ impl GossipShared {
 
 impl GossipShared {
     /// Builds a message that requests a peer to merge `change` and confirm it. Returns `None` if that is not possible.
-    pub(crate) fn to_keep(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
-        self.store().to_keep(key, change, id)
+    pub(crate) fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
+        self.store().store_request(key, change, id)
     }
 
     /// Sends a compact message without waiting. A lost message is repeated, or the next comparison detects the gap.
-    pub(crate) fn say(&self, message: SayInShort) {
-        if let Some(members) = self.in_short.get() {
+    pub(crate) fn send_compact(&self, message: SayInShort) {
+        if let Some(members) = self.compact_sender.get() {
             members.do_send(message);
         }
     }
@@ -199,7 +201,7 @@ mod tests {
         let codecs = Arc::new(Codecs::default());
         codecs.register("flags", Arc::new(LwwMap::<u8>::codec()));
         // With a zero buffer, every publication counts as skipped.
-        let notifying = Notifying { buffer: 0, ..Notifying::default() };
+        let notifying = NotifyConfig { buffer: 0, ..NotifyConfig::default() };
         let shared = GossipShared::new("a", GossipConfig::default(), notifying, codecs, EventHub::new(Env::default()));
         let _watch = shared.hub.watch_prefix("");
         shared.write(|store, now| {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
-use annulus_core::kv::gossip::{Arriving, GossipStore, Input};
-use annulus_core::wire::compact::Way;
+use annulus_core::kv::gossip::{GossipStore, IncomingState, Input};
+use annulus_core::wire::compact::Delivery;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
@@ -26,7 +26,7 @@ pub(super) enum Job {
     /// Gossiped updates.
     Messages { messages: std::vec::IntoIter<Bytes>, _permit: BytePermit },
     /// The unmerged remainder of a peer's state.
-    State { state: Arriving, _permit: BytePermit },
+    State { state: IncomingState, _permit: BytePermit },
     /// A request for the local state. `encoded` is the last key encoded so far.
     LocalState { room: usize, ours: bool, encoded: Option<Arc<str>>, answer: oneshot::Sender<Bytes> },
 }
@@ -36,7 +36,7 @@ pub(super) enum Job {
 pub(super) struct Backlog {
     jobs: VecDeque<Job>,
     /// Whether the peer state being merged has changed anything so far.
-    state_is_news: bool,
+    state_changed_store: bool,
 }
 
 impl Backlog {
@@ -63,25 +63,25 @@ impl Backlog {
         match job {
             Job::Messages { mut messages, _permit } => {
                 let bytes = messages.next()?;
-                let (before, way) = (store.stats().changed, Way::of(&bytes));
+                let (before, way) = (store.stats().changed, Delivery::of(&bytes));
                 store.handle(now, Input::UserMessage(bytes));
                 match way {
                     _ if store.stats().changed == before => {}
-                    Way::Broadcast => shared.news.by_broadcast(&shared.events),
-                    Way::Repair => shared.news.by_push_pull(false, &shared.events),
-                    Way::Beats => {}
+                    Delivery::Broadcast => shared.news.record_broadcast(&shared.events),
+                    Delivery::Repair => shared.news.record_push_pull(false, &shared.events),
+                    Delivery::Beats => {}
                 }
                 Some(Job::Messages { messages, _permit })
             }
             Job::State { mut state, _permit } => {
                 let before = store.stats().changed;
-                let goes_on = store.take_next(now, &mut state);
-                self.state_is_news |= store.stats().changed != before;
-                if goes_on {
+                let has_more = store.merge_next(now, &mut state);
+                self.state_changed_store |= store.stats().changed != before;
+                if has_more {
                     return Some(Job::State { state, _permit });
                 }
-                if std::mem::take(&mut self.state_is_news) {
-                    shared.news.by_push_pull(state.is_join(), &shared.events);
+                if std::mem::take(&mut self.state_changed_store) {
+                    shared.news.record_push_pull(state.is_join(), &shared.events);
                 }
                 None
             }

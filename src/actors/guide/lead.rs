@@ -7,19 +7,19 @@ use annulus_core::guide::{Chain, NotStarted, Order, Proposal};
 use annulus_core::kv::{CasAction, StoreError, Value};
 
 use super::order::GuideOrder;
-use super::shared::{GuideShared, LOOK};
+use super::shared::{GuideShared, STORE_TIMEOUT};
 use super::tell;
 use crate::actors::ask::ask_once;
-use crate::actors::protocol::{Aim, CompareStores};
+use crate::actors::protocol::{CompareStores, SetGoal};
 
 /// Number of polls for the nodes' first acknowledgements, and the interval between them: ten seconds in total.
-const ANSWERS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(500);
+const MAX_ACK_POLLS: u32 = 20;
+const ACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sets the fleet's goal and makes this node the leader. Returns the decision chain including the new decision.
-pub(super) async fn begin(shared: Arc<GuideShared>, Aim { order, strict }: Aim) -> Result<Chain, String> {
+pub(super) async fn begin(shared: Arc<GuideShared>, SetGoal { order, strict }: SetGoal) -> Result<Chain, String> {
     let _turn = shared.turn.lock().await;
-    shared.learn_latest().await;
+    shared.merge_stored_decisions().await;
     let mut fleet = shared.fleet().await;
     let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases, check_only } = order;
     let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
@@ -28,7 +28,7 @@ pub(super) async fn begin(shared: Arc<GuideShared>, Aim { order, strict }: Aim) 
     for poll in 0.. {
         match proposal.check_start(&fleet) {
             Ok(()) => break,
-            Err(NotStarted::Waiting(_)) if poll < ANSWERS => tokio::time::sleep(PAUSE).await,
+            Err(NotStarted::Waiting(_)) if poll < MAX_ACK_POLLS => tokio::time::sleep(ACK_POLL_INTERVAL).await,
             Err(NotStarted::Waiting(reason) | NotStarted::Minority(reason)) => return Err(reason),
         }
         fleet = shared.fleet().await;
@@ -42,7 +42,7 @@ pub(super) async fn begin(shared: Arc<GuideShared>, Aim { order, strict }: Aim) 
 }
 
 /// Issues the next decision if one is due, and returns the resulting chain.
-pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
+pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
     let _turn = shared.turn.try_lock().ok()?;
     let confirmed = shared.state.lock().confirm_lead();
     let taken_over = |leader: &String| {
@@ -63,7 +63,7 @@ pub(super) async fn go_on(shared: Arc<GuideShared>) -> Option<Chain> {
                 "could not record the next migration decision; retrying");
             shared.state.lock().not_recorded(&error);
             // If another node took over, the next turn detects it.
-            shared.learn_latest().await;
+            shared.merge_stored_decisions().await;
             None
         }
     }
@@ -82,8 +82,8 @@ async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String
         }
     };
     let server = &shared.sides[0];
-    let late = StoreError::Timeout { store: server.kind(), after: LOOK };
-    match tokio::time::timeout(LOOK, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
+    let late = StoreError::Timeout { store: server.kind(), after: STORE_TIMEOUT };
+    match tokio::time::timeout(STORE_TIMEOUT, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
         Ok(_) => {}
         Err(error @ (StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))) => {
             tracing::warn!(target: "annulus::migration", %error,

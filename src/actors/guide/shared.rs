@@ -5,12 +5,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::{Addr, Recipient};
-use annulus_core::guide::{Ack, Chain, Coordinator, Countdown, Fleet, Follower, Memory, Stage, Step};
+use annulus_core::guide::{Ack, Chain, Coordinator, Countdown, Fleet, Follower, FollowerState, Stage, Step};
 use annulus_core::kv::{CasAction, LwwRegister, SharedStore, Value};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use super::sight::JudgedRing;
+use super::sight::GatedRing;
 use crate::actors::events::EventHub;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::members::Members;
@@ -25,7 +25,7 @@ use crate::env::Env;
 const FILE: &str = "migration.json";
 
 /// Timeout for reading or writing the decisions in one store.
-pub(super) const LOOK: Duration = Duration::from_secs(5);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct GuideShared {
     pub(crate) env: Env,
@@ -34,13 +34,13 @@ pub(crate) struct GuideShared {
     pub(crate) sides: [SharedStore; 2],
     pub(crate) gossip: Arc<GossipShared>,
     /// The node's rings, which start after the guide.
-    pub(crate) rings: OnceLock<Vec<JudgedRing>>,
+    pub(crate) rings: OnceLock<Vec<GatedRing>>,
     /// Interval between beacons during a guided migration.
     pub(crate) beacon_interval: Duration,
     /// The key of the decisions in both stores.
     pub(crate) key: String,
     /// The key prefix of the acknowledgements in gossip.
-    pub(crate) answers: String,
+    pub(crate) ack_prefix: String,
     pub(crate) members: Arc<ArcSwap<Members>>,
     pub(crate) mirror: Arc<MirrorShared>,
     pub(crate) mirror_actor: Addr<Mirror>,
@@ -55,10 +55,10 @@ pub(crate) struct GuideShared {
 
 impl GuideShared {
     /// Loads the decision saved by an earlier run.
-    pub(crate) fn remembered(data_dir: Option<&Path>, events: &EventHub) -> Follower {
+    pub(crate) fn load_follower(data_dir: Option<&Path>, events: &EventHub) -> Follower {
         let Some(file) = data_dir.map(|directory| directory.join(FILE)) else { return Follower::default() };
         let read = match crate::text_file::read(&file, annulus_core::kv::pair::MAX_VALUE_LEN as u64) {
-            Ok(text) => serde_json::from_str::<Memory>(&text).map_err(|error| error.to_string()),
+            Ok(text) => serde_json::from_str::<FollowerState>(&text).map_err(|error| error.to_string()),
             Err(error) if error.is_not_found() => return Follower::default(),
             Err(error) => Err(error.to_string()),
         };
@@ -76,7 +76,7 @@ impl GuideShared {
     }
 
     /// Saves the decision that this node follows for the next start.
-    pub(super) fn save(&self, memory: &Memory) {
+    pub(super) fn save(&self, memory: &FollowerState) {
         let Some(directory) = &self.data_dir else { return };
         let (file, text) = (directory.join(FILE), serde_json::to_vec(memory).unwrap_or_default());
         let subject = file.display().to_string();
@@ -95,7 +95,7 @@ impl GuideShared {
     }
 
     /// Returns the decision chains of the stores that respond within `limit`.
-    pub(super) async fn look(&self, limit: Duration) -> Vec<Chain> {
+    pub(super) async fn read_decisions(&self, limit: Duration) -> Vec<Chain> {
         let read = async |side: &SharedStore| {
             let found = tokio::time::timeout(limit, side.get_latest(&self.key)).await.ok()?.ok().flatten()?;
             found.value.downcast_ref::<Chain>().cloned()
@@ -105,8 +105,8 @@ impl GuideShared {
     }
 
     /// Merges the decisions from both stores into the local chain.
-    pub(super) async fn learn_latest(&self) {
-        let found = self.look(LOOK).await;
+    pub(super) async fn merge_stored_decisions(&self) {
+        let found = self.read_decisions(STORE_TIMEOUT).await;
         let (mut state, now) = (self.state.lock(), self.env.now());
         found.iter().for_each(|chain| state.learn(chain, now));
     }
@@ -117,7 +117,7 @@ impl GuideShared {
     }
 
     /// Merges the locally known decisions into gossip.
-    pub(super) async fn remind(&self) {
+    pub(super) async fn gossip_decisions(&self) {
         let chain = self.state.lock().chain().clone();
         if chain.latest().is_some() {
             // A failure is harmless: the leader writes them too.
@@ -126,19 +126,19 @@ impl GuideShared {
     }
 
     /// Returns the gossip key of this node's acknowledgement.
-    pub(super) fn own_answer(&self) -> String {
-        format!("{}{}", self.answers, self.own)
+    pub(super) fn own_ack_key(&self) -> String {
+        format!("{}{}", self.ack_prefix, self.own)
     }
 
     /// Returns a node's latest acknowledgement from gossip.
-    async fn answer_of(&self, node: &str) -> Option<Ack> {
-        let found = self.sides[1].get(&format!("{}{node}", self.answers)).await.ok().flatten()?;
+    async fn ack_of(&self, node: &str) -> Option<Ack> {
+        let found = self.sides[1].get(&format!("{}{node}", self.ack_prefix)).await.ok().flatten()?;
         found.value.downcast_ref::<LwwRegister<Ack>>()?.get().cloned()
     }
 
     /// Writes this node's current acknowledgement.
-    pub(super) async fn answer(&self) {
-        let (key, now) = (self.own_answer(), self.env.now());
+    pub(super) async fn write_ack(&self) {
+        let (key, now) = (self.own_ack_key(), self.env.now());
         let Some(answer) = self.state.lock().ack().cloned() else { return };
         let written = answer.clone();
         let write = move |current: Option<&Value>| {
@@ -149,7 +149,7 @@ impl GuideShared {
         };
         let is_written = self.sides[1].cas(&key, Box::new(write)).await.is_ok();
         // A deleted acknowledgement can win over this one if the local clock was ahead when it was written.
-        if !is_written || self.answer_of(&self.own).await.as_ref() != Some(&answer) {
+        if !is_written || self.ack_of(&self.own).await.as_ref() != Some(&answer) {
             // The next turn rewrites it, with a timestamp after the stored one.
             let mut state = self.state.lock();
             if state.ack() == Some(&answer) {
@@ -159,10 +159,10 @@ impl GuideShared {
     }
 
     /// Deletes this node's acknowledgement when it leaves. If that fails, another node deletes it later; see
-    /// [`Self::tidy`].
+    /// [`Self::remove_stale_acks`].
     pub(crate) async fn leave(&self, limit: Duration) {
         self.state.lock().leave();
-        let key = self.own_answer();
+        let key = self.own_ack_key();
         if matches!(self.sides[1].get(&key).await, Ok(Some(_))) {
             let _ = tokio::time::timeout(limit, self.sides[1].delete(&key)).await;
         }
@@ -170,13 +170,13 @@ impl GuideShared {
 
     /// Forgets long-missing participants and, if this node is responsible for cleanup, deletes their acknowledgements.
     /// A node that was only partitioned notices the deletion when it reconnects and rewrites its acknowledgement.
-    pub(super) async fn tidy(&self) {
+    pub(super) async fn remove_stale_acks(&self) {
         let tidies = self.state.lock().clean_up(self.env.instant());
         if !tidies {
             return;
         }
-        for key in self.sides[1].list(&self.answers).await.unwrap_or_default() {
-            let node = key.strip_prefix(&self.answers).unwrap_or_default();
+        for key in self.sides[1].list(&self.ack_prefix).await.unwrap_or_default() {
+            let node = key.strip_prefix(&self.ack_prefix).unwrap_or_default();
             let is_known = self.state.lock().is_participant(node);
             if !is_known {
                 // The next cleanup retries a failed deletion.
@@ -189,7 +189,7 @@ impl GuideShared {
     pub(crate) async fn fleet(&self) -> Fleet {
         let mut fleet = self.state.lock().roster(&self.members.load().list, self.env.instant());
         for (name, ack) in &mut fleet.nodes {
-            *ack = self.answer_of(name).await;
+            *ack = self.ack_of(name).await;
         }
         self.state.lock().compare_nodes(&mut fleet);
         fleet

@@ -12,7 +12,7 @@ use crate::actors::protocol::SayInShort;
 
 /// Attempts per node, and the confirmation timeout of each. Nodes that do not confirm get the decision from the stores.
 const ATTEMPTS: u32 = 3;
-const WAIT: Duration = Duration::from_millis(250);
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends a decision to all nodes if that is due, and records their clock offsets.
 pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
@@ -20,8 +20,8 @@ pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
         return;
     }
     let (gossip, members) = (&shared.gossip, shared.members.load_full());
-    let (number, mut confirmations) = gossip.confirmations.enter();
-    let Some(message) = gossip.to_keep(&shared.key, &Value::new(Chain::from(vec![epoch.clone()])), number) else {
+    let (number, mut confirmations) = gossip.confirmations.register();
+    let Some(message) = gossip.store_request(&shared.key, &Value::new(Chain::from(vec![epoch.clone()])), number) else {
         return;
     };
     let able =
@@ -29,8 +29,8 @@ pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
     let mut silent: BTreeSet<_> = able.map(|member| member.name.clone()).collect();
     let sent = shared.env.now().unix_millis();
     for _ in 0..ATTEMPTS {
-        silent.iter().for_each(|node| gossip.say(SayInShort::To(node.clone(), message.clone())));
-        let deadline = tokio::time::Instant::from_std(shared.env.instant() + WAIT);
+        silent.iter().for_each(|node| gossip.send_compact(SayInShort::To(node.clone(), message.clone())));
+        let deadline = tokio::time::Instant::from_std(shared.env.instant() + CONFIRM_TIMEOUT);
         while !silent.is_empty() {
             let Ok(Some(kept)) = tokio::time::timeout_at(deadline, confirmations.recv()).await else { break };
             if silent.remove(&kept.by) {

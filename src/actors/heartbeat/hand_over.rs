@@ -16,14 +16,14 @@ use super::shared::{HandOver, HeartbeatShared};
 const GRACE: Duration = Duration::from_secs(1);
 
 /// Maximum wait for the local ring to show the instance as leaving. A Consul watch polls once a second.
-const LEAVING_SHOWN_WITHIN: Duration = Duration::from_secs(3);
+const LEAVING_VISIBLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns a tenant's shard size in instances or partitions, given the ring name and the tenant. 0 means all.
 pub(crate) type ShardSizes = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;
 
 /// Application-supplied settings for the node's instances.
 #[derive(Clone, Default)]
-pub(crate) struct Lives {
+pub(crate) struct InstanceOptions {
     /// Hand-over callbacks, by ring name.
     pub(crate) hand_overs: BTreeMap<String, HandOver>,
     /// The application's feature versions, published in every ring.
@@ -81,7 +81,7 @@ async fn catch_up(shared: &Arc<HeartbeatShared>) {
     });
     if !moves.is_empty() {
         let change = RangeChange { before, snapshot: seen.clone(), id, moves };
-        if call(shared, false, async move { hand_over(change).await }).await == Ended::Late {
+        if call(shared, false, async move { hand_over(change).await }).await == CallbackOutcome::TimedOut {
             reports::hand_over_late(shared);
         }
     }
@@ -90,15 +90,19 @@ async fn catch_up(shared: &Arc<HeartbeatShared>) {
 
 /// The outcome of a callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ended {
+enum CallbackOutcome {
     Ready,
     /// The callback timed out.
-    Late,
+    TimedOut,
     Panicked,
 }
 
 /// Runs application code off the node's thread, with the hand-over timeout.
-async fn call(shared: &Arc<HeartbeatShared>, leaving: bool, work: impl Future<Output = ()> + Send + 'static) -> Ended {
+async fn call(
+    shared: &Arc<HeartbeatShared>,
+    leaving: bool,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> CallbackOutcome {
     let (limit, mut exit) = (shared.config.hand_over.unwrap_or_default(), shared.exit.clone());
     let late = Arc::new(AtomicBool::new(false));
     let bounded = {
@@ -112,13 +116,13 @@ async fn call(shared: &Arc<HeartbeatShared>, leaving: bool, work: impl Future<Ou
         }
     };
     // The outer timeout covers callbacks that block their thread.
-    match tokio::time::timeout(limit.saturating_add(GRACE), shared.env.spawn_apart(bounded)).await {
+    match tokio::time::timeout(limit.saturating_add(GRACE), shared.env.spawn_off_thread(bounded)).await {
         Ok(Err(error)) => {
             reports::hand_over_panicked(shared, leaving, &error);
-            Ended::Panicked
+            CallbackOutcome::Panicked
         }
-        Ok(Ok(())) if !late.load(Ordering::Relaxed) => Ended::Ready,
-        Ok(Ok(())) | Err(_) => Ended::Late,
+        Ok(Ok(())) if !late.load(Ordering::Relaxed) => CallbackOutcome::Ready,
+        Ok(Ok(())) | Err(_) => CallbackOutcome::TimedOut,
     }
 }
 
@@ -132,8 +136,12 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
             if leaving {
                 // Wait until local lookups stop routing to this instance; writes after the hand-over would be lost. The
                 // wait is bounded because the data must be sent even if the store is down.
-                let patience = LEAVING_SHOWN_WITHIN.min(shared.config.hand_over.unwrap_or_default() / 4);
-                _ = tokio::time::timeout(patience, shown(&shared, |own| own != Some(InstanceState::Active))).await;
+                let patience = LEAVING_VISIBLE_TIMEOUT.min(shared.config.hand_over.unwrap_or_default() / 4);
+                _ = tokio::time::timeout(
+                    patience,
+                    wait_for_own_state(&shared, |own| own != Some(InstanceState::Active)),
+                )
+                .await;
                 let change = change(&shared, leaving);
                 // Run both concurrently: an earlier hand-over may be stuck on an unresponsive peer.
                 let gives = async {
@@ -146,7 +154,7 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
             }
             // Snapshots of large rings are built on another thread. Until the first one is published, all keys would
             // appear to be new.
-            shown(&shared, |own| own.is_some()).await;
+            wait_for_own_state(&shared, |own| own.is_some()).await;
             let change = change(&shared, leaving);
             // Changes after this snapshot are reported once the instance is active.
             *shared.held.lock().await = Some(change.snapshot.clone());
@@ -159,11 +167,11 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
     if let Some(before) = shared.handing_over.lock().replace(handle) {
         before.abort();
     }
-    call(&shared, leaving, async move { _ = work.await }).await == Ended::Ready
+    call(&shared, leaving, async move { _ = work.await }).await == CallbackOutcome::Ready
 }
 
 /// Waits until the local snapshot shows this node's instance in a state that satisfies `wanted`.
-async fn shown(shared: &HeartbeatShared, wanted: fn(Option<InstanceState>) -> bool) {
+async fn wait_for_own_state(shared: &HeartbeatShared, wanted: fn(Option<InstanceState>) -> bool) {
     let own = || shared.view.snapshot.load().desc().instances.get(shared.config.id.as_str()).map(|own| own.state);
     _ = shared.view.published.subscribe().wait_for(|_| wanted(own())).await;
 }

@@ -19,7 +19,7 @@ use crate::text_file;
 const MAX_SIZE: u64 = 4096;
 
 /// Lifetime of the problem about an unreadable file.
-const REPORTED_FOR: Duration = Duration::from_secs(10 * 60);
+const PROBLEM_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// The file's content.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ impl ReadOnlyFile {
                 ring.name
             );
             let subject = path.display().to_string();
-            events.raise_for(REPORTED_FOR, "read_only_file_not_used", &subject, Severity::Warning, text);
+            events.raise_for(PROBLEM_TTL, "read_only_file_not_used", &subject, Severity::Warning, text);
             Flag::default()
         });
         if flag.read_only {

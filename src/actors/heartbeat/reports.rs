@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::migration::MigrationStatus;
-use annulus_core::ring::lifecycle::{Findings, GivenUp};
+use annulus_core::ring::lifecycle::{Findings, SurrenderedTokens};
 
 use super::shared::HeartbeatShared;
 use crate::actors::events::EventHub;
@@ -13,7 +13,7 @@ use crate::actors::problems::Severity;
 use crate::config::RingConfig;
 
 /// Lifetime of a problem raised for a one-off event.
-const ONCE: Duration = Duration::from_secs(10 * 60);
+const ONE_OFF_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// Problem code: the store serves reads but rejects this node's heartbeat.
 const REFUSES_WRITES: &str = "primary_refuses_writes";
@@ -36,7 +36,7 @@ pub(in crate::actors) fn loaded(
                 "the tokens file was not used: {error}. Unless the ring still lists this instance, the instance \
                  generates new tokens and its keys move to other instances. Check the file"
             );
-            events.raise_for(ONCE, "tokens_file_not_used", &subject, Severity::Warning, text);
+            events.raise_for(ONE_OFF_TTL, "tokens_file_not_used", &subject, Severity::Warning, text);
             Vec::new()
         }
     };
@@ -52,7 +52,7 @@ pub(in crate::actors) fn loaded(
 }
 
 /// Reports that conflicting tokens were regenerated.
-pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
+pub(super) fn tokens_regenerated(shared: &HeartbeatShared, given_up: &SurrenderedTokens) {
     let file = shared.tokens_file.as_ref().map_or(String::new(), |path| format!(" (tokens file {})", path.display()));
     let text = format!(
         "{} tokens of instance {}{file} conflict with live instances ({}) and were regenerated. Give each instance \
@@ -61,7 +61,7 @@ pub(super) fn redrawn(shared: &HeartbeatShared, given_up: &GivenUp) {
         shared.config.id,
         given_up.to.join(", ")
     );
-    shared.events.raise_for(ONCE, "tokens_redrawn", &shared.ring, Severity::Warning, text);
+    shared.events.raise_for(ONE_OFF_TTL, "tokens_redrawn", &shared.ring, Severity::Warning, text);
 }
 
 /// Reports the instances that hold all of this instance's tokens, or clears the problem if there are none.
@@ -87,7 +87,7 @@ pub(super) fn hand_over_late(shared: &HeartbeatShared) {
          ({limit}), and the instance stopped waiting. Data written earlier may be missing on the new owners. Speed \
          up the application's hand-over callback, or raise hand_over_timeout"
     );
-    shared.events.raise_for(ONCE, "hand_over_late", &shared.ring, Severity::Warning, text);
+    shared.events.raise_for(ONE_OFF_TTL, "hand_over_late", &shared.ring, Severity::Warning, text);
 }
 
 /// Reports that the hand-over callback panicked.
@@ -97,11 +97,11 @@ pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error:
         "the application's hand-over callback panicked while {what}: {error}. The instance continued without the \
          transfer, so data written earlier may be missing on the new owners. Fix the callback"
     );
-    shared.events.raise_for(ONCE, "hand_over_panicked", &shared.ring, Severity::Warning, text);
+    shared.events.raise_for(ONE_OFF_TTL, "hand_over_panicked", &shared.ring, Severity::Warning, text);
 }
 
 /// Reports that another process writes this instance's entry.
-pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
+pub(super) fn duplicate_id(shared: &HeartbeatShared, addr: &str, earlier: bool) {
     let config = &shared.config;
     let theirs = if addr == config.addr {
         format!("{addr} (the same as this node's)")
@@ -124,7 +124,7 @@ pub(super) fn rival(shared: &HeartbeatShared, addr: &str, earlier: bool) {
 }
 
 /// Logs the instances that auto-forget removed, and reports those that it held back.
-pub(super) fn forgetting(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
+pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
     if !findings.forgotten.is_empty() {
         tracing::info!(ring = %shared.ring, forgotten = findings.forgotten.join(", ").as_str(),
             "removed long-dead instances from the ring (auto-forget)");
@@ -180,7 +180,7 @@ pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Res
 }
 
 /// Clears the write problems. Also called when the store is unreachable, which the ring watcher reports.
-pub(super) fn writes_taken(shared: &HeartbeatShared) {
+pub(super) fn clear_write_problems(shared: &HeartbeatShared) {
     shared.events.clear(REFUSES_WRITES, &shared.ring);
     shared.events.clear(FILE_AWAITED, &shared.ring);
 }

@@ -42,19 +42,22 @@ pub struct OwnInstance {
 }
 
 /// Upper bounds of dskit's histogram buckets for an instance's shutdown duration, in seconds.
-const SHUTDOWNS: &[f64] = &[10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 640.0, 1280.0];
+const SHUTDOWN_BUCKETS: &[f64] = &[10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 640.0, 1280.0];
 
 /// Lifecycle metrics of an instance.
-pub(crate) struct LifeCounts {
+pub(crate) struct LifecycleMetrics {
     /// Attempted heartbeats, including failed ones.
     pub(crate) tried: AtomicU64,
     /// Duration of the final hand-over: index 0 if it completed, index 1 if it did not.
-    pub(crate) gave_away: [Histogram; 2],
+    pub(crate) hand_over_durations: [Histogram; 2],
 }
 
-impl Default for LifeCounts {
+impl Default for LifecycleMetrics {
     fn default() -> Self {
-        Self { tried: AtomicU64::new(0), gave_away: [Histogram::new(SHUTDOWNS), Histogram::new(SHUTDOWNS)] }
+        Self {
+            tried: AtomicU64::new(0),
+            hand_over_durations: [Histogram::new(SHUTDOWN_BUCKETS), Histogram::new(SHUTDOWN_BUCKETS)],
+        }
     }
 }
 
@@ -93,7 +96,7 @@ pub(crate) struct HeartbeatShared {
     pub(crate) exit: watch::Receiver<Option<Exit>>,
     /// The result of leaving the ring, once finished. An error names the write that failed and the cause.
     pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
-    pub(crate) counts: LifeCounts,
+    pub(crate) counts: LifecycleMetrics,
 }
 
 impl HeartbeatShared {

@@ -11,14 +11,14 @@ use parking_lot::Mutex;
 use super::shared::HeartbeatShared;
 
 /// Maximum timeout of one write attempt. The lifecycle core handles retries.
-const ATTEMPT: Duration = Duration::from_secs(10);
+const MAX_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Minimum timeout of one attempt. A healthy store may need this long, however short the heartbeat timeout is.
-const SHORTEST_ATTEMPT: Duration = Duration::from_secs(2);
+const MIN_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The results of the CAS callback's last run.
 #[derive(Default)]
-struct Seen {
+struct CasResult {
     /// This node's instance as it was to be stored.
     own: Option<Instance>,
     findings: Findings,
@@ -29,7 +29,7 @@ pub(super) async fn write(
     shared: Arc<HeartbeatShared>,
     edit: Edit,
 ) -> (Result<Option<Instance>, StoreError>, Findings) {
-    let seen = Arc::<Mutex<Seen>>::default();
+    let seen = Arc::<Mutex<CasResult>>::default();
     let callback = {
         let (seen, env, own) = (seen.clone(), shared.env.clone(), shared.config.id.clone());
         Box::new(move |current: Option<&Value>| {
@@ -40,14 +40,14 @@ pub(super) async fn write(
             };
             let Outcome { desc: edited, findings } = edit.run(current, env.now());
             let own = edited.as_ref().or(current).and_then(|desc| desc.instances.get(own.as_str()));
-            *seen.lock() = Seen { own: own.cloned(), findings };
+            *seen.lock() = CasResult { own: own.cloned(), findings };
             edited.map_or(CasAction::Keep, |desc| CasAction::Write(Value::new(desc)))
         })
     };
     // Leave time for another attempt before the heartbeat timeout.
-    let patience = (shared.config.heartbeat_timeout / 3).clamp(SHORTEST_ATTEMPT, ATTEMPT);
+    let patience = (shared.config.heartbeat_timeout / 3).clamp(MIN_WRITE_TIMEOUT, MAX_WRITE_TIMEOUT);
     let late = StoreError::Timeout { store: shared.store.kind(), after: patience };
     let written = tokio::time::timeout(patience, shared.store.cas(&shared.key, callback)).await.unwrap_or(Err(late));
-    let Seen { own, findings } = std::mem::take(&mut *seen.lock());
+    let CasResult { own, findings } = std::mem::take(&mut *seen.lock());
     (written.map(|_| own), findings)
 }

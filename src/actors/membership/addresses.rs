@@ -11,10 +11,10 @@ use crate::actors::members::Members;
 use crate::actors::problems::Severity;
 
 /// Maximum members reported individually. A sender can announce any number of names.
-const MOST: usize = 16;
+const MAX_REPORTED_MEMBERS: usize = 16;
 
 /// Lifetime of the `undialable_member` problem. The member repeats its address with every push/pull.
-const LASTS: Duration = Duration::from_secs(150);
+const PROBLEM_TTL: Duration = Duration::from_secs(150);
 
 const LOOPBACK: &str = "advertises_loopback";
 
@@ -28,9 +28,9 @@ pub(super) struct AddressReports {
 impl AddressReports {
     /// Reports an announcement that was rejected because of its address.
     pub(super) fn undialable(&mut self, now: Instant, events: &EventHub, alive: &Alive, reason: &'static str) {
-        self.undialable.retain(|_, at| now.saturating_duration_since(*at) < LASTS);
+        self.undialable.retain(|_, at| now.saturating_duration_since(*at) < PROBLEM_TTL);
         let name = alive.node.to_string();
-        if self.undialable.len() >= MOST && !self.undialable.contains_key(&name) {
+        if self.undialable.len() >= MAX_REPORTED_MEMBERS && !self.undialable.contains_key(&name) {
             return;
         }
         let address = match alive.addr.to_ip() {
@@ -42,7 +42,7 @@ impl AddressReports {
              sees the others, but they do not see it. Set memberlist.advertise_addr on that member to an address \
              that the others can reach"
         );
-        events.raise_for(LASTS, "undialable_member", &name, Severity::Warning, text);
+        events.raise_for(PROBLEM_TTL, "undialable_member", &name, Severity::Warning, text);
         self.undialable.insert(name, now);
     }
 
@@ -73,7 +73,7 @@ impl AddressReports {
                 found.insert(own.to_owned());
             }
         } else {
-            for (name, address) in others().filter(|(_, address)| is_loopback(address)).take(MOST) {
+            for (name, address) in others().filter(|(_, address)| is_loopback(address)).take(MAX_REPORTED_MEMBERS) {
                 let text = format!(
                     "this member advertises the loopback address {address}. Other hosts cannot reach that address \
                      and will consider the member dead. Set memberlist.advertise_addr on that member"
@@ -155,7 +155,7 @@ mod tests {
             };
             reports.undialable(Instant::now(), &events, &alive, "alive_address_unspecified");
         }
-        assert_eq!(subjects(&events).len(), MOST);
+        assert_eq!(subjects(&events).len(), MAX_REPORTED_MEMBERS);
         let problems = events.current_problems();
         assert!(problems[0].text.contains("0.0.0.0:7946"), "{}", problems[0].text);
     }

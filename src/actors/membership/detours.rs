@@ -10,30 +10,30 @@ use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
 /// Consecutive fallback probes before a member is reported. A single lost packet is normal.
-const ENOUGH: u32 = 2;
+const MIN_FALLBACK_PROBES: u32 = 2;
 
 /// Maximum members reported individually.
-const MOST: usize = 16;
+const MAX_REPORTED_MEMBERS: usize = 16;
 
 /// Minimum lifetime of the problem. It must cover a full round of probes of all members.
-const LASTS: Duration = Duration::from_secs(300);
+const PROBLEM_TTL: Duration = Duration::from_secs(300);
 
 /// The problems that are currently raised.
 #[derive(Debug, Default)]
-pub(super) struct DetourReports {
+pub(super) struct ProbeFallbackReports {
     problems: BTreeSet<(&'static str, String)>,
     /// The number of fallback probes and of affected members at the last check.
     seen: (u64, usize),
 }
 
-impl DetourReports {
+impl ProbeFallbackReports {
     /// Returns whether nothing changed since the last call. `probes` is the total number of fallback probes.
     pub(super) fn is_up_to_date(&mut self, probes: u64, detours: &BTreeMap<NodeName, Detour>) -> bool {
         std::mem::replace(&mut self.seen, (probes, detours.len())) == self.seen
     }
 
     /// Raises and clears the problems. `others` is the number of live members other than `own`.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
         events: &EventHub,
         own: &NodeName,
@@ -42,12 +42,12 @@ impl DetourReports {
         detours: &BTreeMap<NodeName, Detour>,
     ) {
         let rounds = u32::try_from(others).unwrap_or(u32::MAX).saturating_mul(3);
-        let lasts = LASTS.max(probe_interval.saturating_mul(rounds));
+        let lasts = PROBLEM_TTL.max(probe_interval.saturating_mul(rounds));
         let mut now = BTreeSet::new();
         for (way, code) in [(ProbeWay::Stream, "udp_blocked"), (ProbeWay::Helpers, "direct_path_lost")] {
             let names: Vec<&NodeName> = detours
                 .iter()
-                .filter(|(_, detour)| detour.way == way && detour.times >= ENOUGH)
+                .filter(|(_, detour)| detour.way == way && detour.times >= MIN_FALLBACK_PROBES)
                 .map(|(name, _)| name)
                 .collect();
             // If most members are affected, this node is the likely cause.
@@ -57,7 +57,7 @@ impl DetourReports {
                 now.insert((code, own.to_string()));
                 continue;
             }
-            for name in names.into_iter().take(MOST) {
+            for name in names.into_iter().take(MAX_REPORTED_MEMBERS) {
                 events.raise_for(lasts, code, name.as_str(), Severity::Warning, fault(way, name));
                 now.insert((code, name.to_string()));
             }
@@ -114,25 +114,25 @@ mod tests {
 
     #[test]
     fn probe_fallbacks_blame_one_peer_or_the_local_node_and_clear_on_recovery() {
-        let (events, own, mut reports) = (EventHub::default(), NodeName::from("me"), DetourReports::default());
+        let (events, own, mut reports) = (EventHub::default(), NodeName::from("me"), ProbeFallbackReports::default());
         let shown = || {
             let problems = events.current_problems();
             problems.into_iter().map(|problem| (problem.code, problem.subject)).collect::<Vec<_>>()
         };
-        let mut look = |names: &[(&str, ProbeWay, u32)]| {
-            reports.look(&events, &own, 3, Duration::from_secs(1), &detours(names));
+        let mut update = |names: &[(&str, ProbeWay, u32)]| {
+            reports.update(&events, &own, 3, Duration::from_secs(1), &detours(names));
             shown()
         };
-        assert!(look(&[("a", ProbeWay::Stream, 1)]).is_empty(), "one packet may get lost");
-        assert_eq!(look(&[("a", ProbeWay::Stream, 2)]), [("udp_blocked".into(), "a".to_owned())]);
+        assert!(update(&[("a", ProbeWay::Stream, 1)]).is_empty(), "one packet may get lost");
+        assert_eq!(update(&[("a", ProbeWay::Stream, 2)]), [("udp_blocked".into(), "a".to_owned())]);
         assert_eq!(
-            look(&[("a", ProbeWay::Stream, 3), ("b", ProbeWay::Helpers, 2)]),
+            update(&[("a", ProbeWay::Stream, 3), ("b", ProbeWay::Helpers, 2)]),
             [("direct_path_lost".into(), "b".to_owned()), ("udp_blocked".into(), "a".to_owned())]
         );
         assert_eq!(
-            look(&[("a", ProbeWay::Stream, 4), ("b", ProbeWay::Stream, 2)]),
+            update(&[("a", ProbeWay::Stream, 4), ("b", ProbeWay::Stream, 2)]),
             [("udp_blocked".into(), "me".to_owned())]
         );
-        assert!(look(&[]).is_empty());
+        assert!(update(&[]).is_empty());
     }
 }

@@ -19,7 +19,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const LABELS_PERIOD: Duration = Duration::from_secs(5);
 
 /// Interval at which rejections are logged as one summary line, so that unknown peers cannot flood the log.
-const REFUSALS_LOGGED: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Publishes the members of one core.
 pub(super) struct Publisher {
@@ -33,7 +33,7 @@ pub(super) struct Publisher {
     /// The rejection counts at the last log summary, and its time.
     pub(super) logged: (BTreeMap<&'static str, u64>, Instant),
     /// Whether any live peer supports Annulus's own value types.
-    pub(super) is_understood: bool,
+    pub(super) peers_read_own_types: bool,
     /// Peer states dropped because the store was overloaded.
     pub(super) states_dropped: u64,
     /// Peer updates dropped because the store was overloaded.
@@ -50,7 +50,7 @@ impl Publisher {
             list: Arc::default(),
             labels: (0, now),
             logged: (BTreeMap::new(), now),
-            is_understood: false,
+            peers_read_own_types: false,
             states_dropped: 0,
             updates_dropped: 0,
         }
@@ -67,7 +67,7 @@ impl Publisher {
     pub(super) fn publish_changes(&mut self, swim: &Swim) -> bool {
         let now = self.shared.env.instant();
         // Do this first, so that constant member changes cannot postpone it.
-        if now.saturating_duration_since(self.logged.1) >= REFUSALS_LOGGED {
+        if now.saturating_duration_since(self.logged.1) >= REFUSAL_LOG_INTERVAL {
             self.logged.1 = now;
             self.log_refusals(swim);
         }
@@ -108,10 +108,10 @@ impl Publisher {
             self.list = list.into();
             let own = &self.shared.local.name;
             let mut others = self.list.iter().filter(|member| member.is_live() && member.name != *own);
-            let is_understood = others.clone().any(|member| member.reads_own_types());
-            self.shared.whole_wanted.store(others.any(|member| !member.reads_compact()), Ordering::Relaxed);
-            let was_understood = std::mem::replace(&mut self.is_understood, is_understood);
-            let is_news = is_understood && !was_understood;
+            let peers_read_own_types = others.clone().any(|member| member.reads_own_types());
+            self.shared.needs_full_encoding.store(others.any(|member| !member.reads_compact()), Ordering::Relaxed);
+            let previously_read = std::mem::replace(&mut self.peers_read_own_types, peers_read_own_types);
+            let is_news = peers_read_own_types && !previously_read;
             if let Some(store) = self.shared.store.get().filter(|_| is_news) {
                 // Values of Annulus's own types have not been sent to any peer so far.
                 store.rebroadcast.do_send(RebroadcastOwn);
@@ -149,7 +149,7 @@ impl Publisher {
             *refused.entry(*reason).or_default() += count;
         }
         for (reason, count) in [
-            ("push_pull_turned_away", stats.push_pulls_turned_away),
+            ("push_pull_turned_away", stats.push_pulls_rejected),
             ("push_pull_incompatible", stats.merges_refused),
             ("push_pull_store_overloaded", self.states_dropped),
             ("updates_store_overloaded", self.updates_dropped),

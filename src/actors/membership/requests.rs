@@ -6,35 +6,35 @@ use annulus_core::swim::{ExchangeId, Input};
 use annulus_core::wire::Keyring;
 
 use super::{INBOUND, Membership};
-use crate::actors::ask::{Later, later};
+use crate::actors::ask::{Deferred, deferred};
 use crate::actors::keys::{KeyChangeError, LabelCheck};
 use crate::actors::meta::MetaError;
 use crate::actors::protocol::{
-    BroadcastUpdates, ChangeKeys, CheckLabel, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster, SayInShort, SetMeta,
-    SetSeeds, StreamRequest, Unheard,
+    BroadcastError, BroadcastUpdates, ChangeKeys, CheckLabel, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster,
+    SayInShort, SetMeta, SetSeeds, StreamRequest,
 };
 
 /// Maximum concurrent label checks. Each one pings every member.
 const MAX_CHECKS: usize = 4;
 
 impl Handler<StreamRequest> for Membership {
-    type Result = Later<Option<bytes::Bytes>>;
+    type Result = Deferred<Option<bytes::Bytes>>;
 
     fn handle(&mut self, request: StreamRequest, ctx: &mut Context<Self>) -> Self::Result {
-        let (id, answer) = self.inbound.enter();
+        let (id, answer) = self.inbound.register();
         let (exchange, StreamRequest { from, label, message }) = (ExchangeId(INBOUND | id), request);
         self.input(Input::StreamRequest { exchange, from, label, message }, ctx);
         // Drop pending requests whose streams have stopped waiting.
-        self.inbound.forget_gone();
+        self.inbound.remove_abandoned();
         answer
     }
 }
 
 impl Handler<JoinSeeds> for Membership {
-    type Result = Later<JoinOutcome>;
+    type Result = Deferred<JoinOutcome>;
 
     fn handle(&mut self, JoinSeeds { seeds, enough }: JoinSeeds, ctx: &mut Context<Self>) -> Self::Result {
-        let (id, outcome) = self.joins.enter();
+        let (id, outcome) = self.joins.register();
         let join = match enough {
             Some(enough) => Input::FirstJoin { id, seeds, enough },
             None => Input::Join { id, seeds },
@@ -55,10 +55,10 @@ impl Handler<SetSeeds> for Membership {
 }
 
 impl Handler<LeaveCluster> for Membership {
-    type Result = Later<bool>;
+    type Result = Deferred<bool>;
 
     fn handle(&mut self, _: LeaveCluster, ctx: &mut Context<Self>) -> Self::Result {
-        let (left, answer) = later();
+        let (left, answer) = deferred();
         self.leaving.push(left);
         self.input(Input::Leave, ctx);
         answer
@@ -66,13 +66,14 @@ impl Handler<LeaveCluster> for Membership {
 }
 
 impl Handler<BroadcastUpdates> for Membership {
-    type Result = Result<(), Unheard>;
+    type Result = Result<(), BroadcastError>;
 
     fn handle(&mut self, BroadcastUpdates(broadcasts): BroadcastUpdates, ctx: &mut Context<Self>) -> Self::Result {
         let now = self.shared.env.now();
         // An update that no peer can decode does not count as unsent.
-        let is_understood = self.publisher.is_understood;
-        let own = broadcasts.iter().any(|broadcast| broadcast.local && (!broadcast.only_ours || is_understood));
+        let peers_read_own_types = self.publisher.peers_read_own_types;
+        let own =
+            broadcasts.iter().any(|broadcast| broadcast.local && (!broadcast.annulus_only || peers_read_own_types));
         for broadcast in broadcasts {
             self.swim.handle(now, Input::Broadcast(broadcast));
         }
@@ -86,9 +87,9 @@ impl Handler<BroadcastUpdates> for Membership {
         }
         match self.publisher.others() {
             0 => Ok(()),
-            members => Err(Unheard {
+            members => Err(BroadcastError {
                 members,
-                reason: self.refusal.take().unwrap_or_else(|| "no capacity to send".to_owned()),
+                reason: self.last_send_error.take().unwrap_or_else(|| "no capacity to send".to_owned()),
             }),
         }
     }
@@ -151,13 +152,13 @@ fn apply(change: &ChangeKeys, keyring: &mut Keyring) -> Result<(&'static str, St
 }
 
 impl Handler<CheckLabel> for Membership {
-    type Result = Later<Result<LabelCheck, String>>;
+    type Result = Deferred<Result<LabelCheck, String>>;
 
     fn handle(&mut self, CheckLabel(label): CheckLabel, ctx: &mut Context<Self>) -> Self::Result {
         if self.checks.len() >= MAX_CHECKS {
-            return Later::ready(Err(format!("{MAX_CHECKS} label checks are already running; try again later")));
+            return Deferred::ready(Err(format!("{MAX_CHECKS} label checks are already running; try again later")));
         }
-        let (id, answer) = self.checks.enter();
+        let (id, answer) = self.checks.register();
         self.input(Input::CheckLabel { id, label }, ctx);
         answer
     }
@@ -176,13 +177,13 @@ impl Handler<SetMeta> for Membership {
             return Err(MetaError::Closed);
         }
         let meta = {
-            let mut said = self.shared.said.lock();
+            let mut local_meta = self.shared.local_meta.lock();
             match change {
-                SetMeta::Application(meta) => said.application = meta,
-                SetMeta::Api(api) => said.trailer.api = api,
-                SetMeta::Mirroring(mirroring) => said.trailer.mirroring = Some(mirroring),
+                SetMeta::Application(meta) => local_meta.application = meta,
+                SetMeta::Api(api) => local_meta.trailer.api = api,
+                SetMeta::Mirroring(mirroring) => local_meta.trailer.mirroring = Some(mirroring),
             }
-            said.trailer.around(&said.application)
+            local_meta.trailer.around(&local_meta.application)
         };
         // This also publishes the metadata, so a core restored after a crash announces it too.
         self.input(Input::UpdateMeta(meta), ctx);

@@ -17,8 +17,8 @@ use crate::actors::events::EventHub;
 use crate::actors::keys::WireOptions;
 use crate::actors::members::Members;
 use crate::actors::protocol::{EncodeState, OpenStream, RebroadcastOwn, RemoteState, UserMessages};
-use crate::actors::seed_book::{Lookups, SeedBook, SeedStatus, Surroundings};
-use crate::actors::strangers::Strangers;
+use crate::actors::seed_book::{DnsStats, SeedContext, SeedStatus, SeedTracker};
+use crate::actors::strangers::RejectedPeers;
 use crate::env::Env;
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 
@@ -30,7 +30,7 @@ pub(crate) struct MembershipShared {
     pub(crate) wire: Arc<WireOptions>,
     pub(crate) local: LocalNode,
     /// The metadata that this node currently announces.
-    pub(crate) said: Mutex<Said>,
+    pub(crate) local_meta: Mutex<LocalMeta>,
     pub(crate) queue: Arc<PacketQueue>,
     /// Sends packets. It is also given the members' addresses, which get higher rate limits than unknown peers.
     pub(crate) network: Arc<dyn Transport>,
@@ -38,7 +38,7 @@ pub(crate) struct MembershipShared {
     pub(crate) states: ByteBudget,
     pub(crate) members: Arc<ArcSwap<Members>>,
     /// Whether some members do not support the compact encoding. Read by the store.
-    pub(crate) whole_wanted: Arc<AtomicBool>,
+    pub(crate) needs_full_encoding: Arc<AtomicBool>,
     pub(crate) events: EventHub,
     /// Opens outbound streams.
     pub(crate) streams: OnceLock<Recipient<OpenStream>>,
@@ -54,9 +54,9 @@ pub(crate) struct MembershipShared {
     pub(crate) dns_server: Option<SocketAddr>,
     pub(crate) join: JoinPolicy,
     /// The status of each seed.
-    pub(crate) book: SeedBook,
+    pub(crate) seed_tracker: SeedTracker,
     /// Peers whose gossip is rejected.
-    pub(crate) strangers: Arc<Strangers>,
+    pub(crate) rejected_peers: Arc<RejectedPeers>,
     pub(crate) seeds: Mutex<Vec<SocketAddr>>,
     /// The state of the first join attempt. The store accepts no writes until it has finished: an instance that
     /// registered in an empty store would generate new tokens although the cluster still has its old ones.
@@ -65,7 +65,7 @@ pub(crate) struct MembershipShared {
 
 /// The metadata that this node announces.
 #[derive(Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct LocalMeta {
     pub(crate) application: Bytes,
     pub(crate) trailer: Trailer,
 }
@@ -107,28 +107,28 @@ pub(crate) enum JoinState {
 impl MembershipShared {
     /// Returns the status of each seed.
     pub(crate) fn seed_status(&self) -> Vec<SeedStatus> {
-        self.with_surroundings(|around| self.book.list(self.env.instant(), around))
+        self.with_seed_context(|around| self.seed_tracker.list(self.env.instant(), around))
     }
 
     /// Returns statistics on DNS lookups of seeds.
-    pub(crate) fn lookups(&self) -> Lookups {
-        self.book.lookups()
+    pub(crate) fn lookups(&self) -> DnsStats {
+        self.seed_tracker.lookups()
     }
 
     /// Updates the seed problems from the current seeds and members.
     pub(crate) fn report_seeds(&self) {
         if !(self.join_members.is_empty() && self.rejoin_members.is_empty()) {
-            self.with_surroundings(|around| self.book.report(self.env.instant(), around, &self.events));
+            self.with_seed_context(|around| self.seed_tracker.report(self.env.instant(), around, &self.events));
         }
     }
 
-    fn with_surroundings<T>(&self, look: impl FnOnce(&Surroundings<'_>) -> T) -> T {
-        look(&Surroundings {
+    fn with_seed_context<T>(&self, look: impl FnOnce(&SeedContext<'_>) -> T) -> T {
+        look(&SeedContext {
             members: &self.members.load(),
             own: self.local.name.as_str(),
             own_addr: self.local.addr,
             options: &self.wire.options(),
-            strangers: &self.strangers,
+            rejected_peers: &self.rejected_peers,
         })
     }
 }

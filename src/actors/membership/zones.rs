@@ -10,10 +10,10 @@ use crate::actors::members::{Members, ZoneStatus};
 use crate::actors::problems::Severity;
 
 /// How long a zone must lack a bridge before it is reported. Short gaps are normal during startup or a suspicion.
-const LASTING: Duration = Duration::from_secs(10);
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Interval at which a persisting problem is raised again.
-const AGAIN: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 const NO_BRIDGE: &str = "zone_without_bridge";
 const CUT_OFF: &str = "bridge_cut_off";
@@ -24,12 +24,12 @@ pub(super) struct ZoneReports {
     /// Zones without a live bridge, each with the start time and its member count.
     lacking: BTreeMap<String, (Instant, usize)>,
     /// Zones with an active problem, and when it was last raised.
-    told: BTreeMap<String, Instant>,
+    reported: BTreeMap<String, Instant>,
 }
 
 impl ZoneReports {
     /// Updates the zones from `members`. `own` is this node's name and its configured zone and role.
-    pub(super) fn look(&mut self, now: Instant, events: &EventHub, own: (&str, Place<'_>), members: &Members) {
+    pub(super) fn update(&mut self, now: Instant, events: &EventHub, own: (&str, Place<'_>), members: &Members) {
         let zones = members.zones();
         // A cluster with a single zone needs no bridge.
         let lacking = zones.iter().filter(|zone| zone.bridges == 0 && zones.len() > 1);
@@ -51,14 +51,16 @@ impl ZoneReports {
     }
 
     /// Raises problems for zones that have lacked a bridge for long enough, and clears resolved ones.
-    pub(super) fn tell(&mut self, now: Instant, events: &EventHub) {
-        if self.lacking.is_empty() && self.told.is_empty() {
+    pub(super) fn report(&mut self, now: Instant, events: &EventHub) {
+        if self.lacking.is_empty() && self.reported.is_empty() {
             return;
         }
         let is_over = |since: Instant, time| now.saturating_duration_since(since) >= time;
         for (zone, (since, members)) in &self.lacking {
-            if is_over(*since, LASTING) && self.told.get(zone).is_none_or(|last| is_over(*last, AGAIN)) {
-                self.told.insert(zone.clone(), now);
+            if is_over(*since, GRACE_PERIOD)
+                && self.reported.get(zone).is_none_or(|last| is_over(*last, REPORT_INTERVAL))
+            {
+                self.reported.insert(zone.clone(), now);
                 let text = format!(
                     "zone {zone} has no live bridge, so each of its {members} live members gossips directly with \
                      other zones. Updates still spread, but cross-zone traffic grows, and Mimir, Loki and Tempo \
@@ -67,11 +69,11 @@ impl ZoneReports {
                      name for a typo"
                 );
                 // Let the problem expire, in case the actor crashes before it can clear it.
-                events.raise_for(AGAIN * 3, NO_BRIDGE, zone, Severity::Warning, text);
+                events.raise_for(REPORT_INTERVAL * 3, NO_BRIDGE, zone, Severity::Warning, text);
             }
         }
         let lacking = &self.lacking;
-        self.told.retain(|zone, _| {
+        self.reported.retain(|zone, _| {
             let lasts = lacking.contains_key(zone);
             if !lasts {
                 events.clear(NO_BRIDGE, zone);
@@ -117,8 +119,8 @@ mod tests {
         let own = ("me", Place { zone: "a", role: Bridge });
         let mut see = |seconds: u64, list: &[(&str, &str, NodeRole)]| {
             let now = start + Duration::from_secs(seconds);
-            reports.look(now, &events, own, &members(list));
-            reports.tell(now, &events);
+            reports.update(now, &events, own, &members(list));
+            reports.report(now, &events);
             let problems = events.current_problems();
             problems.into_iter().map(|problem| (problem.code.into_owned(), problem.subject)).collect::<Vec<_>>()
         };

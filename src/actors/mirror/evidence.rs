@@ -14,7 +14,7 @@ use super::shared::MirrorShared;
 use crate::actors::protocol::SetMeta;
 
 /// Maximum interval between listings of the shared prefix.
-const LIST_EVERY: Duration = Duration::from_secs(30);
+const LIST_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The directory, under the shared prefix, that holds a guided migration's own keys.
 const GUIDE_KEYS: &str = "annulus-migration/";
@@ -44,7 +44,7 @@ impl Mirror {
         if !view.mirror_enabled || self.listed.is_some_and(|due| now < due) {
             return;
         }
-        self.listed = Some(now + LIST_EVERY.min(self.shared.config.heartbeat_timeout / 2));
+        self.listed = Some(now + LIST_INTERVAL.min(self.shared.config.heartbeat_timeout / 2));
         let shared = self.shared.clone();
         let list = async move { shared.unmirrored_keys(view.primary).await.map_err(|error| error.to_string()) };
         ctx.spawn(list.into_actor(self).map(move |keys, this, ctx| this.input(Input::Unmirrored { store, keys }, ctx)));
@@ -55,7 +55,7 @@ impl MirrorShared {
     /// Lists the keys under `kv.prefix` in one store that this node neither mirrors nor compares.
     pub(crate) async fn unmirrored_keys(&self, side: Side) -> Result<Vec<String>, StoreError> {
         let Some(prefix) = &self.config.shared_prefix else { return Ok(Vec::new()) };
-        let (store, after) = (self.side(side), self.config.patience());
+        let (store, after) = (self.side(side), self.config.request_timeout());
         let listed = tokio::time::timeout(after, store.list_latest(prefix)).await;
         let mut keys = listed.map_err(|_| StoreError::Timeout { store: store.kind(), after })??;
         let guide = format!("{prefix}{GUIDE_KEYS}");

@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// Maximum steps kept.
-const STEPS: usize = 100;
+const MAX_STEPS: usize = 100;
 
 /// Maximum samples kept: one hour's worth.
-const SAMPLES: usize = 360;
+const MAX_SAMPLES: usize = 360;
 
 /// Interval between samples.
-const EVERY: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The migration history of this node since it started, oldest first. Limited to the last 100 steps and one hour of
 /// samples.
@@ -51,33 +51,33 @@ pub struct MirrorSample {
 
 /// Records the history.
 #[derive(Debug, Default)]
-pub(crate) struct HistoryBook(Mutex<MigrationHistory>);
+pub(crate) struct HistoryRecorder(Mutex<MigrationHistory>);
 
-impl HistoryBook {
+impl HistoryRecorder {
     pub(crate) fn read(&self) -> MigrationHistory {
         self.0.lock().clone()
     }
 
-    pub(super) fn happened(&self, now: Now, step: &str, what: String) {
+    pub(super) fn record_step(&self, now: Now, step: &str, what: String) {
         let mut history = self.0.lock();
-        if history.steps.len() == STEPS {
+        if history.steps.len() == MAX_STEPS {
             history.steps.pop_front();
         }
         history.steps.push_back(PastStep { at_unix_ms: millis(now), step: step.to_owned(), what });
     }
 
     /// Records a published status. Within a sampling interval, the sample keeps the maximum of each value.
-    pub(super) fn saw(&self, now: Now, status: &MigrationStatus) {
+    pub(super) fn record_status(&self, now: Now, status: &MigrationStatus) {
         let (outbox_len, mirror_lag_ms) = (status.outbox_len, status.mirror_lag_ms);
         let mut history = self.0.lock();
         let at = millis(now);
         match history.samples.back_mut() {
-            Some(last) if u128::from(at.saturating_sub(last.at_unix_ms)) < EVERY.as_millis() => {
+            Some(last) if u128::from(at.saturating_sub(last.at_unix_ms)) < SAMPLE_INTERVAL.as_millis() => {
                 last.outbox_len = last.outbox_len.max(outbox_len);
                 last.mirror_lag_ms = last.mirror_lag_ms.max(mirror_lag_ms);
             }
             _ => {
-                if history.samples.len() == SAMPLES {
+                if history.samples.len() == MAX_SAMPLES {
                     history.samples.pop_front();
                 }
                 history.samples.push_back(MirrorSample { at_unix_ms: at, outbox_len, mirror_lag_ms });

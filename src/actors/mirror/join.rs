@@ -22,11 +22,11 @@ pub(super) async fn join(
     delta: Value,
     patience: Duration,
 ) -> Result<(), StoreError> {
-    if join_where_there(store, key, &delta).await? {
+    if join_if_exists(store, key, &delta).await? {
         return Ok(());
     }
     let ask = async || {
-        let asked = tokio::time::timeout(patience, is_there(source, key)).await;
+        let asked = tokio::time::timeout(patience, key_exists(source, key)).await;
         asked.unwrap_or(Err(StoreError::Timeout { store: source.kind(), after: patience }))
     };
     match ask().await {
@@ -49,7 +49,7 @@ pub(super) async fn join(
 }
 
 /// Merges `delta` into the key if it exists. Returns whether it existed.
-async fn join_where_there(store: &dyn Store, key: &str, delta: &Value) -> Result<bool, StoreError> {
+async fn join_if_exists(store: &dyn Store, key: &str, delta: &Value) -> Result<bool, StoreError> {
     let absent = Arc::new(AtomicBool::new(false));
     let (seen, delta) = (absent.clone(), delta.clone());
     let join = move |found: Option<&Value>| {
@@ -61,7 +61,7 @@ async fn join_where_there(store: &dyn Store, key: &str, delta: &Value) -> Result
 }
 
 /// Returns whether a key exists. Uses a CAS rather than a read, so that a lagging server cannot give a stale result.
-pub(super) async fn is_there(store: &dyn Store, key: &str) -> Result<bool, StoreError> {
+pub(super) async fn key_exists(store: &dyn Store, key: &str) -> Result<bool, StoreError> {
     if store.refuses_key(key).is_some() {
         return Ok(false);
     }

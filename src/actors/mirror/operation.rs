@@ -6,7 +6,7 @@ use annulus_core::kv::{CasAction, CasFn, CasOutcome, Decide, Store, StoreError, 
 use annulus_core::migration::{OpEffect, OpId};
 use annulus_core::ring::ahead;
 
-use crate::actors::protocol::{SharedCas, SharedDecide, UserWrite, WillWrite};
+use crate::actors::protocol::{SharedCas, SharedDecide, UserWrite, WriteIntent};
 use crate::env::Env;
 
 /// Runs an operation. The intended delta is sent to `intents` before the store can acknowledge the write.
@@ -15,7 +15,7 @@ pub(super) async fn run(
     store: &dyn Store,
     key: &str,
     env: Env,
-    intents: Recipient<WillWrite>,
+    intents: Recipient<WriteIntent>,
 ) -> Result<Effect, StoreError> {
     match request {
         UserWrite::Cas(f) => store.cas(key, record_intents(id, f, env, intents)).await.map(Effect::Cas),
@@ -53,25 +53,25 @@ impl Effect {
 }
 
 /// Wraps a callback so that the mirror receives its delta before the store can acknowledge the write.
-fn record_intents(id: OpId, f: SharedCas, env: Env, intents: Recipient<WillWrite>) -> CasFn {
+fn record_intents(id: OpId, f: SharedCas, env: Env, intents: Recipient<WriteIntent>) -> CasFn {
     Box::new(move |current| {
         let action = (f.lock())(current);
-        if let Some(delta) = wanted(&action, current, env.now()) {
-            intents.do_send(WillWrite { id, delta });
+        if let Some(delta) = intended_delta(&action, current, env.now()) {
+            intents.do_send(WriteIntent { id, delta });
         }
         action
     })
 }
 
 /// Like `record_intents`, for an asynchronous callback.
-fn record_decided(id: OpId, decide: SharedDecide, env: Env, intents: Recipient<WillWrite>) -> Decide {
+fn record_decided(id: OpId, decide: SharedDecide, env: Env, intents: Recipient<WriteIntent>) -> Decide {
     Box::new(move |current| {
         let deciding = decide.lock()(current.clone());
         let (env, intents) = (env.clone(), intents.clone());
         Box::pin(async move {
             let action = deciding.await;
-            if let Some(delta) = wanted(&action, current.as_ref(), env.now()) {
-                intents.do_send(WillWrite { id, delta });
+            if let Some(delta) = intended_delta(&action, current.as_ref(), env.now()) {
+                intents.do_send(WriteIntent { id, delta });
             }
             action
         })
@@ -79,7 +79,7 @@ fn record_decided(id: OpId, decide: SharedDecide, env: Env, intents: Recipient<W
 }
 
 /// Returns the delta that `action` would apply to `current`.
-pub(super) fn wanted(action: &CasAction, current: Option<&Value>, now: Now) -> Option<Value> {
+pub(super) fn intended_delta(action: &CasAction, current: Option<&Value>, now: Now) -> Option<Value> {
     match action {
         CasAction::Write(value) => ahead::delta(value, current, now).ok().flatten(),
         CasAction::Join(delta) => match current {

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::history::HistoryBook;
+use super::history::HistoryRecorder;
 use crate::actors::events::EventHub;
 use crate::actors::members::Members;
 use crate::actors::propagation::Propagation;
@@ -35,7 +35,7 @@ pub(crate) struct MirrorShared {
     pub(crate) status: ArcSwap<MigrationStatus>,
     /// Notified after each publication of the status.
     pub(crate) published: watch::Sender<()>,
-    pub(crate) history: HistoryBook,
+    pub(crate) history: HistoryRecorder,
     pub(crate) events: EventHub,
     pub(crate) durable: Mutex<Option<Durable>>,
     /// The id of the next operation. Ids are never reused, because a callback queued in a store can outlive this actor
@@ -64,7 +64,7 @@ impl MirrorShared {
             corrections: watch::Sender::default(),
             status: ArcSwap::from_pointee(core.status(now)),
             published: watch::Sender::new(()),
-            history: HistoryBook::default(),
+            history: HistoryRecorder::default(),
             config,
             codecs,
             sides,

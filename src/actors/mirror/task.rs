@@ -17,11 +17,11 @@ pub(super) async fn run(
 ) -> Result<TaskResult, StoreError> {
     let late = StoreError::Timeout { store: store.kind(), after: patience };
     // A join's two existence checks must leave time for its write.
-    let work = carry_out(task, store, source, codecs, patience / 3);
+    let work = execute(task, store, source, codecs, patience / 3);
     tokio::time::timeout(patience, work).await.unwrap_or(Err(late))
 }
 
-async fn carry_out(
+async fn execute(
     task: Task,
     store: &dyn Store,
     source: &dyn Store,
@@ -46,7 +46,7 @@ async fn carry_out(
         }
         Task::Get { key } if store.refuses_key(&key).is_some() => TaskResult::Value(None),
         Task::Get { key } => TaskResult::Value(store.get_latest(&key).await?.map(|entry| entry.value)),
-        Task::Exists { key } => TaskResult::Exists(join::is_there(store, &key).await?),
+        Task::Exists { key } => TaskResult::Exists(join::key_exists(store, &key).await?),
         Task::List { prefix } => {
             let mut keys = store.list_latest(&prefix).await?;
             // A ring's key must match exactly: `ring.bak` shares the prefix `ring` but is not mirrored.

@@ -7,7 +7,7 @@ use super::shared::PartitionRingShared;
 use crate::actors::problems::Severity;
 
 /// Maximum partitions listed in a problem's text, and maximum owners listed for each.
-const LISTED: usize = 8;
+const MAX_LISTED: usize = 8;
 
 /// Raises the problems for these faults, and clears the others.
 pub(super) fn faults(
@@ -48,14 +48,14 @@ pub(super) fn faults(
 /// Lists partitions with their owners, as in `1 (ingester-1 is missing)`. Returns `None` if there are none.
 fn list(ring: &PartitionRing, instances: Option<&Snapshot>, partitions: &[i32]) -> Option<String> {
     let describe = |partition: &i32| {
-        let owners = ring.owner_health(*partition, instances).take(LISTED);
+        let owners = ring.owner_health(*partition, instances).take(MAX_LISTED);
         let owners: Vec<String> = owners.map(|(id, health)| format!("{id} is {health}")).collect();
         format!("{partition} ({})", if owners.is_empty() { "no owners".to_owned() } else { owners.join(", ") })
     };
-    let listed = partitions.iter().take(LISTED).map(describe).collect::<Vec<_>>().join(", ");
+    let listed = partitions.iter().take(MAX_LISTED).map(describe).collect::<Vec<_>>().join(", ");
     match partitions.len() {
         0 => None,
-        1..=LISTED => Some(listed),
-        all => Some(format!("{listed} and {} more", all - LISTED)),
+        1..=MAX_LISTED => Some(listed),
+        all => Some(format!("{listed} and {} more", all - MAX_LISTED)),
     }
 }

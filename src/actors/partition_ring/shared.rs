@@ -7,7 +7,7 @@ use std::time::Duration;
 use annulus_core::kv::{CasAction, CasOutcome, SharedStore, StoreError, Value};
 use annulus_core::ring::Snapshot;
 use annulus_core::ring::partition::{
-    PartitionConfig, PartitionError, PartitionKeeper, PartitionMonitor, PartitionRing, PartitionRingDesc,
+    PartitionConfig, PartitionError, PartitionLifecycler, PartitionMonitor, PartitionRing, PartitionRingDesc,
 };
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use crate::actors::events::EventHub;
 use crate::env::Env;
 
 /// Timeout for an edit in the store.
-const PATIENCE: Duration = Duration::from_secs(10);
+const EDIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The error returned when a partition ring cannot be changed.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub(crate) struct PartitionRingShared {
     /// The partitions that this node owns; `None` if it only reads the ring.
     pub(crate) own: Option<PartitionConfig>,
     /// Reconciles those partitions. Set once their tokens have been computed.
-    pub(crate) keeper: OnceLock<PartitionKeeper>,
+    pub(crate) keeper: OnceLock<PartitionLifecycler>,
     pub(crate) remove_owner: bool,
     /// The result of leaving the ring, once finished.
     pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
@@ -92,9 +92,9 @@ impl PartitionRingShared {
                 }
             }
         };
-        let late = StoreError::Timeout { store: store.kind(), after: PATIENCE };
+        let late = StoreError::Timeout { store: store.kind(), after: EDIT_TIMEOUT };
         let written = annulus_core::kv::cas_here(&**store, &self.key, callback);
-        let written = tokio::time::timeout(PATIENCE, written).await.unwrap_or(Err(late));
+        let written = tokio::time::timeout(EDIT_TIMEOUT, written).await.unwrap_or(Err(late));
         match refused.lock().take() {
             Some(error) => Err(error.into()),
             None => Ok(written?),

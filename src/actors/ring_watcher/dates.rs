@@ -13,13 +13,13 @@ use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
 /// A clock offset is harmless and not reported unless it exceeds both this and the heartbeat timeout.
-const TOLERATED: Duration = Duration::from_secs(60);
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(60);
 
 /// Maximum instances per ring that are reported individually.
-const NAMED: usize = 16;
+const MAX_REPORTED_INSTANCES: usize = 16;
 
 /// Tracks the timestamps of one ring.
-pub(super) struct Dates {
+pub(super) struct ClockSkewDetector {
     ring: String,
     own: Option<String>,
     clock: ClockOffset,
@@ -29,7 +29,7 @@ pub(super) struct Dates {
     ahead: BTreeSet<Arc<str>>,
 }
 
-impl Dates {
+impl ClockSkewDetector {
     pub(super) fn new(shared: &RingShared) -> Self {
         Self {
             ring: shared.name.clone(),
@@ -55,10 +55,13 @@ impl Dates {
     fn report_ahead(&mut self, snapshot: &Snapshot, now: Now) {
         let before = std::mem::take(&mut self.ahead);
         let all = snapshot.dated_ahead().len();
-        for (one, timestamp) in snapshot.dated_ahead().take(NAMED) {
-            let ahead = apart(timestamp.saturating_sub(now.unix_secs()));
-            let more =
-                if all > NAMED { format!(" The same applies to {} other instances.", all - 1) } else { String::new() };
+        for (one, timestamp) in snapshot.dated_ahead().take(MAX_REPORTED_INSTANCES) {
+            let ahead = format_offset(timestamp.saturating_sub(now.unix_secs()));
+            let more = if all > MAX_REPORTED_INSTANCES {
+                format!(" The same applies to {} other instances.", all - 1)
+            } else {
+                String::new()
+            };
             let text = format!(
                 "the heartbeat of instance {} in ring {} is {ahead} ahead of this node's clock, so the instance's \
                  clock is or was wrong. This node counts the instance as unhealthy; Mimir, Loki and Tempo nodes \
@@ -81,7 +84,7 @@ impl Dates {
     }
 
     fn report_clock(&self, snapshot: &Snapshot, now: Now) {
-        let tolerated = TOLERATED.max(snapshot.options().heartbeat_timeout);
+        let tolerated = MAX_CLOCK_OFFSET.max(snapshot.options().heartbeat_timeout);
         let off = |estimate: &ClockEstimate| estimate.offset_secs.unsigned_abs() > tolerated.as_secs();
         let estimate = self.offsets.estimate(now).filter(off);
         // With only one other clock, either could be wrong, so the offset is reported but not applied.
@@ -89,7 +92,7 @@ impl Dates {
         self.clock.set(followed.map_or(0, |estimate| estimate.offset_secs));
         let text = match &estimate {
             Some(ClockEstimate { offset_secs, others, example }) => {
-                let (apart, is) = (apart(*offset_secs), if *offset_secs < 0 { "ahead of" } else { "behind" });
+                let (apart, is) = (format_offset(*offset_secs), if *offset_secs < 0 { "ahead of" } else { "behind" });
                 let whom = match others {
                     1 => format!("the clock of instance {example} (no other instance is available for comparison)"),
                     others => {
@@ -116,6 +119,6 @@ impl Dates {
 }
 
 /// Formats the magnitude of a clock offset.
-fn apart(seconds: i64) -> String {
+fn format_offset(seconds: i64) -> String {
     humantime::format_duration(Duration::from_secs(seconds.unsigned_abs())).to_string()
 }

@@ -12,15 +12,15 @@ const CODE: &str = "too_few_instances";
 
 /// State kept between snapshots.
 #[derive(Debug, Default)]
-pub(super) struct FewInstances {
+pub(super) struct QuorumCheck {
     /// Since when the ring has had too few healthy instances.
     since: Option<Instant>,
 }
 
-impl FewInstances {
+impl QuorumCheck {
     /// Checks a new snapshot. Nothing is reported while the store is unreachable (`lost`), because that has its own
     /// problem and must be fixed first.
-    pub(super) fn look(&mut self, (ring, key): (&str, &str), snapshot: &Snapshot, lost: bool, events: &EventHub) {
+    pub(super) fn check(&mut self, (ring, key): (&str, &str), snapshot: &Snapshot, lost: bool, events: &EventHub) {
         let now = events.env().instant();
         let Some(text) = too_few(key, snapshot).filter(|_| !lost) else {
             self.since = None;
@@ -85,15 +85,15 @@ mod tests {
 
     #[test]
     fn lasting_quorum_loss_is_reported_unless_the_store_is_unreachable() {
-        let (events, mut few) = (EventHub::new(Env::default()), FewInstances::default());
+        let (events, mut few) = (EventHub::new(Env::default()), QuorumCheck::default());
         let is_told = || !events.problems().list(Instant::now()).is_empty();
         let (patient, at_once) = (snapshot(1, 1, Duration::from_secs(60)), snapshot(1, 1, Duration::ZERO));
-        few.look(("r", "ring"), &patient, false, &events);
+        few.check(("r", "ring"), &patient, false, &events);
         assert!(!is_told());
         std::thread::sleep(Duration::from_millis(2));
-        few.look(("r", "ring"), &at_once, false, &events);
+        few.check(("r", "ring"), &at_once, false, &events);
         assert!(is_told());
-        few.look(("r", "ring"), &at_once, true, &events);
+        few.check(("r", "ring"), &at_once, true, &events);
         assert!(!is_told(), "a store outage takes precedence");
     }
 }

@@ -9,7 +9,7 @@ use crate::actors::events::EventHub;
 use crate::actors::problems::Severity;
 
 /// Maximum instances listed in the problem text.
-const NAMES: usize = 8;
+const MAX_LISTED_INSTANCES: usize = 8;
 
 /// State kept between snapshots.
 #[derive(Debug, Default)]
@@ -24,20 +24,20 @@ pub(super) struct RingReports {
 
 impl RingReports {
     /// Checks a new snapshot.
-    pub(super) fn look(&mut self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
+    pub(super) fn check(&mut self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
         if self.digest != Some(snapshot.digest()) {
             self.digest = Some(snapshot.digest());
             let owned = snapshot.ownership().into_iter();
             self.idle = owned.filter(|(_, share)| *share <= 0.0).map(|(id, _)| id).collect();
         }
-        self.look_for_idle(ring, snapshot, events);
-        self.look_at_zones(ring, snapshot, events);
+        self.check_idle(ring, snapshot, events);
+        self.check_zones(ring, snapshot, events);
     }
 
-    fn look_for_idle(&self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
+    fn check_idle(&self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
         let serves = |id: &&Arc<str>| snapshot.is_healthy(id, Operation::Write);
         let mut idle = self.idle.iter().filter(serves);
-        let names: Vec<&str> = idle.by_ref().take(NAMES).map(|id| &**id).collect();
+        let names: Vec<&str> = idle.by_ref().take(MAX_LISTED_INSTANCES).map(|id| &**id).collect();
         if names.is_empty() {
             return events.clear("owns_nothing", ring);
         }
@@ -53,7 +53,7 @@ impl RingReports {
         events.raise("owns_nothing", ring, Severity::Warning, text);
     }
 
-    fn look_at_zones(&mut self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
+    fn check_zones(&mut self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
         let options = snapshot.options();
         let (zones, replicas) = (snapshot.zones(), options.replication_factor.max(1));
         let quorum = replicas / 2 + 1;

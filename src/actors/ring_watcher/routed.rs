@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The outcome of a routed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RoutedTo {
+pub(crate) enum RouteOutcome {
     /// Served locally.
     Here,
     /// Served by another instance.
@@ -19,7 +19,7 @@ pub(crate) enum RoutedTo {
     Overloaded,
 }
 
-impl RoutedTo {
+impl RouteOutcome {
     /// All outcomes with their metric label values.
     const ALL: [(Self, &str); 6] = [
         (Self::Here, "here"),
@@ -32,17 +32,17 @@ impl RoutedTo {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct RoutedCounts([AtomicU64; RoutedTo::ALL.len()]);
+pub(crate) struct RouteCounts([AtomicU64; RouteOutcome::ALL.len()]);
 
-impl RoutedCounts {
+impl RouteCounts {
     #[cfg_attr(not(feature = "routing"), expect(dead_code, reason = "nothing is routed"))]
-    pub(crate) fn count(&self, to: RoutedTo) {
+    pub(crate) fn count(&self, to: RouteOutcome) {
         self.0[to as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the non-zero counts, by label value.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let counts = RoutedTo::ALL.into_iter().zip(&self.0);
+        let counts = RouteOutcome::ALL.into_iter().zip(&self.0);
         counts.map(|((_, name), count)| (name, count.load(Ordering::Relaxed))).filter(|(_, count)| *count > 0)
     }
 }

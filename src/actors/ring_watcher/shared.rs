@@ -9,11 +9,11 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use super::routed::RoutedCounts;
+use super::routed::RouteCounts;
 use crate::actors::events::EventHub;
 use crate::actors::members::Members;
 use crate::actors::multi::Shadow;
-use crate::actors::protocol::{Judge, Observed};
+use crate::actors::protocol::{RefreshHealth, RingObserved};
 use crate::env::Env;
 
 /// The store from which a ring is read.
@@ -51,15 +51,15 @@ pub(crate) struct RingShared {
     /// The id of this node's instance; `None` if the node only reads this ring.
     pub(crate) own: Option<String>,
     /// Counts of requests that the application routes by this ring.
-    pub(crate) routed: RoutedCounts,
+    pub(crate) routed: RouteCounts,
     /// The local clock's offset as estimated from the ring, for code that timestamps data that peers evaluate.
     pub(crate) clock: ClockOffset,
     /// The heartbeat actor, which also receives each ring. Unset if the node only reads this ring.
-    pub(crate) heartbeat: OnceLock<Recipient<Observed>>,
+    pub(crate) heartbeat: OnceLock<Recipient<RingObserved>>,
     /// The gossip members. Unset if the node does not gossip.
     pub(crate) members: OnceLock<Arc<ArcSwap<Members>>>,
     /// The watcher itself, so that the heartbeat actor can trigger a health evaluation.
-    pub(crate) watcher: OnceLock<Recipient<Judge>>,
+    pub(crate) watcher: OnceLock<Recipient<RefreshHealth>>,
 }
 
 impl RingShared {
@@ -85,9 +85,9 @@ impl RingShared {
             published: watch::Sender::new(0),
             events,
             health_clock: Mutex::new(health_clock),
-            sightings: Mutex::new(if heeds_deaths { Sightings::heeding_deaths() } else { Sightings::default() }),
+            sightings: Mutex::new(if heeds_deaths { Sightings::with_gossip_deaths() } else { Sightings::default() }),
             own,
-            routed: RoutedCounts::default(),
+            routed: RouteCounts::default(),
             clock,
             heartbeat: OnceLock::new(),
             members: OnceLock::new(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annulus_core::kv::{Codecs, StoreError};
 
 use super::error::StartError;
-use super::stores::other_store;
+use super::stores::open_non_gossip_store;
 use crate::config::{Config, ConfigError, ConfigReport, StoreKind};
 use crate::env::Env;
 use crate::stores::memory::Memory;
@@ -62,7 +62,7 @@ fn etcd(mut config: Config, report: &mut ConfigReport) {
 fn open_store(kind: StoreKind, key: &str, config: &Config, report: &mut ConfigReport) {
     let (env, codecs, mut monitors) = (Env::default(), Arc::<Codecs>::default(), Vec::new());
     if let Err(error) =
-        other_store(kind, config, &env, &codecs, &Memory::default(), &Requests::default(), &mut monitors)
+        open_non_gossip_store(kind, config, &env, &codecs, &Memory::default(), &Requests::default(), &mut monitors)
     {
         refuse(report, key, error);
     }
@@ -94,7 +94,7 @@ fn gossip(mut config: Config, report: &mut ConfigReport) {
         );
     }
     let events = crate::actors::events::EventHub::new(Env::default());
-    match super::member_tls::MembersOverTls::load(&config.memberlist, &events, address) {
+    match super::member_tls::GossipTlsSetup::load(&config.memberlist, &events, address) {
         Ok(tls) => tls.certificates.check("memberlist", report),
         Err(error) => refuse(report, "memberlist", error),
     }

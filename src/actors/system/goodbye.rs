@@ -13,11 +13,11 @@ use crate::config::StoreKind;
 
 /// Interval between gossip rounds while leaving. It is not zero, because packets sent at the same instant tend to be
 /// lost together.
-const HURRY: Duration = Duration::from_millis(25);
+const LEAVE_GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 
 impl System {
     /// Runs all shutdown steps and reports those that did not finish.
-    pub(super) async fn say_goodbye(&self) -> LeaveReport {
+    pub(super) async fn leave_gracefully(&self) -> LeaveReport {
         let mut unfinished = self.leave_rings().await;
         unfinished.extend(self.leave_partitions().await);
         unfinished.extend(self.drain_mirror().await);
@@ -107,7 +107,7 @@ impl System {
         let left = async {
             tokio::select! {
                 heard = leave(membership) => heard,
-                () = hurry(membership) => false,
+                () = accelerate_gossip(membership) => false,
             }
         };
         // The core has the same timeout and gives a more precise result, so allow it an extra second.
@@ -120,13 +120,13 @@ impl System {
         {
             unfinished.push("gossip: packets were still waiting to be sent".to_owned());
         }
-        unfinished.extend(self.unheard(sent));
+        unfinished.extend(self.unsent_leave_error(sent));
         unfinished
     }
 
     /// Returns an error text if there are live peers but the transport's packet count is still `sent`. The core cannot
     /// detect this, because it only counts the packets that it passes to the transport.
-    fn unheard(&self, sent: u64) -> Option<String> {
+    fn unsent_leave_error(&self, sent: u64) -> Option<String> {
         let members = self.members.load();
         let others = members.list.iter().filter(|one| one.is_live() && one.name.as_str() != self.gossip_name()).count();
         let counters = self.transport.as_ref()?.transport.counters().snapshot();
@@ -153,7 +153,7 @@ impl System {
             if alone || !matches!(membership.send(GossipNow).await, Ok(queued) if queued > 0) {
                 return;
             }
-            tokio::time::sleep(HURRY).await;
+            tokio::time::sleep(LEAVE_GOSSIP_INTERVAL).await;
         }
     }
 }
@@ -164,9 +164,9 @@ pub(crate) async fn leave(membership: &Addr<Membership>) -> bool {
 }
 
 /// Triggers gossip rounds faster than the normal interval, until the future is dropped.
-async fn hurry(membership: &Addr<Membership>) {
+async fn accelerate_gossip(membership: &Addr<Membership>) {
     loop {
-        tokio::time::sleep(HURRY).await;
+        tokio::time::sleep(LEAVE_GOSSIP_INTERVAL).await;
         // The actor may be restarting.
         let _ = membership.send(GossipNow).await;
     }

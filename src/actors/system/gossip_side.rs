@@ -18,7 +18,7 @@ use rand::RngExt as _;
 use tokio::sync::watch;
 
 use super::error::StartError;
-use super::member_tls::MembersOverTls;
+use super::member_tls::GossipTlsSetup;
 use super::own_address::advertised;
 use super::spawner::Spawner;
 use crate::actors::events::EventHub;
@@ -29,21 +29,21 @@ use crate::actors::gossip::shared::GossipShared;
 use crate::actors::keys::WireOptions;
 use crate::actors::members::Members;
 use crate::actors::membership::Membership;
-use crate::actors::membership::shared::{JoinPolicy, JoinState, MembershipShared, Said, StoreRecipients};
-use crate::actors::news::News;
-use crate::actors::seed_book::SeedBook;
-use crate::actors::strangers::Strangers;
+use crate::actors::membership::shared::{JoinPolicy, JoinState, LocalMeta, MembershipShared, StoreRecipients};
+use crate::actors::news::UpdateSources;
+use crate::actors::seed_book::SeedTracker;
+use crate::actors::strangers::RejectedPeers;
 use crate::actors::transport::{TransportActor, TransportShared};
-use crate::actors::watch_hub::{Notifying, WatchHub};
+use crate::actors::watch_hub::{NotifyConfig, WatchHub};
 use crate::config::{Config, Networks, StoreKind, TransportKind};
 use crate::env::Env;
 use crate::transport::{ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
 
 /// Maximum bytes of peers' states and updates queued for the store: three states of the maximum size.
-const STATES_WAITING: usize = 3 * annulus_core::wire::stream::MAX_USER_STATE;
+const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_STATE;
 
 /// The gossip side of a node: transport, membership, store.
-pub(super) struct GossipSide {
+pub(super) struct GossipStack {
     pub(super) client: Arc<GossipClient>,
     pub(super) hub: Arc<WatchHub>,
     pub(super) membership: Addr<Membership>,
@@ -51,16 +51,16 @@ pub(super) struct GossipSide {
     pub(super) shared: Arc<MembershipShared>,
     pub(super) contents: Contents,
     pub(super) store: Arc<GossipShared>,
-    pub(super) news: Arc<News>,
+    pub(super) news: Arc<UpdateSources>,
 }
 
-/// Binds the gossip sockets, unless the application supplies a transport in `instead`.
+/// Binds the gossip sockets, unless the application supplies a transport in `custom`.
 pub(super) fn bind(
     config: &Config,
-    instead: Option<&Arc<dyn Transport>>,
-    tls: Option<&MembersOverTls>,
+    custom: Option<&Arc<dyn Transport>>,
+    tls: Option<&GossipTlsSetup>,
 ) -> Result<Arc<dyn Transport>, StartError> {
-    if let Some(transport) = instead {
+    if let Some(transport) = custom {
         return match tls {
             None => Ok(transport.clone()),
             Some(_) => {
@@ -124,7 +124,7 @@ pub(super) fn start_gossip(
     advertised: SocketAddr,
     meta: Bytes,
     dns_server: Option<SocketAddr>,
-) -> GossipSide {
+) -> GossipStack {
     let env = events.env().clone();
     let queue = Arc::new(PacketQueue::default());
     let name = gossip_name(config, &env);
@@ -150,7 +150,7 @@ pub(super) fn start_gossip(
         history_bytes: usize::try_from(config.memberlist.message_history_buffer_bytes.0).unwrap_or(usize::MAX),
         ..GossipConfig::default()
     };
-    let notifying = Notifying {
+    let notifying = NotifyConfig {
         buffer: usize::try_from(config.memberlist.watch_prefix_buffer_size).unwrap_or(usize::MAX),
         interval: config.memberlist.notify_interval,
     };
@@ -158,7 +158,7 @@ pub(super) fn start_gossip(
     let gossip_shared = Arc::new(gossip_shared);
     let wire = WireOptions::new(swim.packet.clone());
     let network = transport.clone();
-    let strangers = Strangers::new(events.clone(), wire.clone());
+    let rejected_peers = RejectedPeers::new(events.clone(), wire.clone());
     let transport_shared = Arc::new(TransportShared {
         env: env.clone(),
         transport,
@@ -168,18 +168,18 @@ pub(super) fn start_gossip(
         requests: OnceLock::new(),
         budget: ByteBudget::default(),
         streams: Arc::default(),
-        strangers: strangers.clone(),
+        rejected_peers: rejected_peers.clone(),
     });
     let membership_shared = Arc::new(MembershipShared {
         env: env.clone(),
         config: swim,
         wire,
         local: LocalNode { name, addr: advertised, meta: trailer.around(&meta) },
-        said: Mutex::new(Said { application: meta, trailer }),
-        whole_wanted: gossip_shared.whole_wanted.clone(),
+        local_meta: Mutex::new(LocalMeta { application: meta, trailer }),
+        needs_full_encoding: gossip_shared.needs_full_encoding.clone(),
         queue,
         network,
-        states: ByteBudget::new(STATES_WAITING),
+        states: ByteBudget::new(MAX_QUEUED_STATE_BYTES),
         members: members.clone(),
         events: events.clone(),
         streams: OnceLock::new(),
@@ -198,8 +198,8 @@ pub(super) fn start_gossip(
             abort: config.memberlist.abort_if_cluster_join_fails,
             resolve_every: config.memberlist.rejoin_interval,
         },
-        book: SeedBook::new(&config.memberlist.join_members, config.memberlist.ready_without_seeds),
-        strangers,
+        seed_tracker: SeedTracker::new(&config.memberlist.join_members, config.memberlist.ready_without_seeds),
+        rejected_peers,
         seeds: Mutex::new(Vec::new()),
         joined: watch::Sender::new(JoinState::Trying),
     });
@@ -209,7 +209,7 @@ pub(super) fn start_gossip(
     // The actors run only after this function has returned, so they never see these cells unset.
     let _ = transport_shared.requests.set(membership.clone().recipient());
     let _ = gossip_shared.broadcasts.set(membership.clone().recipient());
-    let _ = gossip_shared.in_short.set(membership.clone().recipient());
+    let _ = gossip_shared.compact_sender.set(membership.clone().recipient());
     let _ = membership_shared.streams.set(transport.recipient());
     let _ = membership_shared.store.set(StoreRecipients {
         updates: gossip.clone().recipient(),
@@ -218,7 +218,7 @@ pub(super) fn start_gossip(
         rebroadcast: gossip.clone().recipient(),
     });
     let joined = membership_shared.joined.subscribe();
-    GossipSide {
+    GossipStack {
         client: GossipClient::new(env, gossip, gossip_shared.clone(), joined),
         hub: gossip_shared.hub.clone(),
         membership,

@@ -12,14 +12,14 @@ use crate::config::Config;
 use crate::transport::secure::Secure;
 
 /// The node's gossip TLS components.
-pub(super) struct MembersOverTls {
+pub(super) struct GossipTlsSetup {
     pub(super) handshakes: Arc<Handshakes>,
     /// Secures the transport's connections.
     pub(super) secure: Arc<dyn Secure>,
     pub(super) certificates: Monitor,
 }
 
-impl MembersOverTls {
+impl GossipTlsSetup {
     /// Loads the certificates. Returns `None` if TLS is disabled.
     #[cfg(feature = "tls")]
     pub(super) fn open(config: &Config, events: &EventHub) -> Result<Option<Self>, StartError> {
@@ -46,7 +46,7 @@ impl MembersOverTls {
 
         let text = |text: &String| (!text.is_empty()).then(|| text.clone());
         let (authorities, whose) = match text(&m.tls_ca_path) {
-            _ if m.tls_insecure_skip_verify => (Authorities::Anybody, "nobody".to_owned()),
+            _ if m.tls_insecure_skip_verify => (Authorities::Unverified, "nobody".to_owned()),
             Some(path) => (Authorities::File(path.clone().into()), format!("the authorities in {path}")),
             None => (
                 Authorities::System { setting: "memberlist.tls_ca_path" },

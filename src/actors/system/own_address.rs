@@ -10,20 +10,20 @@ use super::error::StartError;
 use crate::config::{Config, dial, interfaces};
 
 /// Maximum wait for a host name to resolve. A pod's name appears in DNS some time after the pod starts.
-const NAMED_WITHIN: Duration = Duration::from_secs(30);
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Replaces a host name in `memberlist.advertise_addr` with its address and returns the name. Does nothing if the
 /// setting is not a name or the node does not gossip.
-pub(crate) async fn look_up(config: &mut Config) -> Result<Option<String>, StartError> {
+pub(crate) async fn resolve_advertise_addr(config: &mut Config) -> Result<Option<String>, StartError> {
     let named = config.memberlist.advertise_addr.clone();
     if named.is_empty() || named.parse::<IpAddr>().is_ok() || !config.kv.uses_gossip() {
         return Ok(None);
     }
     let v6 = config.memberlist.bind_addresses().first().is_some_and(IpAddr::is_ipv6);
-    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
-    let end = tokio::time::Instant::now() + NAMED_WITHIN;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+    let end = tokio::time::Instant::now() + RESOLVE_TIMEOUT;
     loop {
         let found = tokio::net::lookup_host((named.as_str(), 0)).await;
         let reason = match found.map(|found| found.map(|address| address.ip()).collect::<Vec<_>>()) {
@@ -42,9 +42,9 @@ pub(crate) async fn look_up(config: &mut Config) -> Result<Option<String>, Start
             }
             Err(error) => error.to_string(),
         };
-        let pause = backoff.next_pause();
+        let pause = backoff.next_delay();
         if tokio::time::Instant::now() + pause > end {
-            let reason = format!("{named:?} could not be resolved within {} s: {reason}", NAMED_WITHIN.as_secs());
+            let reason = format!("{named:?} could not be resolved within {} s: {reason}", RESOLVE_TIMEOUT.as_secs());
             return Err(StartError::config("memberlist.advertise_addr", reason));
         }
         tokio::time::sleep(pause).await;
@@ -78,7 +78,7 @@ pub(in crate::actors) fn advertised(config: &Config, bound: SocketAddr) -> Resul
 
 /// Returns the full address of this node's instance if `node.address` has only a port. `gossip` is the advertised
 /// gossip address.
-pub(super) fn of_instance(config: &Config, gossip: Option<SocketAddr>) -> Result<Option<String>, StartError> {
+pub(super) fn instance_address(config: &Config, gossip: Option<SocketAddr>) -> Result<Option<String>, StartError> {
     let node = &config.node;
     let Some(port) = node.address.strip_prefix(':').and_then(|port| port.parse().ok()) else { return Ok(None) };
     let (names, v6) = (&node.instance_interface_names, node.instance_enable_ipv6);
@@ -222,7 +222,7 @@ Local:
             let mut config = Config::default();
             config.node.address = ":9095".to_owned();
             change(&mut config);
-            of_instance(&config, Some("10.0.0.7:7946".parse().unwrap())).map_err(|error| error.to_string())
+            instance_address(&config, Some("10.0.0.7:7946".parse().unwrap())).map_err(|error| error.to_string())
         };
         assert_eq!(of(&|_| ()), Ok(Some("10.0.0.7:9095".to_owned())));
         assert_eq!(of(&|config| config.node.address = "a:1".to_owned()), Ok(None));
@@ -239,9 +239,9 @@ Local:
     async fn a_host_name_is_looked_up_once_and_an_address_never() {
         let mut config = Config::default();
         config.memberlist.advertise_addr = "localhost".to_owned();
-        assert_eq!(look_up(&mut config).await.unwrap().as_deref(), Some("localhost"));
+        assert_eq!(resolve_advertise_addr(&mut config).await.unwrap().as_deref(), Some("localhost"));
         assert_eq!(config.memberlist.advertise_addr, "127.0.0.1");
-        assert_eq!(look_up(&mut config).await.unwrap(), None);
+        assert_eq!(resolve_advertise_addr(&mut config).await.unwrap(), None);
     }
 
     #[test]

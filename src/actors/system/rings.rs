@@ -15,9 +15,9 @@ use tokio::sync::watch;
 
 use super::spawner::Spawner;
 use crate::actors::events::EventHub;
-use crate::actors::heartbeat::hand_over::{self, Lives};
+use crate::actors::heartbeat::hand_over::{self, InstanceOptions};
 use crate::actors::heartbeat::read_only::ReadOnlyFile;
-use crate::actors::heartbeat::shared::{HeartbeatShared, LifeCounts, OwnInstance};
+use crate::actors::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
 use crate::actors::heartbeat::{Heartbeat, reports};
 use crate::actors::lone_ring::JoinedRing;
 use crate::actors::members::Members;
@@ -27,7 +27,7 @@ use crate::actors::ring_watcher::RingWatcher;
 use crate::actors::ring_watcher::shared::{RingShared, RingSource};
 use crate::actors::shadow::ShadowRing;
 use crate::actors::tokens_file;
-use crate::config::spread::{self, SpreadPlace};
+use crate::config::spread::{self, SpreadPosition};
 use crate::config::{Config, RingConfig, TokenStrategy};
 use crate::stores::timed::NodeStore;
 use crate::task;
@@ -49,7 +49,7 @@ pub(super) fn register_rings(config: &Config, codecs: &Codecs, clock: &ClockOffs
     // If rings share a key, the joined ring's merge rules apply, so it is registered last.
     let (joined, read): (Vec<_>, Vec<_>) = config.rings.iter().partition(|ring| ring.join);
     for ring in read.into_iter().chain(joined) {
-        let codec = rules(config, ring).codec_by(clock.clone());
+        let codec = rules(config, ring).codec_with_clock(clock.clone());
         codecs.register_key(&config.kv.full_key(&ring.key), Arc::new(codec));
     }
 }
@@ -76,7 +76,7 @@ pub(super) fn start_ring(
     members: Option<&Arc<ArcSwap<Members>>>,
     events: &EventHub,
     clock: &ClockOffset,
-    lives: &Lives,
+    instance_options: &InstanceOptions,
 ) -> RingEntry {
     let key = config.kv.full_key(&ring.key);
     let options = options(ring);
@@ -89,8 +89,9 @@ pub(super) fn start_ring(
     if let Some(members) = members {
         let _ = shared.members.set(Arc::clone(members));
     }
-    let joined =
-        ring.join.then(|| start_heartbeat(spawner, config, ring, &shared, store, mirror, members, events, lives));
+    let joined = ring
+        .join
+        .then(|| start_heartbeat(spawner, config, ring, &shared, store, mirror, members, events, instance_options));
     let (heartbeat, heartbeat_actor) = joined.unzip();
     if let Some(actor) = &heartbeat_actor {
         let _ = shared.heartbeat.set(Addr::clone(actor).recipient());
@@ -118,7 +119,7 @@ pub(super) fn joined_rings(rings: &[RingEntry]) -> Vec<JoinedRing> {
 }
 
 /// Returns the maximum update delay for a node that receives no broadcasts: three push/pull intervals.
-fn news_delay(config: &Config) -> Duration {
+fn max_update_delay(config: &Config) -> Duration {
     if config.kv.uses_gossip() { 3 * config.memberlist.settings().push_pull_interval } else { Duration::ZERO }
 }
 
@@ -127,7 +128,7 @@ fn news_delay(config: &Config) -> Duration {
 fn health_clock(ring: &RingConfig) -> HealthClock {
     let (timeout, period) = (ring.heartbeat_timeout, ring.heartbeat_period);
     let patience = (timeout / 2).min(timeout.saturating_sub(period)).max(period.mul_f64(1.5));
-    HealthClock::new(timeout + period).with_write_patience(patience)
+    HealthClock::new(timeout + period).with_write_timeout(patience)
 }
 
 /// Starts watching the same ring in the secondary store.
@@ -142,9 +143,9 @@ fn start_shadow(
 ) -> Arc<ShadowRing> {
     let grace = health_clock(ring);
     let source = RingSource::Shadow(shadow.clone());
-    let nobody = (None, ClockOffset::default());
+    let no_instance = (None, ClockOffset::default());
     let key = config.kv.full_key(&ring.key);
-    let shared = RingShared::new(ring.name.clone(), key, options, grace, source, events.clone(), nobody);
+    let shared = RingShared::new(ring.name.clone(), key, options, grace, source, events.clone(), no_instance);
     if let Some(members) = members {
         // Evaluate both rings with the same member list, or a dead member would show up as a mismatch.
         let _ = shared.members.set(Arc::clone(members));
@@ -157,7 +158,7 @@ fn start_shadow(
 fn generator(config: &Config, ring: &RingConfig) -> (TokenGenerator, Option<String>) {
     let zone_awareness = ring.zone_awareness_enabled;
     match (ring.token_generation_strategy, spread::place(config, ring)) {
-        (TokenStrategy::SpreadMinimizing, Ok(SpreadPlace { instance, zone, before })) => {
+        (TokenStrategy::SpreadMinimizing, Ok(SpreadPosition { instance, zone, before })) => {
             let before = before.filter(|_| ring.spread_minimizing_join_ring_in_order);
             (TokenGenerator::Spread { instance, zone }, before)
         }
@@ -177,9 +178,9 @@ fn start_heartbeat(
     mirror: Option<&Arc<MirrorShared>>,
     members: Option<&Arc<ArcSwap<Members>>>,
     events: &EventHub,
-    lives: &Lives,
+    instance_options: &InstanceOptions,
 ) -> (Arc<HeartbeatShared>, Addr<Heartbeat>) {
-    let hand_over = lives.hand_overs.get(&ring.name).cloned();
+    let hand_over = instance_options.hand_overs.get(&ring.name).cloned();
     let (generator, join_behind) = generator(config, ring);
     let tokens_file = (!ring.tokens_file_path.is_empty()).then(|| PathBuf::from(&ring.tokens_file_path));
     let tokens = tokens_file.as_deref().map(|path| reports::loaded(events, ring, path, tokens_file::load(path)));
@@ -196,10 +197,10 @@ fn start_heartbeat(
             zone: config.node.zone.clone(),
             num_tokens: usize::try_from(ring.num_tokens).unwrap_or(128),
             generator,
-            versions: lives.versions.clone(),
+            versions: instance_options.versions.clone(),
             heartbeat_period: ring.heartbeat_period,
             heartbeat_timeout: ring.heartbeat_timeout,
-            news_delay: news_delay(config),
+            propagation_delay: max_update_delay(config),
             observe_period: ring.observe_period,
             join_after: ring.join_after,
             join_behind,
@@ -235,7 +236,7 @@ fn start_heartbeat(
         handing_over: Mutex::new(None),
         exit: spawner.tree.exit(),
         finished: watch::Sender::new(None),
-        counts: LifeCounts::default(),
+        counts: LifecycleMetrics::default(),
     });
     let address = spawner.spawn(format!("heartbeat/{}", ring.name), Heartbeat::new(shared.clone()));
     if shared.hand_over.is_some() {

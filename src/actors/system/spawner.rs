@@ -40,7 +40,7 @@ impl Spawner {
         self.spawn_reporting("supervisor".to_owned(), Supervisor::new(tree.clone()), reports);
         self.tree.depend_on("supervisor", async move {
             while let Some(event) = reported.recv().await {
-                tree.heard_of_supervisor(event);
+                tree.handle_supervisor_event(event);
             }
         });
     }

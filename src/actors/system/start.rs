@@ -16,27 +16,27 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::error::StartError;
-use super::gossip_side::{GossipSide, bind, start_gossip, swim_config};
-use super::member_tls::MembersOverTls;
+use super::gossip_side::{GossipStack, bind, start_gossip, swim_config};
+use super::member_tls::GossipTlsSetup;
 use super::own_address::{self, advertised};
 use super::partition_rings::{register_partition_rings, start_partition_ring};
 use super::rings::{joined_rings, register_rings, start_ring};
 use super::spawner::Spawner;
-use super::stores::other_store;
-use super::two_stores::{judged, start_guide, start_mirror};
-use super::{Extras, System};
+use super::stores::open_non_gossip_store;
+use super::two_stores::{gated_ring, start_guide, start_mirror};
+use super::{StartOptions, System};
 use crate::actors::certificates::Expiries;
 use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, RuntimeView};
 use crate::actors::events::EventHub;
 use crate::actors::guide::shared::GuideShared;
 use crate::actors::lone_ring;
 use crate::actors::members::Members;
-use crate::actors::own_files::OwnFiles;
+use crate::actors::own_files::FileLocks;
 use crate::actors::own_name;
 use crate::actors::problems::Severity;
 use crate::actors::propagation::Propagation;
-use crate::actors::protocol::{ReadNow, Runtime};
-use crate::actors::servers::look_after;
+use crate::actors::protocol::{ReloadConfig, Runtime};
+use crate::actors::servers::run_checks;
 use crate::actors::supervisor::Tree;
 use crate::actors::user_code;
 use crate::config::runtime::RuntimeLoader;
@@ -47,7 +47,7 @@ use crate::transport::Transport;
 
 impl System {
     /// Builds all actors. Must run inside the `LocalSet` of the node's own thread.
-    pub(crate) fn start(config: Config, extras: Extras) -> Result<Arc<Self>, StartError> {
+    pub(crate) fn start(config: Config, extras: StartOptions) -> Result<Arc<Self>, StartError> {
         let (mut config, env, codecs) = (config, extras.env.clone(), extras.codecs.clone());
         let clock = ClockOffset::default();
         register_rings(&config, &codecs, &clock);
@@ -63,8 +63,8 @@ impl System {
         let members = Arc::new(ArcSwap::from_pointee(Members::default()));
 
         // Everything that can fail comes before the first actor is spawned.
-        let own_files = OwnFiles::take(&config, &events)?;
-        let tls = if config.kv.uses_gossip() { MembersOverTls::open(&config, &events)? } else { None };
+        let file_locks = FileLocks::take(&config, &events)?;
+        let tls = if config.kv.uses_gossip() { GossipTlsSetup::open(&config, &events)? } else { None };
         let sockets = if config.kv.uses_gossip() { Some(sockets(&config, &extras, tls.as_ref())?) } else { None };
         let swim = SwimConfig { delegate_versions: extras.delegate_versions, ..swim_config(&config)? };
         if let Some((_, own)) = sockets.as_ref().filter(|(_, own)| !swim.allowed_networks.allows(own.ip())) {
@@ -75,16 +75,17 @@ impl System {
             );
             return Err(StartError::config("memberlist.cidrs_allowed", reason));
         }
-        still_guided(&config, &events)?;
-        let (memory, lives) = (extras.memory.unwrap_or_default(), extras.lives);
+        check_no_unfinished_migration(&config, &events)?;
+        let (memory, instance_options) = (extras.memory.unwrap_or_default(), extras.instance_options);
         let (requests, mut others) = (Arc::<Requests>::default(), Vec::new());
         let mut monitors = Vec::new();
         for kind in config.kv.stores().into_iter().filter(|kind| *kind != StoreKind::Memberlist) {
-            others.push((kind, other_store(kind, &config, &env, &codecs, &memory, &requests, &mut monitors)?));
+            others
+                .push((kind, open_non_gossip_store(kind, &config, &env, &codecs, &memory, &requests, &mut monitors)?));
         }
 
         let own = sockets.as_ref().map(|(_, own)| *own);
-        if let Some(address) = own_address::of_instance(&config, own)? {
+        if let Some(address) = own_address::instance_address(&config, own)? {
             tracing::info!(%address, "advertising this address for the instance");
             config.node.address = address;
         }
@@ -93,11 +94,11 @@ impl System {
         let spawner = Spawner::new(env.clone(), Tree::new(events.clone()));
         spawner.spawn_supervisor();
         if let Some((name, own)) = extras.advertised_name.zip(own) {
-            task::spawn_local(own_name::look_after(name, own.ip(), events.clone(), spawner.tree.exit()));
+            task::spawn_local(own_name::run_checks(name, own.ip(), events.clone(), spawner.tree.exit()));
         }
         for (_, store) in others.iter().filter(|(kind, _)| *kind == StoreKind::Etcd) {
             let (store, exit) = (store.clone(), spawner.tree.exit());
-            task::spawn_local(look_after(store, events.clone(), exit));
+            task::spawn_local(run_checks(store, events.clone(), exit));
         }
         let handshakes = tls.as_ref().map(|tls| tls.handshakes.clone());
         let certificate_expiries = Expiries::default();
@@ -147,7 +148,7 @@ impl System {
         let mirror = two_stores.as_ref().map(|two_stores| &two_stores.shared);
         let start = |ring| {
             let (shadow, known) = (shadow.as_ref(), known.as_ref());
-            start_ring(&spawner, &config, ring, &store, mirror, shadow, known, &events, &clock, &lives)
+            start_ring(&spawner, &config, ring, &store, mirror, shadow, known, &events, &clock, &instance_options)
         };
         let rings: Vec<_> = config.rings.iter().map(start).collect();
         if let Some(gossip) = &gossip {
@@ -156,24 +157,24 @@ impl System {
             }
         }
         if let Some((guide, _)) = &guide {
-            let _ = guide.rings.set(rings.iter().map(|ring| judged(&config, ring)).collect());
+            let _ = guide.rings.set(rings.iter().map(|ring| gated_ring(&config, ring)).collect());
         }
         let start = |ring| start_partition_ring(&spawner, &config, ring, &rings, &store, &events);
         let partition_rings = config.partition_rings.iter().map(start).collect();
         if let Some(gossip) = &gossip {
             let (contents, exit) = (gossip.contents.clone(), spawner.tree.exit());
             let (name, members) = (gossip.shared.local.name.clone(), members.clone());
-            let look = lone_ring::look_after(joined_rings(&rings), name, members, contents, events.clone(), exit);
+            let look = lone_ring::run_checks(joined_rings(&rings), name, members, contents, events.clone(), exit);
             task::spawn_local(look);
         }
-        let goes_by_file = match (&guide, &two_stores) {
+        let runtime_recipient = match (&guide, &two_stores) {
             (Some((_, guide)), _) => Some(Recipient::<Runtime>::from(guide.clone())),
             (None, Some(two_stores)) => Some(two_stores.mirror.clone().into()),
             (None, None) => None,
         };
-        let runtime_config = start_config_watcher(&spawner, &config, &events, goes_by_file);
+        let runtime_config = start_config_watcher(&spawner, &config, &events, runtime_recipient);
         let read_runtime_config =
-            runtime_config.as_ref().map(|(_, watcher)| Recipient::<ReadNow>::from(watcher.clone()));
+            runtime_config.as_ref().map(|(_, watcher)| Recipient::<ReloadConfig>::from(watcher.clone()));
         Ok(Arc::new(Self {
             codecs,
             events,
@@ -198,7 +199,7 @@ impl System {
             read_runtime_config,
             rings,
             partition_rings,
-            shard_sizes: lives.shard_sizes,
+            shard_sizes: instance_options.shard_sizes,
             handle: tokio::runtime::Handle::current(),
             tree: spawner.tree,
             drills: spawner.drills,
@@ -206,7 +207,7 @@ impl System {
             revision: extras.revision,
             leaving: AtomicBool::new(false),
             reloads: watch::Sender::new(0),
-            own_files,
+            file_locks,
             left: OnceLock::new(),
             env,
             config,
@@ -215,14 +216,14 @@ impl System {
 }
 
 /// Refuses to start with `migration.enabled` off while a guided migration that this node took part in is unfinished.
-fn still_guided(config: &Config, events: &EventHub) -> Result<(), StartError> {
+fn check_no_unfinished_migration(config: &Config, events: &EventHub) -> Result<(), StartError> {
     if config.kv.store != StoreKind::Multi || config.migration.enabled || config.node.data_dir.is_empty() {
         return Ok(());
     }
-    let follower = GuideShared::remembered(Some(Path::new(&config.node.data_dir)), events);
+    let follower = GuideShared::load_follower(Some(Path::new(&config.node.data_dir)), events);
     let is_over =
         |epoch: &Epoch| epoch.is_released() || (epoch.stage == Stage::Clean && config.kv.multi.primary == epoch.to);
-    match follower.memory().filter(|memory| !is_over(&memory.epoch)) {
+    match follower.persisted().filter(|memory| !is_over(&memory.epoch)) {
         None => Ok(()),
         Some(memory) => Err(StartError::config(
             "migration.enabled",
@@ -239,8 +240,8 @@ fn still_guided(config: &Config, events: &EventHub) -> Result<(), StartError> {
 /// Returns the bound transport and its advertised address.
 fn sockets(
     config: &Config,
-    extras: &Extras,
-    tls: Option<&MembersOverTls>,
+    extras: &StartOptions,
+    tls: Option<&GossipTlsSetup>,
 ) -> Result<(Arc<dyn Transport>, SocketAddr), StartError> {
     let transport = bind(config, extras.transport.as_ref(), tls)?;
     let own = advertised(config, transport.local_addr())?;
@@ -249,7 +250,7 @@ fn sockets(
 
 /// The individual stores of a node.
 struct Stores<'a> {
-    gossip: Option<&'a GossipSide>,
+    gossip: Option<&'a GossipStack>,
     others: Vec<(StoreKind, SharedStore)>,
 }
 

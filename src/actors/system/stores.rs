@@ -16,7 +16,7 @@ use crate::stores::memory::Memory;
 use crate::stores::timed::Requests;
 
 /// Creates a store other than gossip. If it uses TLS, adds the monitor of its certificates to `monitors`.
-pub(super) fn other_store(
+pub(super) fn open_non_gossip_store(
     kind: StoreKind,
     config: &Config,
     env: &Env,
@@ -38,33 +38,33 @@ pub(super) fn other_store(
 
 /// Minimum request timeout. A healthy server may need this long.
 #[cfg(any(feature = "consul", feature = "etcd"))]
-const SHORTEST_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum idle timeout of a watch, however short the heartbeat timeout is. `config check` verifies that this suffices.
 #[cfg(any(feature = "consul", feature = "etcd"))]
-const SHORTEST_PATIENCE: Duration = Duration::from_millis(500);
+const MIN_WATCH_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the request timeout. A hanging server must be detected before missing heartbeats make instances look dead.
 #[cfg(any(feature = "consul", feature = "etcd"))]
 fn request_timeout(config: &Config, longest: Duration) -> Duration {
     let shortest = config.rings.iter().map(|ring| ring.heartbeat_timeout / 3).min().unwrap_or(Duration::MAX);
-    longest.min(shortest.max(SHORTEST_TIMEOUT))
+    longest.min(shortest.max(MIN_REQUEST_TIMEOUT))
 }
 
 /// Returns how long a watch may be idle before it probes the server, which is also the probe's timeout. Twice this time
 /// plus a margin must elapse before the first blocked heartbeat times out, so that the health clock is suspended in
 /// time. `pause` is the watch's delay between requests.
 #[cfg(any(feature = "consul", feature = "etcd"))]
-fn watch_patience(config: &Config, longest: Duration, pause: Duration) -> Duration {
+fn watch_idle_timeout(config: &Config, longest: Duration, pause: Duration) -> Duration {
     // Heartbeats can be a tenth of their period late, and their timestamps have a resolution of one second.
     let beat = |ring: &RingConfig| ring.heartbeat_period.saturating_add(ring.heartbeat_period / 10);
     let late = |ring: &RingConfig| beat(ring).saturating_add(Duration::from_secs(1)).saturating_add(pause);
     let left = config.rings.iter().map(|ring| ring.heartbeat_timeout.saturating_sub(late(ring))).min();
-    left.map_or(longest, |left| (left / 5 * 2).clamp(SHORTEST_PATIENCE, longest))
+    left.map_or(longest, |left| (left / 5 * 2).clamp(MIN_WATCH_IDLE_TIMEOUT, longest))
 }
 
 #[cfg(any(feature = "consul", feature = "etcd"))]
-fn some(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -81,10 +81,10 @@ fn consul_store(
     let consul = &config.kv.consul;
     let defaults = ConsulOptions::default();
     let tls = consul.uses_tls().then(|| ConsulTls {
-        ca_path: some(&consul.tls_ca_path).map(Into::into),
-        cert_path: some(&consul.tls_cert_path).map(Into::into),
-        key_path: some(&consul.tls_key_path).map(Into::into),
-        server_name: some(&consul.tls_server_name),
+        ca_path: non_empty(&consul.tls_ca_path).map(Into::into),
+        cert_path: non_empty(&consul.tls_cert_path).map(Into::into),
+        key_path: non_empty(&consul.tls_key_path).map(Into::into),
+        server_name: non_empty(&consul.tls_server_name),
         insecure_skip_verify: consul.tls_insecure_skip_verify,
     });
     let settings = ConsulOptions {
@@ -94,7 +94,7 @@ fn consul_store(
         partition: consul.partition.clone(),
         tls,
         acl_token: consul.acl_token.clone(),
-        acl_token_file: some(&consul.acl_token_file).map(Into::into),
+        acl_token_file: non_empty(&consul.acl_token_file).map(Into::into),
         consistent_reads: consul.consistent_reads,
         watch_rate_limit: consul.watch_rate_limit,
         watch_burst_size: consul.watch_burst_size,
@@ -102,7 +102,7 @@ fn consul_store(
         keep_tombstones: multi,
         left_timeout: config.memberlist.left_ingesters_timeout,
         http_client_timeout: request_timeout(config, defaults.http_client_timeout),
-        watch_patience: watch_patience(config, defaults.watch_patience, consul.pause()),
+        watch_patience: watch_idle_timeout(config, defaults.watch_patience, consul.pause()),
         ..defaults
     };
     let store = ConsulStore::new_in(env.clone(), settings, codecs.clone())?;
@@ -135,16 +135,16 @@ fn etcd_store(
     let etcd = &config.kv.etcd;
     let defaults = EtcdOptions::default();
     let tls = etcd.uses_tls().then(|| EtcdTls {
-        ca_path: some(&etcd.tls_ca_path).map(Into::into),
-        cert_path: some(&etcd.tls_cert_path).map(Into::into),
-        key_path: some(&etcd.tls_key_path).map(Into::into),
-        server_name: some(&etcd.tls_server_name),
+        ca_path: non_empty(&etcd.tls_ca_path).map(Into::into),
+        cert_path: non_empty(&etcd.tls_cert_path).map(Into::into),
+        key_path: non_empty(&etcd.tls_key_path).map(Into::into),
+        server_name: non_empty(&etcd.tls_server_name),
     });
     let settings = EtcdOptions {
         endpoints: etcd.endpoints.clone(),
         username: etcd.username.clone(),
         password: etcd.password.clone(),
-        password_file: some(&etcd.password_file).map(Into::into),
+        password_file: non_empty(&etcd.password_file).map(Into::into),
         tls,
         dial_timeout: etcd.dial_timeout,
         max_retries: etcd.max_retries,
@@ -153,7 +153,7 @@ fn etcd_store(
         keep_tombstones: multi,
         left_timeout: config.memberlist.left_ingesters_timeout,
         request_timeout: request_timeout(config, defaults.request_timeout),
-        watch_patience: watch_patience(config, defaults.watch_patience, Duration::ZERO),
+        watch_patience: watch_idle_timeout(config, defaults.watch_patience, Duration::ZERO),
         ..defaults
     };
     let store = EtcdStore::new_in(env.clone(), settings, codecs.clone())?;

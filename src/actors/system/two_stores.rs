@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 
 use super::error::StartError;
-use super::gossip_side::GossipSide;
+use super::gossip_side::GossipStack;
 use super::rings::{RingEntry, options};
 use super::spawner::Spawner;
 use crate::actors::events::EventHub;
 use crate::actors::guide::Guide;
 use crate::actors::guide::shared::GuideShared;
-use crate::actors::guide::sight::JudgedRing;
+use crate::actors::guide::sight::GatedRing;
 use crate::actors::members::Members;
 use crate::actors::mirror::Mirror;
 use crate::actors::mirror::shared::MirrorShared;
@@ -27,7 +27,7 @@ use crate::actors::multi::MultiStore;
 use crate::config::Config;
 
 /// Interval between beacons during a guided migration. It is shortened if a heartbeat timeout is under a minute.
-const BEACONS: Duration = Duration::from_secs(5);
+const BEACON_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The multi store and its mirror actor.
 pub(super) struct MirroredStores {
@@ -59,7 +59,7 @@ pub(super) fn start_mirror(
         wait_for_runtime: !config.runtime_config.file.is_empty() || config.migration.enabled,
         own: config.node.id.clone(),
         joins: config.rings.iter().filter(|ring| ring.join).map(|ring| config.kv.full_key(&ring.key)).collect(),
-        restore_patience: defaults.restore_patience.min(heartbeat_timeout),
+        restore_timeout: defaults.restore_timeout.min(heartbeat_timeout),
         seed: events.env().rng().random(),
         sizer: sizer(&sides),
         keys: key_check(&sides),
@@ -83,18 +83,18 @@ pub(super) fn start_guide(
     config: &Config,
     codecs: &Arc<Codecs>,
     two_stores: &MirroredStores,
-    gossip: &GossipSide,
+    gossip: &GossipStack,
     members: &Arc<ArcSwap<Members>>,
 ) -> (Arc<GuideShared>, Addr<Guide>) {
-    let (key, answers) =
+    let (key, ack_prefix) =
         (config.kv.full_key("annulus-migration/decisions"), config.kv.full_key("annulus-migration/answers/"));
     // The guide manages these keys itself, so they are neither mirrored nor compared.
     codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::new("annulus.migration.decisions")));
-    codecs.register_prefix_apart(&answers, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
+    codecs.register_prefix_apart(&ack_prefix, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
     let (mirror, multi) = (&two_stores.shared, &config.kv.multi);
     let server = mirror.sides.iter().find(|side| side.kind() != StoreKind::Memberlist).unwrap_or(&mirror.sides[0]);
     let data_dir = (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir));
-    let follower = GuideShared::remembered(data_dir.as_deref(), &mirror.events);
+    let follower = GuideShared::load_follower(data_dir.as_deref(), &mirror.events);
     let settings = CoordinatorConfig {
         own: config.node.id.clone(),
         stores: (multi.primary, multi.secondary),
@@ -108,9 +108,13 @@ pub(super) fn start_guide(
         sides: [server.clone(), gossip.client.clone()],
         gossip: gossip.store.clone(),
         rings: OnceLock::new(),
-        beacon_interval: config.rings.iter().map(|ring| ring.heartbeat_timeout / 12).fold(BEACONS, Duration::min),
+        beacon_interval: config
+            .rings
+            .iter()
+            .map(|ring| ring.heartbeat_timeout / 12)
+            .fold(BEACON_INTERVAL, Duration::min),
         key,
-        answers,
+        ack_prefix,
         members: members.clone(),
         mirror: mirror.clone(),
         mirror_actor: two_stores.mirror.clone(),
@@ -125,9 +129,9 @@ pub(super) fn start_guide(
 }
 
 /// Pairs a ring with its migration gates.
-pub(super) fn judged(config: &Config, ring: &RingEntry) -> JudgedRing {
+pub(super) fn gated_ring(config: &Config, ring: &RingEntry) -> GatedRing {
     let gates = RingGates::new(&ring.config.name, ring.config.heartbeat_period, config.migration.steady_for);
-    JudgedRing { snapshot: ring.shared.snapshot.clone(), shadow: ring.shadow.clone(), gates: Mutex::new(gates) }
+    GatedRing { snapshot: ring.shared.snapshot.clone(), shadow: ring.shadow.clone(), gates: Mutex::new(gates) }
 }
 
 /// Returns a check of which keys each store can hold.

@@ -11,7 +11,7 @@ use super::flags;
 use super::rings::Program;
 use super::table::RUNTIME_CONFIG;
 use super::values::items;
-use super::work::Work;
+use super::work::Translator;
 use crate::config::error::ConfigError;
 use crate::config::expand::Variables;
 use crate::config::load::{parse_text, read_file};
@@ -67,7 +67,7 @@ impl Converter {
     /// Expands `${NAME}` from this process's environment during the conversion. By default, placeholders are kept for
     /// [`Loader::expand_env`](crate::config::Loader::expand_env).
     pub fn expand_env(self) -> Self {
-        Self { expand: Some(Variables::of_process()), ..self }
+        Self { expand: Some(Variables::from_process()), ..self }
     }
 
     /// Runs the conversion.
@@ -84,12 +84,12 @@ impl Converter {
                     parse_text(text.as_bytes(), FileFormat::Yaml, &self.file, self.expand.as_ref(), &mut Vec::new())?;
             }
         }
-        let mut work = Work::new(self.program);
+        let mut work = Translator::new(self.program);
         flatten("", &table, &mut work.given);
         let flags = flags::read(self.program, &arguments);
         for (key, values) in flags.values {
             // As in dskit, a repeatable flag appends to the file's list. For other flags, the last value wins.
-            let value = if adds_up(&key) {
+            let value = if is_repeatable(&key) {
                 let in_file = work.given.get(&key).and_then(items).unwrap_or_default();
                 let given = values.iter().flat_map(|value| split_list(value)).map(str::to_owned);
                 Value::from(in_file.into_iter().chain(given).collect::<Vec<String>>())
@@ -98,18 +98,18 @@ impl Converter {
             };
             work.given.insert(key, value);
         }
-        work.head(&self.file, &flags.others);
+        work.add_header(&self.file, &flags.others);
         work.gossip();
         work.rings();
         work.node();
         work.apply(RUNTIME_CONFIG, "runtime_config", "runtime_config", "", false);
-        work.rest();
+        work.comment_unused();
         Ok(work.finish(&self.file))
     }
 }
 
 /// Returns `true` if the key's flag is repeatable.
-fn adds_up(key: &str) -> bool {
+fn is_repeatable(key: &str) -> bool {
     ["join_members", "rejoin_seed_nodes", "bind_addr", "endpoints", "interface_names"]
         .iter()
         .any(|end| key.ends_with(end))

@@ -36,7 +36,7 @@ impl Draft {
     }
 
     /// Adds a comment to a section such as `memberlist` or `rings[0]`. An empty section means the top of the file.
-    pub(super) fn say(&mut self, section: &str, text: String) {
+    pub(super) fn add_comment(&mut self, section: &str, text: String) {
         if !self.comments.iter().any(|(_, said)| *said == text) {
             self.comments.push((section.to_owned(), text));
         }
@@ -45,13 +45,13 @@ impl Draft {
     /// Renders the file, with keys in the order of the reference.
     pub(super) fn yaml(&self) -> String {
         let mut lines: Vec<Line<'_>> = Vec::new();
-        self.comments_of("", &mut lines);
+        self.push_comments("", &mut lines);
         for section in schema::children("") {
             if !schema::LISTS.contains(&section) {
                 for key in schema::KEYS.iter().filter(|key| below(&key.path, section)) {
                     lines.extend(self.values.get_key_value(&key.path).map(|(key, value)| Line::Key(key, value, "")));
                 }
-                self.comments_of(section, &mut lines);
+                self.push_comments(section, &mut lines);
                 continue;
             }
             for index in 0.. {
@@ -65,13 +65,13 @@ impl Draft {
                 if lines.len() == before {
                     break;
                 }
-                self.comments_of(&item, &mut lines);
+                self.push_comments(&item, &mut lines);
             }
         }
         outline::yaml(lines)
     }
 
-    fn comments_of<'a>(&'a self, section: &str, lines: &mut Vec<Line<'a>>) {
+    fn push_comments<'a>(&'a self, section: &str, lines: &mut Vec<Line<'a>>) {
         let of_section = self.comments.iter().filter(|(of, _)| of == section);
         lines.extend(of_section.map(|(section, text)| Line::Comment(section, text)));
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::rings::{Form, Program, Ring};
-use super::table::{MEMBERLIST, RUNTIME_CONFIG, STORE, Theirs};
+use super::rings::{Program, Ring, RingKind};
+use super::table::{DskitSetting, MEMBERLIST, RUNTIME_CONFIG, STORE};
 
 /// A parsed command line: each key's values in the order given, and the arguments that match no key.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(super) fn in_file(text: &str) -> Option<Vec<String>> {
 /// Returns a map from flag name to key.
 fn keys(program: Program) -> BTreeMap<String, String> {
     let mut keys = BTreeMap::new();
-    let mut add = |settings: &[Theirs], path: &str, flag: &dyn Fn(&str) -> String| {
+    let mut add = |settings: &[DskitSetting], path: &str, flag: &dyn Fn(&str) -> String| {
         for setting in settings.iter().filter(|setting| !setting.flag.is_empty()) {
             let key = if setting.key.is_empty() { setting.flag } else { setting.key };
             keys.entry(flag(setting.flag)).or_insert_with(|| format!("{path}.{key}"));
@@ -59,7 +59,7 @@ fn keys(program: Program) -> BTreeMap<String, String> {
     add(RUNTIME_CONFIG, "runtime_config", &|flag| format!("runtime-config.{flag}"));
     for ring in program.rings() {
         let Some(prefix) = ring.flags else { continue };
-        add(ring.form.settings(), ring.path, &|flag| of_ring(ring, prefix, flag));
+        add(ring.form.settings(), ring.path, &|flag| ring_flag(ring, prefix, flag));
         // Without a prefix, the `store` and `prefix` flags are named `ring.store` and `ring.prefix`.
         add(STORE, &ring.store(), &|flag| match flag {
             "store" | "prefix" if prefix.is_empty() => format!("ring.{flag}"),
@@ -82,9 +82,9 @@ fn keys(program: Program) -> BTreeMap<String, String> {
 }
 
 /// Returns a ring flag's full name. Lifecycler flags start with `ingester.` unless the ring has its own prefix.
-fn of_ring(ring: &Ring, prefix: &str, flag: &str) -> String {
+fn ring_flag(ring: &Ring, prefix: &str, flag: &str) -> String {
     match flag.strip_prefix("ingester.") {
-        Some(flag) if ring.form == Form::Lifecycler && !prefix.is_empty() => format!("{prefix}{flag}"),
+        Some(flag) if ring.form == RingKind::Lifecycler && !prefix.is_empty() => format!("{prefix}{flag}"),
         _ => format!("{prefix}{flag}"),
     }
 }

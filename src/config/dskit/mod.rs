@@ -38,7 +38,7 @@ use std::fmt::Write as _;
 pub use self::convert::Converter;
 pub use self::converted::Converted;
 pub use self::rings::Program;
-use self::table::{BLOCKS, Here, LIFECYCLER, MEMBERLIST, PARTITION_RING, RING, STORE, Theirs};
+use self::table::{BLOCKS, DskitSetting, LIFECYCLER, MEMBERLIST, Mapping, PARTITION_RING, RING, STORE};
 
 /// Top-level sections that identify a Mimir, Loki or Tempo file.
 const SECTIONS: &[&str] = &[
@@ -75,7 +75,7 @@ const SECTIONS: &[&str] = &[
 /// Returns a hint on what to write instead of a dskit key, such as `memberlist.compression_enabled`, `rings[].kvstore`
 /// or `lifecycler`. Returns `None` if the key is not a known dskit key.
 pub(super) fn instead(path: &str) -> Option<String> {
-    let of = |settings: &[Theirs], key: &str| settings.iter().find(|setting| setting.key == key).map(said);
+    let of = |settings: &[DskitSetting], key: &str| settings.iter().find(|setting| setting.key == key).map(describe);
     if let Some(key) = path.strip_prefix("memberlist.") {
         return of(MEMBERLIST, key);
     }
@@ -96,11 +96,11 @@ pub(super) fn instead(path: &str) -> Option<String> {
     }
 }
 
-fn said(setting: &Theirs) -> String {
-    match setting.here {
-        Here::Key(key) => format!("write {key}"),
-        Here::Part(_, text) | Here::Instead(text) => text.to_owned(),
-        Here::Nothing(why) => format!("remove it, because {why}"),
+fn describe(setting: &DskitSetting) -> String {
+    match setting.mapping {
+        Mapping::Key(key) => format!("write {key}"),
+        Mapping::Part(_, text) | Mapping::Instead(text) => text.to_owned(),
+        Mapping::Nothing(why) => format!("remove it, because {why}"),
     }
 }
 
@@ -109,8 +109,9 @@ pub(super) fn name_of(ours: &str) -> String {
     let own = ours.rsplit('.').next().unwrap_or_default();
     let mut names = Vec::new();
     for (_, prefix, settings) in BLOCKS {
-        for setting in
-            settings.iter().filter(|setting| matches!(setting.here, Here::Key(key) | Here::Part(key, _) if key == ours))
+        for setting in settings
+            .iter()
+            .filter(|setting| matches!(setting.mapping, Mapping::Key(key) | Mapping::Part(key, _) if key == ours))
         {
             let key = setting.key.rsplit('.').next().unwrap_or_default();
             if key != own && !names.contains(&format!("`{key}`")) {
@@ -130,7 +131,9 @@ pub(super) fn without_key() -> String {
     let mut out = String::new();
     for (block, _, settings) in BLOCKS {
         for setting in settings {
-            let (Here::Part(_, text) | Here::Instead(text) | Here::Nothing(text)) = setting.here else { continue };
+            let (Mapping::Part(_, text) | Mapping::Instead(text) | Mapping::Nothing(text)) = setting.mapping else {
+                continue;
+            };
             let name = if setting.key.is_empty() {
                 format!("-{block}.{}", setting.flag)
             } else {

@@ -1,6 +1,6 @@
 //! The rings of Mimir, Loki and Tempo: their configuration paths, store keys and defaults.
 
-use super::table::{LIFECYCLER, PARTITION_RING, RING, Theirs};
+use super::table::{DskitSetting, LIFECYCLER, PARTITION_RING, RING};
 
 /// The program whose configuration is converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
@@ -21,7 +21,7 @@ pub(super) struct Ring {
     pub(super) path: &'static str,
     /// Prefix of the ring's flags, or `None` if it has no flags.
     pub(super) flags: Option<&'static str>,
-    pub(super) form: Form,
+    pub(super) form: RingKind,
     /// Ring name in the converted file.
     pub(super) name: &'static str,
     /// Key in the store, after the prefix.
@@ -29,19 +29,19 @@ pub(super) struct Ring {
     /// Default key prefix.
     pub(super) prefix: &'static str,
     /// The program's default token count and replication factor. 0 means the same as the Annulus default.
-    pub(super) usual: (u32, u32),
+    pub(super) defaults: (u32, u32),
 }
 
 /// The kind of configuration block that a ring uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum RingKind {
     Own,
     Lifecycler,
     Partitions,
 }
 
-impl Form {
-    pub(super) fn settings(self) -> &'static [Theirs] {
+impl RingKind {
+    pub(super) fn settings(self) -> &'static [DskitSetting] {
         match self {
             Self::Own => RING,
             Self::Lifecycler => LIFECYCLER,
@@ -53,7 +53,7 @@ impl Form {
 impl Ring {
     /// Returns the dotted path of the ring's `kvstore` block.
     pub(super) fn store(&self) -> String {
-        format!("{}{}.kvstore", self.path, if self.form == Form::Lifecycler { ".ring" } else { "" })
+        format!("{}{}.kvstore", self.path, if self.form == RingKind::Lifecycler { ".ring" } else { "" })
     }
 }
 
@@ -61,9 +61,9 @@ const fn ring(
     path: &'static str,
     flags: Option<&'static str>,
     (name, key): (&'static str, &'static str),
-    usual: (u32, u32),
+    defaults: (u32, u32),
 ) -> Ring {
-    Ring { path, flags, form: Form::Own, name, key, prefix: "collectors/", usual }
+    Ring { path, flags, form: RingKind::Own, name, key, prefix: "collectors/", defaults }
 }
 
 const fn lifecycler(
@@ -71,11 +71,11 @@ const fn lifecycler(
     flags: Option<&'static str>,
     (name, key): (&'static str, &'static str),
 ) -> Ring {
-    Ring { form: Form::Lifecycler, ..ring(path, flags, (name, key), (0, 0)) }
+    Ring { form: RingKind::Lifecycler, ..ring(path, flags, (name, key), (0, 0)) }
 }
 
 const fn partitions(path: &'static str, flags: &'static str, key: &'static str) -> Ring {
-    Ring { form: Form::Partitions, ..ring(path, Some(flags), (key, key), (0, 0)) }
+    Ring { form: RingKind::Partitions, ..ring(path, Some(flags), (key, key), (0, 0)) }
 }
 
 const fn below(prefix: &'static str, ring: Ring) -> Ring {

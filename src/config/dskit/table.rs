@@ -2,21 +2,21 @@
 //!
 //! `tests/data/dskit/keys.tsv` lists the upstream settings, and a test checks that each one has a row.
 
-use self::Here::{Instead, Key, Nothing, Part};
+use self::Mapping::{Instead, Key, Nothing, Part};
 
 /// A dskit setting.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::config) struct Theirs {
+pub(in crate::config) struct DskitSetting {
     /// YAML key, relative to its block.
     pub(in crate::config) key: &'static str,
     /// Flag name, without the block's prefix.
     pub(in crate::config) flag: &'static str,
-    pub(in crate::config) here: Here,
+    pub(in crate::config) mapping: Mapping,
 }
 
 /// The Annulus equivalent of a dskit setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::config) enum Here {
+pub(in crate::config) enum Mapping {
     /// This key, which accepts the same values.
     Key(&'static str),
     /// A key that covers the setting in a different form, and a hint for the user. The converter translates these.
@@ -27,14 +27,14 @@ pub(in crate::config) enum Here {
     Nothing(&'static str),
 }
 
-const fn row(key: &'static str, flag: &'static str, here: Here) -> Theirs {
-    Theirs { key, flag, here }
+const fn row(key: &'static str, flag: &'static str, mapping: Mapping) -> DskitSetting {
+    DskitSetting { key, flag, mapping }
 }
 
 const COMPRESSION: &str = "write memberlist.compression: none, lzw or snappy";
 
 /// The `memberlist` block. Its flags start with `-memberlist.`.
-pub(in crate::config) const MEMBERLIST: &[Theirs] = &[
+pub(in crate::config) const MEMBERLIST: &[DskitSetting] = &[
     row("node_name", "nodename", Key("memberlist.node_name")),
     row("randomize_node_name", "randomize-node-name", Key("memberlist.randomize_node_name")),
     row("stream_timeout", "stream-timeout", Key("memberlist.stream_timeout")),
@@ -143,7 +143,7 @@ pub(in crate::config) const MEMBERLIST: &[Theirs] = &[
 const RUSTLS: &str = "the client always uses TLS 1.2 or 1.3 with rustls's safe cipher suites";
 
 /// The `kvstore` block. Its flags start with the ring's prefix.
-pub(in crate::config) const STORE: &[Theirs] = &[
+pub(in crate::config) const STORE: &[DskitSetting] = &[
     row("store", "store", Key("kv.store")),
     row("prefix", "prefix", Key("kv.prefix")),
     row("consul.host", "consul.hostname", Key("kv.consul.host")),
@@ -181,11 +181,11 @@ pub(in crate::config) const STORE: &[Theirs] = &[
 ];
 
 const ADDRESS: &str = "write node.address: host:port, or :port alone";
-const OWN_ALONE: &str = "readiness checks only this node's instance, never the rest of the ring";
+const LOCAL_READINESS: &str = "readiness checks only this node's instance, never the rest of the ring";
 const STABLE: &str = "wait for a stable ring in the application, with RingHandle::wait_for_instances or annulus wait";
 
 /// A `ring` or `sharding_ring` block. Each ring has its own flag prefix.
-pub(in crate::config) const RING: &[Theirs] = &[
+pub(in crate::config) const RING: &[DskitSetting] = &[
     row("heartbeat_period", "heartbeat-period", Key("rings[].heartbeat_period")),
     row("heartbeat_timeout", "heartbeat-timeout", Key("rings[].heartbeat_timeout")),
     row("replication_factor", "replication-factor", Key("rings[].replication_factor")),
@@ -213,7 +213,7 @@ pub(in crate::config) const RING: &[Theirs] = &[
     row("instance_port", "instance-port", Part("node.address", ADDRESS)),
     row("instance_availability_zone", "instance-availability-zone", Key("node.zone")),
     row("instance_zone", "", Key("node.zone")),
-    row("readiness_check_ring_health", "readiness-check-ring-health", Nothing(OWN_ALONE)),
+    row("readiness_check_ring_health", "readiness-check-ring-health", Nothing(LOCAL_READINESS)),
     row(
         "auto_forget_enabled",
         "auto-forget-enabled",
@@ -227,7 +227,7 @@ pub(in crate::config) const RING: &[Theirs] = &[
 
 /// dskit's `lifecycler` block, used for ingesters by Loki, Tempo and Mimir before 2.0. Its flags start with
 /// `-ingester.` or a custom prefix. The flags of its nested `ring` block use only the custom prefix.
-pub(in crate::config) const LIFECYCLER: &[Theirs] = &[
+pub(in crate::config) const LIFECYCLER: &[DskitSetting] = &[
     row("num_tokens", "ingester.num-tokens", Key("rings[].num_tokens")),
     row("heartbeat_period", "ingester.heartbeat-period", Key("rings[].heartbeat_period")),
     row(
@@ -247,7 +247,7 @@ pub(in crate::config) const LIFECYCLER: &[Theirs] = &[
     row("tokens_file_path", "ingester.tokens-file-path", Key("rings[].tokens_file_path")),
     row("availability_zone", "ingester.availability-zone", Key("node.zone")),
     row("unregister_on_shutdown", "ingester.unregister-on-shutdown", Key("rings[].unregister_on_shutdown")),
-    row("readiness_check_ring_health", "ingester.readiness-check-ring-health", Nothing(OWN_ALONE)),
+    row("readiness_check_ring_health", "ingester.readiness-check-ring-health", Nothing(LOCAL_READINESS)),
     row("address", "ingester.lifecycler.addr", Part("node.address", ADDRESS)),
     row("port", "ingester.lifecycler.port", Part("node.address", ADDRESS)),
     row("id", "ingester.lifecycler.ID", Key("node.id")),
@@ -261,7 +261,7 @@ const DERIVED: &str =
     "Annulus reads partition tokens from the ring; keep this disabled in dskit while Annulus nodes read that ring";
 
 /// A `partition_ring` block. Each ring has its own flag prefix.
-pub(in crate::config) const PARTITION_RING: &[Theirs] = &[
+pub(in crate::config) const PARTITION_RING: &[DskitSetting] = &[
     row(
         "min_partition_owners_count",
         "min-partition-owners-count",
@@ -287,22 +287,22 @@ pub(in crate::config) const PARTITION_RING: &[Theirs] = &[
     row("shuffle_shard_cache_size", "shuffle-shard-cache-size", Nothing("shards are computed on demand")),
 ];
 
-const FILES_ALONE: &str = "the runtime configuration is read from files, not over HTTP";
+const FILES_ONLY: &str = "the runtime configuration is read from files, not over HTTP";
 
 /// The `runtime_config` block. Its flags start with `-runtime-config.`.
-pub(in crate::config) const RUNTIME_CONFIG: &[Theirs] = &[
+pub(in crate::config) const RUNTIME_CONFIG: &[DskitSetting] = &[
     row("file", "file", Key("runtime_config.file")),
     row("period", "reload-period", Key("runtime_config.period")),
-    row("http_client_timeout", "http-client-timeout", Nothing(FILES_ALONE)),
-    row("http_client_cluster_validation.label", "http-client-cluster-validation.label", Nothing(FILES_ALONE)),
-    row("http_client_disable_keep_alives", "http-client-disable-keep-alives", Nothing(FILES_ALONE)),
+    row("http_client_timeout", "http-client-timeout", Nothing(FILES_ONLY)),
+    row("http_client_cluster_validation.label", "http-client-cluster-validation.label", Nothing(FILES_ONLY)),
+    row("http_client_disable_keep_alives", "http-client-disable-keep-alives", Nothing(FILES_ONLY)),
 ];
 
 /// The keys of the runtime file's `multi_kv_config` block, which needs no conversion.
 pub(in crate::config) const MULTI_KV_CONFIG: [&str; 2] = ["primary", "mirror_enabled"];
 
 /// Each block's display name, flag prefix and settings.
-pub(in crate::config) const BLOCKS: [(&str, &str, &[Theirs]); 6] = [
+pub(in crate::config) const BLOCKS: [(&str, &str, &[DskitSetting]); 6] = [
     ("memberlist", "memberlist.", MEMBERLIST),
     ("kvstore", "<ring>.", STORE),
     ("ring", "<ring>.", RING),

@@ -10,9 +10,9 @@ use crate::config::schema;
 #[test]
 fn every_key_in_the_conversion_table_exists_in_the_schema() {
     let named = BLOCKS.iter().flat_map(|(_, _, settings)| settings.iter());
-    let named = named.filter_map(|setting| match setting.here {
-        Here::Key(key) | Here::Part(key, _) => Some(key),
-        Here::Instead(_) | Here::Nothing(_) => None,
+    let named = named.filter_map(|setting| match setting.mapping {
+        Mapping::Key(key) | Mapping::Part(key, _) => Some(key),
+        Mapping::Instead(_) | Mapping::Nothing(_) => None,
     });
     let missing: BTreeSet<&str> = named.filter(|key| schema::find(key).is_none()).collect();
     assert!(

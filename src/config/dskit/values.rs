@@ -12,7 +12,7 @@ use crate::config::units::{format_duration, split_list};
 ///
 /// # Errors
 /// Returns a message if the key does not accept the value.
-pub(super) fn written(kind: Kind, value: &Value) -> Result<String, String> {
+pub(super) fn to_yaml(kind: Kind, value: &Value) -> Result<String, String> {
     let refused = || Err(format!("the value must be {}", kind.describe()));
     if let Kind::TextList | Kind::SecretList | Kind::AddressList | Kind::IntegerList(_) = kind {
         return match items(value) {
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn values_are_formatted_for_the_type_of_the_target_key() {
-        let of = |kind, value: Value| written(kind, &value).map_err(|_| ());
+        let of = |kind, value: Value| to_yaml(kind, &value).map_err(|_| ());
         assert_eq!(of(Kind::Integer(0, 9), "7".into()), Ok("7".to_owned()));
         assert_eq!(of(Kind::Integer(0, 9), 70_i64.into()), Err(()));
         assert_eq!(of(Kind::Bool, true.into()), Ok("true".to_owned()));

@@ -7,19 +7,19 @@ use ::config::Value;
 
 use super::converted::Converted;
 use super::draft::Draft;
-use super::rings::{Form, Program, Ring};
-use super::table::{Here, MEMBERLIST, MULTI_KV_CONFIG, RING, STORE, Theirs};
-use super::values::{boolean, items, plain, quoted, written};
+use super::rings::{Program, Ring, RingKind};
+use super::table::{DskitSetting, MEMBERLIST, MULTI_KV_CONFIG, Mapping, RING, STORE};
+use super::values::{boolean, items, plain, quoted, to_yaml};
 use crate::config::error::{ConfigError, ConfigProblem};
 use crate::config::expand::Variables;
 use crate::config::load::check_text;
 use crate::config::schema;
 
 /// The default gRPC port, which dskit registers in a ring unless another port is configured.
-const PORT: &str = "9095";
+const DEFAULT_GRPC_PORT: &str = "9095";
 
 /// The state of a conversion.
-pub(super) struct Work {
+pub(super) struct Translator {
     program: Program,
     pub(super) given: BTreeMap<String, Value>,
     /// Keys that have been handled, even if they only produced a comment.
@@ -31,15 +31,15 @@ pub(super) struct Work {
     address: (Option<String>, Option<String>),
 }
 
-impl Work {
+impl Translator {
     pub(super) fn new(program: Program) -> Self {
         let (given, used, done) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         Self { program, given, used, done, draft: Draft::default(), address: (None, None) }
     }
 
-    pub(super) fn head(&mut self, file: &Path, other_flags: &[String]) {
+    pub(super) fn add_header(&mut self, file: &Path, other_flags: &[String]) {
         let (program, file) = (self.program, file.display().to_string());
-        self.say(
+        self.add_comment(
             "",
             format!(
                 "Converted from {file} ({program}) by `annulus config convert`. `annulus config reference` lists all \
@@ -47,15 +47,15 @@ impl Work {
             ),
         );
         if !other_flags.is_empty() {
-            self.say(
+            self.add_comment(
                 "",
                 format!("Flags unrelated to gossip, stores or rings are left out: {}", other_flags.join(", ")),
             );
         }
     }
 
-    fn say(&mut self, section: &str, text: String) {
-        self.draft.say(section, text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect());
+    fn add_comment(&mut self, section: &str, text: String) {
+        self.draft.add_comment(section, text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect());
     }
 
     /// Marks a key as used and returns its scalar value, unless that is missing or empty.
@@ -67,7 +67,7 @@ impl Work {
 
     /// Converts the dskit block at `path`. Ring keys are written under `item`. Keys that are already set keep their
     /// values. If `above` is true, the block only holds shared defaults, so such conflicts are not reported.
-    pub(super) fn apply(&mut self, settings: &[Theirs], path: &str, section: &str, item: &str, above: bool) {
+    pub(super) fn apply(&mut self, settings: &[DskitSetting], path: &str, section: &str, item: &str, above: bool) {
         for setting in settings {
             let path = format!("{path}.{}", if setting.key.is_empty() { setting.flag } else { setting.key });
             let Some(value) = self.given.get(&path).cloned() else { continue };
@@ -76,17 +76,19 @@ impl Work {
                 continue;
             }
             let shown = items(&value).unwrap_or_default().join(", ");
-            match setting.here {
-                Here::Key(ours) => self.key(&path, &value, ours, section, item, above),
-                Here::Part(_, text) | Here::Instead(text) => self.say(section, format!("{path} = {shown}: {text}")),
-                Here::Nothing(why) => self.say(section, format!("{path} = {shown} is left out: {why}")),
+            match setting.mapping {
+                Mapping::Key(ours) => self.key(&path, &value, ours, section, item, above),
+                Mapping::Part(_, text) | Mapping::Instead(text) => {
+                    self.add_comment(section, format!("{path} = {shown}: {text}"))
+                }
+                Mapping::Nothing(why) => self.add_comment(section, format!("{path} = {shown} is left out: {why}")),
             }
         }
     }
 
     fn key(&mut self, path: &str, value: &Value, ours: &str, section: &str, item: &str, above: bool) {
         let Some(known) = schema::find(ours) else {
-            return self.say(section, format!("{path} is left out: this version does not support {ours}"));
+            return self.add_comment(section, format!("{path} is left out: this version does not support {ours}"));
         };
         let shown = items(value).unwrap_or_default().join(", ");
         // dskit uses an empty string for an unset value.
@@ -95,15 +97,15 @@ impl Work {
         }
         let shown = if known.kind.is_secret() { "…".to_owned() } else { shown };
         let ours = ours.split_once("[].").map_or(ours.to_owned(), |(_, name)| format!("{item}.{name}"));
-        match written(known.kind, value) {
-            Err(reason) => self.say(section, format!("{path} = {shown} is left out: {reason}")),
+        match to_yaml(known.kind, value) {
+            Err(reason) => self.add_comment(section, format!("{path} = {shown} is left out: {reason}")),
             Ok(value) => {
                 if let Some(other) = self.draft.set(&ours, value).map(str::to_owned).filter(|_| !above) {
                     let other = if known.kind.is_secret() { "another value".to_owned() } else { other };
                     let text = format!(
                         "{path} = {shown} is left out: {ours} applies to the whole node and is already set to {other}"
                     );
-                    self.say(section, text);
+                    self.add_comment(section, text);
                 }
             }
         }
@@ -124,7 +126,7 @@ impl Work {
         {
             self.done.insert(port.to_owned());
             let text = format!("{port} = {shown} is left out: dskit ignores it unless advertise_addr is set");
-            self.say("memberlist", text);
+            self.add_comment("memberlist", text);
         }
         self.apply(MEMBERLIST, "memberlist", "memberlist", "", false);
     }
@@ -146,14 +148,14 @@ impl Work {
                     "{} is left out: it is kept in {store}, but a node uses one store for all rings, here {other}",
                     ring.path
                 );
-                self.say("", text);
+                self.add_comment("", text);
                 let below: Vec<_> = self.given.keys().filter(|key| key.starts_with(ring.path)).cloned().collect();
                 self.used.extend(below);
                 continue;
             }
             let (list, count) = match ring.form {
-                Form::Partitions => ("partition_rings", &mut counts[1]),
-                Form::Own | Form::Lifecycler => ("rings", &mut counts[0]),
+                RingKind::Partitions => ("partition_rings", &mut counts[1]),
+                RingKind::Own | RingKind::Lifecycler => ("rings", &mut counts[0]),
             };
             let item = format!("{list}[{count}]");
             *count += 1;
@@ -210,12 +212,12 @@ impl Work {
         self.done.extend([format!("{store}.store"), format!("{store}.prefix")]);
         self.apply(ring.form.settings(), ring.path, item, item, false);
         self.apply(STORE, &store, "kv", "", false);
-        for (key, usual) in [("num_tokens", ring.usual.0), ("replication_factor", ring.usual.1)] {
-            if usual > 0 {
-                let _ = self.draft.set(&format!("{item}.{key}"), usual.to_string());
+        for (key, defaults) in [("num_tokens", ring.defaults.0), ("replication_factor", ring.defaults.1)] {
+            if defaults > 0 {
+                let _ = self.draft.set(&format!("{item}.{key}"), defaults.to_string());
             }
         }
-        if self.program == Program::Loki && ring.form != Form::Partitions {
+        if self.program == Program::Loki && ring.form != RingKind::Partitions {
             self.common(ring, item);
         }
     }
@@ -252,7 +254,7 @@ impl Work {
             self.done.insert(path.clone());
             let known = if port { &mut self.address.1 } else { &mut self.address.0 };
             if *known.get_or_insert_with(|| text.clone()) != text {
-                self.say(
+                self.add_comment(
                     "node",
                     format!("{path} = {text} is left out: a node announces one address in all of its rings"),
                 );
@@ -274,7 +276,7 @@ impl Work {
     pub(super) fn node(&mut self) {
         if self.draft.get("node.id").is_none() {
             self.draft.put("node.id", quoted("${HOSTNAME}"));
-            self.say(
+            self.add_comment(
                 "node",
                 "dskit uses the host name as the instance ID. Start the node with --expand-env, or set a unique ID \
                  here."
@@ -283,14 +285,14 @@ impl Work {
         }
         let listened = self.text("server.grpc_listen_port");
         let (host, port) = std::mem::take(&mut self.address);
-        let port = port.or(listened).unwrap_or_else(|| PORT.to_owned());
+        let port = port.or(listened).unwrap_or_else(|| DEFAULT_GRPC_PORT.to_owned());
         match host {
             None => self.draft.put("node.address", quoted(&format!(":{port}"))),
             Some(host) => {
                 let host = if host.contains(':') && !host.contains("${") { format!("[{host}]") } else { host };
                 self.draft.put("node.address", quoted(&format!("{host}:{port}")));
                 if self.draft.drop("node.instance_interface_names") {
-                    self.say(
+                    self.add_comment(
                         "node",
                         "The interface names are left out, because the address is set explicitly.".to_owned(),
                     );
@@ -300,7 +302,7 @@ impl Work {
     }
 
     /// Adds comments for the keys that no other step used.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn comment_unused(&mut self) {
         let rest: Vec<String> = self.given.keys().filter(|key| !self.used.contains(*key)).cloned().collect();
         let known =
             self.program.rings().iter().map(|ring| ring.path).chain(["memberlist", "runtime_config", "common.ring"]);
@@ -308,31 +310,34 @@ impl Work {
         let mut others = BTreeSet::new();
         for path in rest {
             if path.strip_prefix("multi_kv_config.").is_some_and(|key| MULTI_KV_CONFIG.contains(&key)) {
-                self.say(
+                self.add_comment(
                     "",
                     format!(
                         "{path}: this is the runtime file, which needs no conversion; add it to runtime_config.file"
                     ),
                 );
             } else if known.iter().any(|known| path.starts_with(known)) {
-                self.say(
+                self.add_comment(
                     "",
                     format!("{path} is left out: unknown key. It may be mistyped, or newer than this version."),
                 );
             } else if let Some((owner, _)) = path.split_once(".kvstore.") {
-                self.say("", format!("{owner} is left out: it has a kvstore block, but is not a known ring"));
+                self.add_comment("", format!("{owner} is left out: it has a kvstore block, but is not a known ring"));
             } else if !path.starts_with("x-") {
-                others.insert(self.shortest(&path).to_owned());
+                others.insert(self.outermost_unused(&path).to_owned());
             }
         }
         if !others.is_empty() {
             let others: Vec<String> = others.into_iter().collect();
-            self.say("", format!("Settings unrelated to gossip, stores or rings are left out: {}", others.join(", ")));
+            self.add_comment(
+                "",
+                format!("Settings unrelated to gossip, stores or rings are left out: {}", others.join(", ")),
+            );
         }
     }
 
     /// Returns the outermost section of `path` from which no key was used.
-    fn shortest<'a>(&self, path: &'a str) -> &'a str {
+    fn outermost_unused<'a>(&self, path: &'a str) -> &'a str {
         let ends = path.match_indices('.').map(|(at, _)| at).chain([path.len()]);
         let mut sections = ends.filter_map(|at| path.get(..at));
         let is_used = |section: &str| {
@@ -355,7 +360,7 @@ impl Work {
             Err(error) => vec![ConfigProblem { key: String::new(), reason: error.to_string() }],
         };
         for ConfigProblem { key, reason } in &problems {
-            self.say("", format!("TO DO: {key}: {reason}"));
+            self.add_comment("", format!("TO DO: {key}: {reason}"));
         }
         Converted { yaml: self.draft.yaml(), problems }
     }

@@ -22,8 +22,8 @@ use crate::config::text::{self, FileError};
 /// Name of the cache file in `node.data_dir`.
 pub const CACHE_FILE: &str = "runtime-config.last-good.yaml";
 
-const CHECKSUM: &str = "# sha256: ";
-const LAST_NAMED: &str = "# last primary: ";
+const CHECKSUM_PREFIX: &str = "# sha256: ";
+const LAST_PRIMARY_PREFIX: &str = "# last primary: ";
 
 /// An error from reading or writing the runtime configuration cache. The node continues without the cache.
 #[derive(Debug, thiserror::Error)]
@@ -84,13 +84,13 @@ pub fn save_last_good(dir: &Path, config: &RuntimeConfig) -> Result<(), CacheErr
         // Ignore an earlier file that is unreadable or damaged.
         && let Ok(Some(primary)) = last_named_primary(dir)
     {
-        body.push_str(&format!("{LAST_NAMED}{primary}\n"));
+        body.push_str(&format!("{LAST_PRIMARY_PREFIX}{primary}\n"));
     }
     // Skip the write if the file is current, so that a full disk does not invalidate a correct copy.
     if load(&file).is_ok_and(|saved| saved.as_deref() == Some(body.as_bytes())) {
         return Ok(());
     }
-    let text = format!("{body}{CHECKSUM}{}\n", hex(&Sha256::digest(body.as_bytes())));
+    let text = format!("{body}{CHECKSUM_PREFIX}{}\n", hex(&Sha256::digest(body.as_bytes())));
     durable::replace(&file, text.as_bytes()).map_err(|source| match durable::set_aside(&file) {
         Ok(()) => CacheError::Io { file, source },
         Err(_) => CacheError::Stays { file, source },
@@ -123,7 +123,7 @@ pub fn last_named_primary(dir: &Path) -> Result<Option<StoreKind>, CacheError> {
         return Ok(Some(primary));
     }
     let text = String::from_utf8_lossy(&body);
-    Ok(text.lines().find_map(|line| line.strip_prefix(LAST_NAMED)?.parse().ok()))
+    Ok(text.lines().find_map(|line| line.strip_prefix(LAST_PRIMARY_PREFIX)?.parse().ok()))
 }
 
 /// Reads the file, verifies its checksum and returns the content before the checksum line.
@@ -146,8 +146,8 @@ fn load(file: &Path) -> Result<Option<Vec<u8>>, CacheError> {
 /// Returns the content before the checksum line, if the checksum matches.
 fn verified(bytes: &[u8]) -> Option<&[u8]> {
     let text = std::str::from_utf8(bytes).ok()?;
-    let start = text.rfind(CHECKSUM)?;
+    let start = text.rfind(CHECKSUM_PREFIX)?;
     let (body, line) = (text.get(..start)?, text.get(start..)?);
-    let sum = line.strip_prefix(CHECKSUM)?.strip_suffix('\n')?;
+    let sum = line.strip_prefix(CHECKSUM_PREFIX)?.strip_suffix('\n')?;
     (sum == hex(&Sha256::digest(body.as_bytes()))).then_some(body.as_bytes())
 }

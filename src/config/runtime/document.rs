@@ -9,7 +9,7 @@ use flate2::read::MultiGzDecoder;
 use serde::de::{Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use strum::VariantNames as _;
 
-use super::events::{self, Found, Scalar, YamlNode};
+use super::events::{self, Extracted, Scalar, YamlNode};
 use super::{MAX_RUNTIME_FILE_BYTES, MultiKvConfig, RuntimeConfig, RuntimeError};
 use crate::config::StoreKind;
 use crate::config::text;
@@ -32,19 +32,19 @@ impl Document {
         let found = find(text).map_err(|reason| RuntimeError::Syntax { file: file.to_owned(), reason })?;
         let section = match found.section.as_ref().map(|node| found.follow(node)) {
             None => return Ok(Self::default()),
-            Some(YamlNode::Scalar(scalar)) if scalar.is_nothing() => return Ok(Self::default()),
-            Some(list @ YamlNode::List(_)) => return Self::of_map(&found, list, file),
+            Some(YamlNode::Scalar(scalar)) if scalar.is_null() => return Ok(Self::default()),
+            Some(list @ YamlNode::List(_)) => return Self::from_map(&found, list, file),
             Some(section) => section,
         };
         let mut document = Self::default();
         for source in found.sources(std::slice::from_ref(section)).into_iter().rev() {
-            document.merge(Self::of_map(&found, source, file)?);
+            document.merge(Self::from_map(&found, source, file)?);
         }
         Ok(document)
     }
 
     /// Reads the keys of the section, or of a map that is merged into it.
-    fn of_map(found: &Found, node: &YamlNode, file: &Path) -> Result<Self, RuntimeError> {
+    fn from_map(found: &Extracted, node: &YamlNode, file: &Path) -> Result<Self, RuntimeError> {
         let syntax = |reason| RuntimeError::Syntax { file: file.to_owned(), reason };
         let wrong = |key: &str, expected: &'static str, got: &YamlNode| RuntimeError::WrongType {
             file: file.to_owned(),
@@ -61,7 +61,7 @@ impl Document {
             let twice = || syntax(format!("`{dotted}` appears twice; remove one"));
             let value = found.follow(value);
             let scalar = if let YamlNode::Scalar(scalar) = value { Some(scalar) } else { None };
-            let nothing = scalar.is_some_and(Scalar::is_nothing);
+            let nothing = scalar.is_some_and(Scalar::is_null);
             match name {
                 MERGE => {}
                 "mirror_enabled" if document.mirror_enabled.is_some() => return Err(twice()),
@@ -131,11 +131,11 @@ pub(in crate::config) fn primaries() -> String {
 
 /// Finds the section in a YAML file. As in dskit, text that begins with a brace is tried as JSON first, because JSON
 /// may be indented with tabs.
-fn find(text: &str) -> Result<Found, String> {
+fn find(text: &str) -> Result<Extracted, String> {
     if text.trim_start().starts_with('{')
         && let Ok(section) = Json::read(text)
     {
-        let mut found = Found::default();
+        let mut found = Extracted::default();
         found.section = section;
         return Ok(found);
     }
@@ -193,7 +193,7 @@ fn from_json(value: serde_json::Value) -> YamlNode {
 
 fn describe(value: &YamlNode) -> String {
     match value {
-        YamlNode::Scalar(scalar) if scalar.is_nothing() => "empty".to_owned(),
+        YamlNode::Scalar(scalar) if scalar.is_null() => "empty".to_owned(),
         YamlNode::Scalar(scalar) if scalar.boolean().is_some() || scalar.is_number() => scalar.text.clone(),
         YamlNode::Scalar(scalar) => format!("the string {:?}", scalar.text.chars().take(60).collect::<String>()),
         YamlNode::Map(_) => "a section".to_owned(),

@@ -13,10 +13,10 @@ use yaml_rust2::scanner::TScalarStyle;
 use crate::config::text::yaml::{self, CORE_TAG, MERGE};
 
 /// Levels of nesting kept below the section or an anchor.
-const LEVELS: usize = 6;
+const MAX_LEVELS: usize = 6;
 
 /// Maximum length of an alias chain.
-const MOST_HOPS: usize = 16;
+const MAX_ALIAS_HOPS: usize = 16;
 
 /// A retained YAML node.
 #[derive(Clone, Debug, PartialEq)]
@@ -43,17 +43,17 @@ pub(super) struct Scalar {
 
 /// The section found in a file, and the file's anchored nodes.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct Extracted {
     /// The section, if present.
     pub(super) section: Option<YamlNode>,
     anchors: HashMap<usize, YamlNode>,
 }
 
-impl Found {
+impl Extracted {
     /// Resolves aliases and returns the target node.
     pub(super) fn follow<'a>(&'a self, node: &'a YamlNode) -> &'a YamlNode {
         let mut node = node;
-        for _ in 0..MOST_HOPS {
+        for _ in 0..MAX_ALIAS_HOPS {
             match node {
                 YamlNode::Alias(anchor) => node = self.anchors.get(anchor).unwrap_or(&YamlNode::Foreign),
                 node => return node,
@@ -111,15 +111,15 @@ struct Frame {
 ///
 /// # Errors
 /// Returns a message if the text is not YAML, the root is not a map, or the section appears twice.
-pub(super) fn find(text: &str, section: &str) -> Result<Found, String> {
-    let mut reader = Reader { section, found: Found::default(), open: Vec::new(), top: None, merges: Vec::new() };
+pub(super) fn find(text: &str, section: &str) -> Result<Extracted, String> {
+    let mut reader = Reader { section, found: Extracted::default(), open: Vec::new(), top: None, merges: Vec::new() };
     yaml::read(text, |event| reader.event(event))?;
     reader.end()
 }
 
 struct Reader<'a> {
     section: &'a str,
-    found: Found,
+    found: Extracted,
     open: Vec<Frame>,
     /// A description of the first document's root, or an empty string if the root is a map or null.
     top: Option<&'static str>,
@@ -156,11 +156,11 @@ impl Reader<'_> {
 
     fn open(&mut self, anchor: usize, map: bool, tagged: Tagged) {
         let levels = match self.open.last() {
-            _ if anchor != 0 => LEVELS,
+            _ if anchor != 0 => MAX_LEVELS,
             None => 0,
             Some(parent) if parent.top => {
                 let name = parent.key.as_ref().and_then(|key| self.found.name(key));
-                if name == Some(self.section) || name == Some(MERGE) { LEVELS } else { 0 }
+                if name == Some(self.section) || name == Some(MERGE) { MAX_LEVELS } else { 0 }
             }
             Some(parent) => parent.levels.saturating_sub(1),
         };
@@ -220,7 +220,7 @@ impl Reader<'_> {
         let found = &self.found;
         let Some(parent) = self.open.last_mut() else {
             // The document is a single scalar, so it is either empty or not a runtime file.
-            let empty = matches!(found.follow(&node), YamlNode::Scalar(scalar) if scalar.is_nothing());
+            let empty = matches!(found.follow(&node), YamlNode::Scalar(scalar) if scalar.is_null());
             self.top.get_or_insert(if empty { "" } else { "a string" });
             return Ok(());
         };
@@ -264,7 +264,7 @@ impl Reader<'_> {
         Ok(None)
     }
 
-    fn end(mut self) -> Result<Found, String> {
+    fn end(mut self) -> Result<Extracted, String> {
         if self.found.section.is_none() {
             // A file without the section must still be a map.
             if let Some(top) = self.top.filter(|top| !top.is_empty()) {
@@ -278,7 +278,7 @@ impl Reader<'_> {
 
 impl Scalar {
     /// Returns `true` if the scalar is a YAML null.
-    pub(super) fn is_nothing(&self) -> bool {
+    pub(super) fn is_null(&self) -> bool {
         self.plain && matches!(self.text.as_str(), "" | "~" | "null" | "Null" | "NULL")
     }
 

@@ -58,7 +58,7 @@ impl RuntimeLoader {
         if self.files.is_empty() {
             return Poll::Unchanged;
         }
-        let outcome = self.look();
+        let outcome = self.reload();
         self.error = match &outcome {
             Poll::Failed(error) => Some(error.clone()),
             Poll::Unchanged | Poll::Changed(_) => None,
@@ -66,7 +66,7 @@ impl RuntimeLoader {
         outcome
     }
 
-    fn look(&mut self) -> Poll {
+    fn reload(&mut self) -> Poll {
         let sources = match self.files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>() {
             Ok(sources) => sources,
             Err(error) => return Poll::Failed(error),

@@ -15,10 +15,10 @@ use crate::config::text::json::{self, Entry};
 use crate::config::text::yaml::{self, MERGE};
 
 /// Maximum number of keys reported per file.
-const NAMED: usize = 8;
+const MAX_REPORTED: usize = 8;
 
 /// Maximum number of suspicious keys kept until it is known which of them an alias uses.
-const CANDIDATES: usize = 1024;
+const MAX_CANDIDATES: usize = 1024;
 
 /// The section's name, and the prefix of suspicious names, ignoring case and separators.
 const PLAIN_SECTION: &str = "multikvconfig";
@@ -46,7 +46,7 @@ struct Finder {
 impl Finder {
     fn visit(&mut self, entry: &Entry<'_>, anchor: usize) {
         let mut note = |suffix: &str| {
-            if self.found.len() < CANDIDATES {
+            if self.found.len() < MAX_CANDIDATES {
                 let path: String = entry.path.chars().take(200).collect();
                 self.found.push((format!("{}{suffix}", path.escape_debug()), anchor));
             }
@@ -67,7 +67,12 @@ impl Finder {
 
     /// Returns the keys found, except those under an anchor in `used`. They take effect where the alias is.
     fn places(self, used: &HashSet<usize>) -> Vec<String> {
-        self.found.into_iter().filter(|(_, anchor)| !used.contains(anchor)).map(|(path, _)| path).take(NAMED).collect()
+        self.found
+            .into_iter()
+            .filter(|(_, anchor)| !used.contains(anchor))
+            .map(|(path, _)| path)
+            .take(MAX_REPORTED)
+            .collect()
     }
 }
 
@@ -187,6 +192,6 @@ mod tests {
             assert_eq!(places(text), [""; 0], "{text}");
         }
         let many = (0..100).map(|number| format!("multi_kv_{number}: 1\n")).collect::<String>();
-        assert_eq!(places(&many).len(), NAMED);
+        assert_eq!(places(&many).len(), MAX_REPORTED);
     }
 }

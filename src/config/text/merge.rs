@@ -7,8 +7,10 @@ use super::{TopLevel, Value, ValueKind};
 
 /// Applies merge keys recursively.
 pub(super) fn merged(table: TopLevel) -> Result<TopLevel, String> {
-    let mut table =
-        table.into_iter().map(|(name, value)| Ok((name, below(value)?))).collect::<Result<TopLevel, String>>()?;
+    let mut table = table
+        .into_iter()
+        .map(|(name, value)| Ok((name, merge_nested(value)?)))
+        .collect::<Result<TopLevel, String>>()?;
     let brought = match table.remove(MERGE).map(|value| value.kind) {
         None => return Ok(table),
         Some(ValueKind::Table(one)) => vec![one],
@@ -22,10 +24,10 @@ pub(super) fn merged(table: TopLevel) -> Result<TopLevel, String> {
     Ok(table)
 }
 
-fn below(mut value: Value) -> Result<Value, String> {
+fn merge_nested(mut value: Value) -> Result<Value, String> {
     value.kind = match value.kind {
         ValueKind::Table(table) => ValueKind::Table(merged(table)?),
-        ValueKind::Array(items) => ValueKind::Array(items.into_iter().map(below).collect::<Result<_, _>>()?),
+        ValueKind::Array(items) => ValueKind::Array(items.into_iter().map(merge_nested).collect::<Result<_, _>>()?),
         other => other,
     };
     Ok(value)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulus_core::ring::MergeStrategy;
 
 use super::Problems;
-use super::stores::noticed_within;
+use super::stores::failure_detection_time;
 use crate::config::{Config, RingConfig, StoreKind, TokenStrategy, consul_key, spread};
 
 /// Maximum tokens per instance.
@@ -60,7 +60,7 @@ fn ring(config: &Config, ring: &RingConfig, at: &dyn Fn(&str) -> String, found: 
         &at("heartbeat_timeout"),
         "must be longer than heartbeat_period, or every instance is unhealthy between two heartbeats",
     );
-    let noticed = noticed_within(config);
+    let noticed = failure_detection_time(config);
     found.check(
         noticed.is_zero() || ring.heartbeat_timeout >= ring.heartbeat_period.saturating_add(noticed),
         &at("heartbeat_timeout"),

@@ -135,7 +135,7 @@ fn store_keys(config: &Config) -> Vec<(&'static str, StoreKind)> {
 }
 
 /// Returns the minimum time needed to detect a hung Consul or etcd server, or zero if neither is used.
-pub(super) fn noticed_within(config: &Config) -> Duration {
+pub(super) fn failure_detection_time(config: &Config) -> Duration {
     let stores = config.kv.stores();
     let least = Duration::from_secs(3);
     let pause = config.kv.consul.pause().saturating_add(Duration::from_secs(2));

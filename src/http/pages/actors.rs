@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::layout::{mark, may_change, page, see};
+use super::layout::{csrf_field, may_change, page, see_other};
 use super::words::{count, name, span, visible};
 use crate::http::actors;
 use crate::http::call::{Call, encode};
@@ -44,7 +44,7 @@ pub(in crate::http) async fn drill(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let (actor, fault) = (form.field("actor").unwrap_or_default(), form.field("fault").unwrap_or_default());
     actors::fail(call.node(), actor, fault)?;
-    see(&format!("?done={}", encode(&format!("A fault was injected into {actor}."))))
+    see_other(&format!("?done={}", encode(&format!("A fault was injected into {actor}."))))
 }
 
 fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {
@@ -79,7 +79,7 @@ fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {
             @if drills {
                 td {
                     form.inline method="post" {
-                        (mark(call))
+                        (csrf_field(call))
                         input type="hidden" name="actor" value=(actor.name);
                         button name="fault" value="panic" { "panic" } " " button name="fault" value="stop" { "stop" }
                     }

@@ -5,7 +5,7 @@ use ::http::{Response as HttpResponse, StatusCode};
 
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::response::{Response, whole};
+use crate::http::response::{Response, buffered};
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let (kind, text) = match call.name("file") {
@@ -14,7 +14,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         "annulus.svg" => ("image/svg+xml", include_str!("annulus.svg")),
         _ => return Err(ApiError::not_found("unknown asset; the assets are annulus.css, annulus.js and annulus.svg")),
     };
-    let mut response = whole(kind, text);
+    let mut response = buffered(kind, text);
     // The ETag hashes the content, because builds of the same version can differ. Browsers revalidate on every use.
     let tag =
         HeaderValue::try_from(format!("\"{:08x}\"", annulus_core::ring::key_hash(text))).expect("digits in quotes");

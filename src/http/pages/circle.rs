@@ -11,16 +11,16 @@ use super::words::{count, name, percent, visible};
 
 /// Number of segments in the circle. Each takes the colour of the owner of its first key, because thousands of
 /// individual ranges would be too thin to display.
-const PARTS: usize = 720;
+const SEGMENTS: usize = 720;
 
 /// Maximum number of bands. Further zones appear only in the table.
-const BANDS: usize = 6;
+const MAX_BANDS: usize = 6;
 
 /// Half the width of the drawing, which is a square centred on the origin.
-const HALF: f64 = 200.0;
+const HALF_WIDTH: f64 = 200.0;
 
 /// Radius of the middle of the outermost band.
-const OUTERMOST: f64 = 178.0;
+const OUTER_RADIUS: f64 = 178.0;
 
 /// A key highlighted in the drawing.
 pub(super) struct Mark<'a> {
@@ -41,16 +41,16 @@ pub(super) fn draw(ring: &Snapshot, mark: Option<&Mark<'_>>) -> Markup {
         count(zones.len(), "zone"),
         healthy
     );
-    let radius = |band: usize| OUTERMOST - width * band as f64;
+    let radius = |band: usize| OUTER_RADIUS - width * band as f64;
     html! {
-        svg.circle viewBox={ "-" (HALF) " -" (HALF) " " (2.0 * HALF) " " (2.0 * HALF) } role="img" aria-label=(about) {
+        svg.circle viewBox={ "-" (HALF_WIDTH) " -" (HALF_WIDTH) " " (2.0 * HALF_WIDTH) " " (2.0 * HALF_WIDTH) } role="img" aria-label=(about) {
             defs {
                 // State is never shown by colour alone.
                 pattern id="unhealthy" width="4" height="4" patternUnits="userSpaceOnUse" patternTransform="rotate(45)" {
                     rect.hatch width="2" height="4" {}
                 }
             }
-            @for (band, (zone, instances)) in zones.iter().take(BANDS).enumerate() {
+            @for (band, (zone, instances)) in zones.iter().take(MAX_BANDS).enumerate() {
                 g fill="none" stroke-width=(tenths(width - 4.0)) {
                     @for arcs in arcs(ring, band, instances, radius(band)) {
                         path d=(arcs.path) stroke=(arcs.colour) {
@@ -63,18 +63,18 @@ pub(super) fn draw(ring: &Snapshot, mark: Option<&Mark<'_>>) -> Markup {
                     }
                 }
             }
-            @if let Some(mark) = mark { (marked(mark, &zones, radius(0) + width / 2.0, &radius)) }
+            @if let Some(mark) = mark { (draw_marker(mark, &zones, radius(0) + width / 2.0, &radius)) }
             text.middle y="-4" text-anchor="middle" { (healthy) " / " (all) }
             text.below y="16" text-anchor="middle" { "healthy" }
         }
         @if zones.len() > 1 {
             p.legend {
                 "From the outside: "
-                @for (band, (zone, _)) in zones.iter().take(BANDS).enumerate() {
+                @for (band, (zone, _)) in zones.iter().take(MAX_BANDS).enumerate() {
                     svg viewBox="0 0 1 1" aria-hidden="true" { rect width="1" height="1" fill=(colour(band, 1)) {} }
                     " " (name(zone)) " "
                 }
-                @if zones.len() > BANDS { "and " (zones.len() - BANDS) " more, not drawn" }
+                @if zones.len() > MAX_BANDS { "and " (zones.len() - MAX_BANDS) " more, not drawn" }
             }
         }
     }
@@ -104,8 +104,8 @@ fn arcs<'a>(ring: &Snapshot, band: usize, instances: &[&'a RingInstance], radius
     let owners = owners(instances);
     let mut drawn: BTreeMap<usize, (String, usize)> = BTreeMap::new();
     let mut from = 0;
-    for part in 1..=PARTS {
-        if part < PARTS && owners[part] == owners[from] {
+    for part in 1..=SEGMENTS {
+        if part < SEGMENTS && owners[part] == owners[from] {
             continue;
         }
         if let Some(owner) = owners[from] {
@@ -120,7 +120,7 @@ fn arcs<'a>(ring: &Snapshot, band: usize, instances: &[&'a RingInstance], radius
         healthy: ring.is_healthy(&instances[owner].id, Operation::Reporting),
         colour: colour(band, owner),
         path,
-        share: parts as f64 / PARTS as f64,
+        share: parts as f64 / SEGMENTS as f64,
     });
     arcs.collect()
 }
@@ -128,66 +128,66 @@ fn arcs<'a>(ring: &Snapshot, band: usize, instances: &[&'a RingInstance], radius
 /// Returns the owner of each segment's first key, as an index into `instances`. The owner has the next token clockwise.
 ///
 /// Only the lowest token in each segment matters, so one pass over the unsorted tokens is enough.
-fn owners(instances: &[&RingInstance]) -> [Option<usize>; PARTS] {
-    let mut first = [None::<(u32, usize)>; PARTS];
+fn owners(instances: &[&RingInstance]) -> [Option<usize>; SEGMENTS] {
+    let mut first = [None::<(u32, usize)>; SEGMENTS];
     for (owner, instance) in instances.iter().enumerate() {
         for &token in &*instance.tokens {
-            let part = part_of(token);
+            let part = segment_of(token);
             if first[part].is_none_or(|(known, _)| token < known) {
                 first[part] = Some((token, owner));
             }
         }
     }
-    let mut owners = [None; PARTS];
+    let mut owners = [None; SEGMENTS];
     // The ring wraps around, so the last segments belong to the lowest token.
     let mut next = first.iter().flatten().next().map(|(_, owner)| *owner);
-    for part in (0..PARTS).rev() {
+    for part in (0..SEGMENTS).rev() {
         next = first[part].map(|(_, owner)| owner).or(next);
         owners[part] = next;
     }
     owners
 }
 
-fn part_of(token: u32) -> usize {
-    ((u64::from(token) * PARTS as u64) >> 32) as usize
+fn segment_of(token: u32) -> usize {
+    ((u64::from(token) * SEGMENTS as u64) >> 32) as usize
 }
 
 /// Returns the point `part` segments clockwise from the top.
 fn point(radius: f64, part: f64) -> (f64, f64) {
-    let angle = part / PARTS as f64 * TAU;
+    let angle = part / SEGMENTS as f64 * TAU;
     (radius * angle.sin(), -radius * angle.cos())
 }
 
 /// Adds an arc to a path.
 fn arc(path: &mut String, radius: f64, from: usize, to: usize) {
     // SVG omits an arc whose ends coincide, so draw a full circle as two halves.
-    if to - from == PARTS {
-        arc(path, radius, from, from + PARTS / 2);
-        return arc(path, radius, from + PARTS / 2, to);
+    if to - from == SEGMENTS {
+        arc(path, radius, from, from + SEGMENTS / 2);
+        return arc(path, radius, from + SEGMENTS / 2, to);
     }
     let ((x, y), (to_x, to_y)) = (point(radius, from as f64), point(radius, to as f64));
-    let large = u8::from(to - from > PARTS / 2);
+    let large = u8::from(to - from > SEGMENTS / 2);
     // Writing into a string cannot fail.
     let _ = write!(path, "M{x:.1} {y:.1}A{radius:.1} {radius:.1} 0 {large} 1 {to_x:.1} {to_y:.1}");
 }
 
 /// Returns a shade of the band's hue. Red and green are avoided because they would suggest health.
 fn colour(band: usize, number: usize) -> String {
-    const HUES: [usize; BANDS] = [212, 264, 36, 188, 310, 236];
+    const HUES: [usize; MAX_BANDS] = [212, 264, 36, 188, 310, 236];
     format!("hsl({} 52% {}%)", HUES[band] + number * 5 % 3 * 6, 34 + number * 3 % 7 * 6)
 }
 
 /// Draws a key as a radial line, with a dot on each band that contains an owner.
-fn marked(
+fn draw_marker(
     mark: &Mark<'_>,
     zones: &[(&str, Vec<&RingInstance>)],
     outside: f64,
     radius: &dyn Fn(usize) -> f64,
 ) -> Markup {
-    let part = f64::from(mark.hash) / 2_f64.powi(32) * PARTS as f64;
-    let ((x, y), from) = (point(outside, part), point(HALF / 4.0, part));
+    let part = f64::from(mark.hash) / 2_f64.powi(32) * SEGMENTS as f64;
+    let ((x, y), from) = (point(outside, part), point(HALF_WIDTH / 4.0, part));
     let owns = |instance: &&RingInstance| mark.owners.iter().any(|owner| **owner == *instance.id);
-    let dots = zones.iter().take(BANDS).enumerate().filter(|(_, (_, instances))| instances.iter().any(owns));
+    let dots = zones.iter().take(MAX_BANDS).enumerate().filter(|(_, (_, instances))| instances.iter().any(owns));
     html! {
         g.key {
             line x1=(tenths(from.0)) y1=(tenths(from.1)) x2=(tenths(x)) y2=(tenths(y)) {}
@@ -227,8 +227,8 @@ mod tests {
         let ring = ring(&[("a", &[half]), ("b", &[u32::MAX])]);
         let instances: Vec<_> = ring.instances().iter().collect();
         let owners = owners(&instances);
-        assert!(owners[..=PARTS / 2].iter().all(|owner| *owner == Some(0)));
-        assert!(owners[PARTS / 2 + 1..].iter().all(|owner| *owner == Some(1)));
+        assert!(owners[..=SEGMENTS / 2].iter().all(|owner| *owner == Some(0)));
+        assert!(owners[SEGMENTS / 2 + 1..].iter().all(|owner| *owner == Some(1)));
     }
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
         let ring = ring(&[("a", &[10]), ("b", &[1 << 31])]);
         let instances: Vec<_> = ring.instances().iter().collect();
         let owners = owners(&instances);
-        assert_eq!((owners[0], owners[1], owners[PARTS - 1]), (Some(0), Some(1), Some(0)));
+        assert_eq!((owners[0], owners[1], owners[SEGMENTS - 1]), (Some(0), Some(1), Some(0)));
     }
 
     #[test]

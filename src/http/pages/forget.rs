@@ -5,7 +5,7 @@ use std::time::Duration;
 use annulus_core::ring::{Plan, PlannedChange};
 use maud::{Markup, html};
 
-use super::layout::{mark, may_change, see};
+use super::layout::{csrf_field, may_change, see_other};
 use super::words::{count, name, percent, visible};
 use crate::http::call::{Call, Form, encode};
 use crate::http::error::ApiError;
@@ -15,10 +15,10 @@ use crate::http::types::RingStatus;
 use crate::node::RingHandle;
 
 /// Maximum number of instances listed in the confirmation.
-const NAMED: usize = 20;
+const MAX_LISTED: usize = 20;
 
 /// Renders the confirmation form, if the query selects instances to forget.
-pub(super) async fn question(call: &Call, ring: &RingHandle, status: &RingStatus) -> Result<Markup, ApiError> {
+pub(super) async fn confirmation(call: &Call, ring: &RingHandle, status: &RingStatus) -> Result<Markup, ApiError> {
     let unhealthy = call.flag("forget_unhealthy")?;
     let ids = match call.parameter("forget") {
         _ if !may_change(call) => return Ok(html! {}),
@@ -34,8 +34,8 @@ pub(super) async fn question(call: &Call, ring: &RingHandle, status: &RingStatus
         section.question aria-labelledby="forget" {
             h2 id="forget" { "Forget " (count(ids.len(), "instance")) "?" }
             p {
-                @for (number, id) in ids.iter().take(NAMED).enumerate() { @if number > 0 { ", " } strong { (name(id)) } }
-                @if ids.len() > NAMED { " and " (ids.len() - NAMED) " more" }
+                @for (number, id) in ids.iter().take(MAX_LISTED).enumerate() { @if number > 0 { ", " } strong { (name(id)) } }
+                @if ids.len() > MAX_LISTED { " and " (ids.len() - MAX_LISTED) " more" }
             }
             p {
                 strong { (percent(moved.share_of_primaries)) } " of all keys will get a new primary owner, and "
@@ -47,7 +47,7 @@ pub(super) async fn question(call: &Call, ring: &RingHandle, status: &RingStatus
             @if living { p { strong.bad { "▲ " } "A live instance registers again with its next heartbeat." } }
             @if let Some(warning) = tombstone_warning(call.node()) { p { strong.bad { "▲ Warning: " } (warning) "." } }
             form method="post" action="?" {
-                (mark(call))
+                (csrf_field(call))
                 @if unhealthy { input type="hidden" name="forget_unhealthy" value=(number); }
                 @else { input type="hidden" name="forget" value=(ids.join("")); }
                 input type="hidden" name="number" value=(number);
@@ -110,5 +110,5 @@ pub(super) async fn submit(form: &Form, ring: &RingHandle) -> Result<Response, A
         [one] => format!("{one} was forgotten."),
         more => format!("{} instances were forgotten.", more.len()),
     };
-    see(&format!("?done={}", encode(&said)))
+    see_other(&format!("?done={}", encode(&said)))
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use annulus_core::guide::{Countdown, Epoch, Stage, Step, few};
+use annulus_core::guide::{Countdown, Epoch, Stage, Step, summarize};
 use maud::{Markup, html};
 
 use super::history::date;
-use super::layout::{mark, may_change, see};
+use super::layout::{csrf_field, may_change, see_other};
 use super::words::{name, span, visible};
 use crate::config::parse_duration;
 use crate::http::call::{Call, encode};
@@ -18,7 +18,7 @@ use crate::node::Node;
 
 /// Returns the current stage, and whether a coordinator decided it. If no decision is in effect, nodes follow their
 /// runtime files, and the result is this node's own stage.
-fn stands(node: &Node) -> (Stage, bool) {
+fn current_stage(node: &Node) -> (Stage, bool) {
     match node.guided_move() {
         Some(guided) => (guided.stage, true),
         None => (node.stage().unwrap_or(Stage::Wired), false),
@@ -26,12 +26,12 @@ fn stands(node: &Node) -> (Stage, bool) {
 }
 
 /// Returns the stages that can be requested from this one, each with its label.
-const fn orders(stage: Stage) -> &'static [(Stage, &'static str)] {
-    const OFF: (Stage, &str) = (Stage::Wired, "Cancel the migration");
+const fn available_stages(stage: Stage) -> &'static [(Stage, &'static str)] {
+    const CANCEL: (Stage, &str) = (Stage::Wired, "Cancel the migration");
     match stage {
         Stage::Wired => &[(Stage::Dual, "Write to both stores")],
-        Stage::Dual => &[(Stage::Shadow, "Continue until the new store has all data"), OFF],
-        Stage::Shadow => &[(Stage::Flipped, "Read the new store"), OFF],
+        Stage::Dual => &[(Stage::Shadow, "Continue until the new store has all data"), CANCEL],
+        Stage::Shadow => &[(Stage::Flipped, "Read the new store"), CANCEL],
         Stage::Flipped => {
             &[(Stage::Sealed, "Stop using the old store (irreversible)"), (Stage::Shadow, "Read the old store again")]
         }
@@ -41,9 +41,9 @@ const fn orders(stage: Stage) -> &'static [(Stage, &'static str)] {
 }
 
 pub(super) fn panel(call: &Call, status: &GuideStatus) -> Markup {
-    let (stage, is_decided) = stands(call.node());
+    let (stage, is_decided) = current_stage(call.node());
     // Offer cancellation only if a decision is in effect.
-    let orders = orders(stage).iter().filter(|(goal, _)| is_decided || *goal != Stage::Wired);
+    let orders = available_stages(stage).iter().filter(|(goal, _)| is_decided || *goal != Stage::Wired);
     html! {
         section aria-labelledby="guided" {
             h2 id="guided" { "Guided migration" }
@@ -53,7 +53,7 @@ pub(super) fn panel(call: &Call, status: &GuideStatus) -> Markup {
             @if let Some(left) = call.node().guide_countdown() { (countdown(left)) }
             (nodes(status))
             @if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
-            @else { @for (goal, about) in orders { (order(call, *goal, about)) } }
+            @else { @for (goal, about) in orders { (stage_form(call, *goal, about)) } }
             @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }
     }
@@ -142,7 +142,7 @@ fn nodes(status: &GuideStatus) -> Markup {
 }
 
 fn canaries(nodes: &BTreeSet<String>) -> String {
-    visible(&few(&nodes.iter().cloned().collect::<Vec<_>>()))
+    visible(&summarize(&nodes.iter().cloned().collect::<Vec<_>>()))
 }
 
 fn decided(epoch: &Epoch) -> Markup {
@@ -192,10 +192,10 @@ fn audit_log(log: &GuideLog) -> Markup {
     }
 }
 
-fn order(call: &Call, goal: Stage, about: &str) -> Markup {
+fn stage_form(call: &Call, goal: Stage, about: &str) -> Markup {
     html! {
         form method="post" action="?" {
-            (mark(call))
+            (csrf_field(call))
             input type="hidden" name="goal" value=(goal);
             label { (about) ": type " strong { (goal) } " "
                 input name="typed" required pattern=(goal) autocomplete="off" size="8";
@@ -219,7 +219,7 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     }
     let goal: Stage = goal.parse().map_err(|error| ApiError::bad_request(format!("{error}")))?;
     let reason = form.field("reason").unwrap_or_default().to_owned();
-    let (stage, _) = stands(call.node());
+    let (stage, _) = current_stage(call.node());
     let canary = form.field("canary").unwrap_or_default().split([',', ' ']).filter(|id| !id.is_empty());
     let canary: BTreeSet<String> = canary.map(str::to_owned).collect();
     let soak = form.field("soak").map(str::trim).filter(|soak| !soak.is_empty()).map(parse_duration).transpose();
@@ -231,5 +231,5 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let soak_ms = soak.map(|soak| soak.as_millis() as u64);
     let order = GuideOrder { back: goal < stage, reason, canary, soak_ms, ..GuideOrder::to(goal) };
     migration::guided(call.node(), order, true).await?;
-    see(&format!("?done={}", encode(&format!("The fleet is moving to {goal}."))))
+    see_other(&format!("?done={}", encode(&format!("The fleet is moving to {goal}."))))
 }

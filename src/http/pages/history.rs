@@ -13,7 +13,7 @@ const WIDTH: usize = 600;
 const HEIGHT: usize = 60;
 
 /// Maximum number of steps shown. The API returns the rest.
-const SHOWN: usize = 30;
+const MAX_STEPS: usize = 30;
 
 pub(super) fn draw(past: &MigrationHistory) -> Markup {
     let waited = past.samples.iter().map(|sample| sample.outbox_len).max().unwrap_or_default();
@@ -21,18 +21,18 @@ pub(super) fn draw(past: &MigrationHistory) -> Markup {
     html! {
         h2 { "History" }
         @if past.samples.len() > 1 {
-            (curve(past, &format!("Mirror backlog: peak of {}", count(waited, "key")), |one| one.outbox_len as u64))
-            (curve(past, &format!("Mirror lag: peak of {}", span(lag)), |one| one.mirror_lag_ms))
+            (chart(past, &format!("Mirror backlog: peak of {}", count(waited, "key")), |one| one.outbox_len as u64))
+            (chart(past, &format!("Mirror lag: peak of {}", span(lag)), |one| one.mirror_lag_ms))
         }
         @if past.steps.is_empty() { p { "No migration events since this node started." } }
         ol.events {
-            @for step in past.steps.iter().rev().take(SHOWN) { li { (time(step.at_unix_ms)) " " (visible(&step.what)) } }
+            @for step in past.steps.iter().rev().take(MAX_STEPS) { li { (time(step.at_unix_ms)) " " (visible(&step.what)) } }
         }
     }
 }
 
 /// Draws one value over time. The caption gives the essentials as text.
-fn curve(past: &MigrationHistory, caption: &str, figure: impl Fn(&MirrorSample) -> u64) -> Markup {
+fn chart(past: &MigrationHistory, caption: &str, figure: impl Fn(&MirrorSample) -> u64) -> Markup {
     let most = past.samples.iter().map(&figure).max().unwrap_or_default().max(1);
     let last = past.samples.len().saturating_sub(1).max(1);
     let mut points = String::new();

@@ -5,14 +5,14 @@ use ::http::{StatusCode, request::Parts};
 use maud::{DOCTYPE, Markup, html};
 
 use super::words;
-use crate::http::call::{Call, root_of, wants_page};
+use crate::http::call::{Call, relative_root, wants_page};
 use crate::http::error::ApiError;
 use crate::http::health::state;
-use crate::http::response::{Response, text, whole};
+use crate::http::response::{Response, buffered, text};
 use crate::http::session::Visitor;
 
 /// Allows only same-origin resources and no inline scripts or styles, so that injected markup would be harmless.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// The menu entries in order, as relative path and label.
@@ -51,29 +51,29 @@ pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Respo
                 "Annulus " (env!("CARGO_PKG_VERSION")) ", as seen by " (words::name(node.id())) " at "
                 time datetime=(now) { (now.replace('T', " ").replace('Z', " UTC")) } " "
                 span id="live" role="status" {}
-                (who(call))
+                (login_status(call))
             }
         },
     )
 }
 
 /// Renders the visitor's permissions, with a login link or logout button.
-fn who(call: &Call) -> Markup {
+fn login_status(call: &Call) -> Markup {
     let root = &call.root;
     html! {
         @match &call.visitor {
-            Visitor::Stranger => { " · " a href={ (root) "login" } { "log in to make changes" } }
+            Visitor::Anonymous => { " · " a href={ (root) "login" } { "log in to make changes" } }
             Visitor::Guest(reason) => { " · read-only: " (reason) }
             Visitor::Admin { mark: None } => {}
             Visitor::Admin { mark: Some(_) } => {
-                form.inline method="post" action={ (root) "logout" } { (mark(call)) button { "log out" } }
+                form.inline method="post" action={ (root) "logout" } { (csrf_field(call)) button { "log out" } }
             }
         }
     }
 }
 
 /// Renders the hidden CSRF token that every state-changing form needs.
-pub(super) fn mark(call: &Call) -> Markup {
+pub(super) fn csrf_field(call: &Call) -> Markup {
     html! {
         @if let Visitor::Admin { mark: Some(mark) } = &call.visitor { input type="hidden" name="mark" value=(mark); }
     }
@@ -100,9 +100,9 @@ fn document(root: &str, title: &str, body: &Markup) -> Response {
             body { a.skip href="#main" { "Skip to content" } (body) }
         }
     };
-    let mut response = whole("text/html; charset=utf-8", page.into_string());
+    let mut response = buffered("text/html; charset=utf-8", page.into_string());
     let headers = response.headers_mut();
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CSP));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.insert(VARY, HeaderValue::from_static("accept"));
     response
@@ -113,7 +113,7 @@ pub(in crate::http) fn failure(head: &Parts, path: &str, error: &ApiError) -> Op
     if !wants_page(&head.headers) {
         return None;
     }
-    let root = root_of(path);
+    let root = relative_root(path);
     let title = error.status.canonical_reason().unwrap_or("Error");
     let mut response = document(
         &root,
@@ -135,7 +135,7 @@ pub(in crate::http) fn failure(head: &Parts, path: &str, error: &ApiError) -> Op
 }
 
 /// Redirects after a form submission, so that "back" and "reload" do not repeat it.
-pub(super) fn see(location: &str) -> Result<Response, ApiError> {
+pub(super) fn see_other(location: &str) -> Result<Response, ApiError> {
     let location = HeaderValue::try_from(location).map_err(|error| ApiError::internal(error.to_string()))?;
     let mut response = text("");
     *response.status_mut() = StatusCode::SEE_OTHER;
@@ -144,9 +144,9 @@ pub(super) fn see(location: &str) -> Result<Response, ApiError> {
 }
 
 /// Redirects to the mount point with a trailing slash, which the overview page's relative links need.
-pub(in crate::http) fn to_directory(path: &str) -> Response {
+pub(in crate::http) fn redirect_to_directory(path: &str) -> Response {
     let name = path.rsplit('/').next().unwrap_or_default();
-    let mut response = see(&format!("./{name}/")).unwrap_or_else(Response::from);
+    let mut response = see_other(&format!("./{name}/")).unwrap_or_else(Response::from);
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     response
 }

@@ -3,13 +3,13 @@
 use ::http::header::{HeaderValue, SET_COOKIE};
 use maud::html;
 
-use super::layout::{page, see};
+use super::layout::{page, see_other};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::Response;
 use crate::http::session;
 
-pub(in crate::http) async fn ask(call: Call) -> Result<Response, ApiError> {
+pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         p {
             "To make changes, enter this node's admin token. It is in the file named by "
@@ -38,7 +38,7 @@ pub(in crate::http) async fn log_out(call: Call) -> Result<Response, ApiError> {
 
 fn with_cookie(call: &Call, cookie: &str) -> Result<Response, ApiError> {
     let cookie = HeaderValue::try_from(cookie).map_err(|error| ApiError::internal(error.to_string()))?;
-    let mut response = see(&call.root)?;
+    let mut response = see_other(&call.root)?;
     response.headers_mut().insert(SET_COOKIE, cookie);
     Ok(response)
 }

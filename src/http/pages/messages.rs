@@ -9,17 +9,17 @@ use crate::http::messages;
 use crate::http::types::GossipedMessage;
 
 /// Maximum messages per direction on the page. `/api/v1/messages` returns more.
-const SHOWN: usize = 50;
+const MAX_MESSAGES: usize = 50;
 
 /// Renders the history, or nothing if it is disabled.
 pub(super) fn section(call: &Call) -> Markup {
     let Some(history) = call.node().message_history() else { return html! {} };
-    let messages = messages::messages(history, SHOWN);
+    let messages = messages::messages(history, MAX_MESSAGES);
     let now = call.node().env().now().unix_millis();
     html! {
         h2 { "Messages" }
         p {
-            "The latest " (SHOWN) " messages in each direction. The "
+            "The latest " (MAX_MESSAGES) " messages in each direction. The "
             a href={ (call.root) "api/v1/messages" } { "JSON API" } " has more. Follow a message's ID for its content."
         }
         @for (title, list) in [("Received", &messages.received), ("Sent", &messages.sent)] {
@@ -49,7 +49,7 @@ fn table(call: &Call, messages: &[GossipedMessage], now: i64) -> Markup {
                                 a href={ (call.root) "api/v1/messages/" (message.id) } { (message.id) }
                             }
                             td { (ago((now - message.unix_ms) / 1000)) }
-                            td { (way(message.way)) }
+                            td { (path_label(message.way)) }
                             td { (name(&message.key)) @if message.deleted { ", deleted" } }
                             td {
                                 @for (place, entry) in message.names.iter().enumerate() {
@@ -67,7 +67,7 @@ fn table(call: &Call, messages: &[GossipedMessage], now: i64) -> Markup {
     }
 }
 
-const fn way(way: MessageWay) -> &'static str {
+const fn path_label(way: MessageWay) -> &'static str {
     match way {
         MessageWay::Broadcast => "broadcast",
         MessageWay::Heartbeats => "heartbeats",

@@ -39,21 +39,21 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
             }
         },
         Some(status) => html! {
-            (rail(&status, call.node().stage().unwrap_or(Stage::Wired)))
+            (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired)))
             @let guided = call.node().guide_status().await;
             // Once the old store is retired it is expected to go stale, so hide the gates and comparisons.
             @if let Some(over) = call.node().guided_move().filter(|guided| guided.over) {
-                (given_up(&over))
+                (retired_notice(&over))
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
             } @else {
-                @let fleet = call.fleet.glance(call.node()).await;
+                @let fleet = call.fleet.query_or_cached(call.node()).await;
                 @match &guided {
                     Some(guided) => { (guide::panel(&call, guided)) },
                     None => { (next(&status, &fleet)) },
                 }
                 (gates(&status, &fleet))
                 (figures(&status))
-                (way_back(&status))
+                (rollback_status(&status))
             }
             @if let Some(past) = call.node().migration_history() { (history::draw(&past)) }
         },
@@ -62,7 +62,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
 }
 
 /// Renders a one-line summary of the store and the migration stage.
-pub(super) fn in_short(node: &Node) -> Markup {
+pub(super) fn summary_line(node: &Node) -> Markup {
     html! {
         @match node.migration() {
             None => { (node.store().kind()) },
@@ -87,7 +87,7 @@ fn step(status: &MigrationStatus) -> usize {
 }
 
 /// Renders the notice that the old store has been retired.
-fn given_up(over: &GuidedMove) -> Markup {
+fn retired_notice(over: &GuidedMove) -> Markup {
     let since = u64::try_from(over.since_unix_ms).unwrap_or_default();
     html! {
         section aria-labelledby="over" {
@@ -102,7 +102,7 @@ fn given_up(over: &GuidedMove) -> Markup {
     }
 }
 
-fn rail(status: &MigrationStatus, now: Stage) -> Markup {
+fn progress_bar(status: &MigrationStatus, now: Stage) -> Markup {
     html! {
         ol.rail aria-label="Stages" {
             @for stage in Stage::ALL {
@@ -124,7 +124,7 @@ fn rail(status: &MigrationStatus, now: Stage) -> Markup {
 }
 
 /// Returns the flip's blockers: those of the fleet's verdict, and the nodes that gave no preflight result.
-fn in_the_way(fleet: &Fleet) -> Vec<String> {
+fn flip_blockers(fleet: &Fleet) -> Vec<String> {
     let reason = |node: &FleetNode| match (&node.summary, &node.error) {
         (_, Some(error)) => Some(format!("{} {error}", node.name)),
         (Some(said), None) if said.preflight.is_none() => {
@@ -143,7 +143,7 @@ fn next(status: &MigrationStatus, fleet: &Fleet) -> Markup {
     let file = |mirror: bool, primary: Option<StoreKind>| {
         RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml()
     };
-    let in_the_way = if step(status) == 1 { in_the_way(fleet) } else { Vec::new() };
+    let in_the_way = if step(status) == 1 { flip_blockers(fleet) } else { Vec::new() };
     let (about, text) = match step(status) {
         0 => ("Enable mirroring, so that every node writes to both stores.", Some(file(true, None))),
         1 if !in_the_way.is_empty() => ("The flip is blocked until every gate is open on every node:", None),
@@ -256,7 +256,7 @@ fn figures(status: &MigrationStatus) -> Markup {
     }
 }
 
-fn way_back(status: &MigrationStatus) -> Markup {
+fn rollback_status(status: &MigrationStatus) -> Markup {
     html! {
         h2 { "Rollback" }
         p {

@@ -36,4 +36,4 @@ pub(super) mod settings;
 pub(super) mod store;
 mod words;
 
-pub(super) use self::layout::{failure, to_directory};
+pub(super) use self::layout::{failure, redirect_to_directory};

@@ -19,7 +19,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         @if !handles.is_empty() { h2 { "Rings" } (rings::table(&handles, root)) }
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
         h2 { "Fleet" }
-        (nodes(&*call.fleet.glance(node).await))
+        (nodes(&*call.fleet.query_or_cached(node).await))
         dl {
             @let members = node.members();
             @let live = members.list.iter().filter(|member| member.is_live()).count();
@@ -28,7 +28,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
                 dd { (count(live, "live member")) @if live < members.list.len() { ", " (members.list.len() - live) " gone" } }
             }
             dt { a href={ (root) "migration" } { "Store" } }
-            dd { (migration::in_short(node)) }
+            dd { (migration::summary_line(node)) }
             dt { a href={ (root) "actors" } { "Actors" } }
             @let actors = node.actors();
             @let restarts = actors.iter().map(crate::node::ActorStatus::total_restarts).sum::<u64>();

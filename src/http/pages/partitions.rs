@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use annulus_core::ring::partition::{OwnerHealth, PartitionState};
 use maud::{Markup, html};
 
-use super::layout::{mark, may_change, page, see};
+use super::layout::{csrf_field, may_change, page, see_other};
 use super::words::{count, name, percent, span, visible};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
-use crate::http::partitions::{self, ring, shown};
+use crate::http::partitions::{self, ring, wait_until_visible};
 use crate::http::response::Response;
 use crate::http::types::{ChangePartition, PartitionRingStatus, PartitionStatus};
 use crate::node::PartitionRingHandle;
@@ -45,7 +45,7 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let ring = ring(call.node(), call.name("name"))?;
     if let Some(id) = form.field("forget") {
         let outcome = if partitions::forget_owner(&ring, id).await? { "was forgotten" } else { "is not an owner" };
-        return see(&format!("?done={}", encode(&format!("{} {outcome}.", visible(id)))));
+        return see_other(&format!("?done={}", encode(&format!("{} {outcome}.", visible(id)))));
     }
     let number = form.field("partition_id").unwrap_or_default();
     let partition: i32 = number
@@ -62,7 +62,7 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
             let locked = form.field("locked") == Some("true");
             ring.lock_state(partition, locked).await?;
             let change = ChangePartition { state_change_locked: Some(locked), ..ChangePartition::default() };
-            shown(&ring, partition, &change).await;
+            wait_until_visible(&ring, partition, &change).await;
             format!("The state of partition {partition} is {}.", if locked { "locked" } else { "not locked" })
         }
         _ => {
@@ -70,7 +70,7 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
             return Err(ApiError::bad_request(actions));
         }
     };
-    see(&format!("?done={}", encode(&done)))
+    see_other(&format!("?done={}", encode(&done)))
 }
 
 /// Changes a partition's state. `state` may also use dskit's naming, such as `PartitionActive`.
@@ -82,7 +82,7 @@ async fn change_state(ring: &PartitionRingHandle, partition: i32, state: Option<
         .parse()
         .map_err(|error| ApiError::bad_request(format!("partition_state: {error}")))?;
     ring.change_state(partition, state).await?;
-    shown(ring, partition, &ChangePartition { state: Some(state), ..ChangePartition::default() }).await;
+    wait_until_visible(ring, partition, &ChangePartition { state: Some(state), ..ChangePartition::default() }).await;
     Ok(format!("Partition {partition} is {state}."))
 }
 
@@ -136,7 +136,7 @@ fn owner(call: &Call, id: &str, health: Option<OwnerHealth>) -> Markup {
 fn forget_form(call: &Call, id: &str) -> Markup {
     html! {
         @if may_change(call) {
-            form.inline method="post" { (mark(call)) button name="forget" value=(id) { "forget " (name(id)) } }
+            form.inline method="post" { (csrf_field(call)) button name="forget" value=(id) { "forget " (name(id)) } }
         }
     }
 }
@@ -149,7 +149,7 @@ fn forms(call: &Call, one: &PartitionStatus) -> Markup {
     };
     html! {
         form.inline method="post" {
-            (mark(call))
+            (csrf_field(call))
             input type="hidden" name="partition_id" value=(one.partition);
             @if let Some(next) = next.filter(|_| !one.state_change_locked) {
                 input type="hidden" name="partition_state" value=(next);

@@ -18,7 +18,7 @@ use crate::node::RingHandle;
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {
-        return if names_json(&call) {
+        return if accepts_json(&call) {
             Ok(json(&Shards::of(&ring(call.node(), call.name("name"))?, call.node().env().now())))
         } else {
             rings::show(call).await
@@ -32,12 +32,12 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let mark = lookup.as_ref().map(|found| Mark { hash: found.0.hash, owners: &ids });
     let body = html! {
         @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
-        (forget::question(&call, &ring, &status).await?)
+        (forget::confirmation(&call, &ring, &status).await?)
         div.split {
             div { (draw(&snapshot, mark.as_ref())) }
             div {
                 (summary(&status, &agreement(&call, &status).await))
-                (look_up(&call, lookup.as_ref()))
+                (lookup_form(&call, lookup.as_ref()))
             }
         }
         (instances::table(&call, &status)?)
@@ -53,7 +53,7 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
 }
 
 /// Returns `true` if `Accept` explicitly lists JSON, as scripts written for dskit's ring page do.
-fn names_json(call: &Call) -> bool {
+fn accepts_json(call: &Call) -> bool {
     let accepted = call.headers.get_all(::http::header::ACCEPT);
     accepted.iter().any(|value| value.to_str().is_ok_and(|value| value.contains("application/json")))
 }
@@ -110,7 +110,7 @@ fn time(unix: i64) -> String {
 
 /// Describes whether other nodes have the same ring fingerprint.
 async fn agreement(call: &Call, status: &RingStatus) -> String {
-    let fleet = call.fleet.glance(call.node()).await;
+    let fleet = call.fleet.query_or_cached(call.node()).await;
     let views = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).flat_map(|node| &node.rings);
     let (same, other): (Vec<_>, Vec<_>) =
         views.filter(|ring| ring.name == status.name).partition(|ring| ring.digest == status.digest);
@@ -211,7 +211,7 @@ fn lookup(call: &Call, ring: &RingHandle) -> Result<Option<(Lookup, Option<Strin
     }))
 }
 
-fn look_up(call: &Call, found: Option<&(Lookup, Option<String>)>) -> Markup {
+fn lookup_form(call: &Call, found: Option<&(Lookup, Option<String>)>) -> Markup {
     let wanted = call.parameter("op").unwrap_or("write");
     html! {
         section aria-labelledby="lookup" {

@@ -7,7 +7,7 @@ use annulus_core::kv::lww::LWW_MAP_CODEC;
 use annulus_core::kv::{CasOutcome, Mergeable as _, json};
 use maud::{Markup, html};
 
-use super::layout::{mark, may_change, page, see};
+use super::layout::{csrf_field, may_change, page, see_other};
 use super::words::{bytes, count, name, visible};
 use crate::http::call::{Call, encode, encode_path};
 use crate::http::error::ApiError;
@@ -16,10 +16,10 @@ use crate::http::kv;
 use crate::http::response::Response;
 
 /// Maximum keys on a page. A longer prefix reveals the others.
-const SHOWN: usize = 500;
+const MAX_KEYS: usize = 500;
 
 /// Maximum characters of a value on a page. The download has the full value.
-const VALUE: usize = 100_000;
+const MAX_VALUE_CHARS: usize = 100_000;
 
 pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {
@@ -28,29 +28,29 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["prefix", "done"])?;
     let prefix = call.parameter("prefix").unwrap_or_default();
     let keys = call.node().store().list(prefix).await?;
-    let (folders, here) = below(&keys, prefix);
+    let (folders, here) = children(&keys, prefix);
     let root = &call.root;
     let body = html! {
         @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
         form method="get" {
             label { "Key prefix " input type="search" name="prefix" value=(prefix); } " " button { "Show" }
         }
-        p { (count(keys.len(), "key")) @if let Some(up) = up(prefix) { " · " a href={ "?prefix=" (encode(up)) } { "up" } } }
+        p { (count(keys.len(), "key")) @if let Some(up) = parent_prefix(prefix) { " · " a href={ "?prefix=" (encode(up)) } { "up" } } }
         ul.keys {
-            @for (folder, keys) in folders.iter().take(SHOWN) {
+            @for (folder, keys) in folders.iter().take(MAX_KEYS) {
                 li { a href={ "?prefix=" (encode(folder)) } { (name(folder)) } " (" (keys) ")" }
             }
-            @for key in here.iter().take(SHOWN) { li { a href={ (root) "store/" (encode_path(key)) } { (name(key)) } } }
+            @for key in here.iter().take(MAX_KEYS) { li { a href={ (root) "store/" (encode_path(key)) } { (name(key)) } } }
         }
-        @if folders.len().max(here.len()) > SHOWN {
-            p { "Only the first " (SHOWN) " are shown. Enter a longer prefix to see others." }
+        @if folders.len().max(here.len()) > MAX_KEYS {
+            p { "Only the first " (MAX_KEYS) " are shown. Enter a longer prefix to see others." }
         }
     };
     Ok(page(&call, "store", "Store", &body))
 }
 
 /// Returns the folders directly under a prefix with their key counts, and the keys that are not in a folder.
-fn below<'a>(keys: &'a [String], prefix: &str) -> (BTreeMap<&'a str, usize>, Vec<&'a str>) {
+fn children<'a>(keys: &'a [String], prefix: &str) -> (BTreeMap<&'a str, usize>, Vec<&'a str>) {
     let (mut folders, mut here) = (BTreeMap::new(), Vec::new());
     for key in keys {
         match key.get(prefix.len()..).and_then(|rest| rest.find('/')) {
@@ -62,7 +62,7 @@ fn below<'a>(keys: &'a [String], prefix: &str) -> (BTreeMap<&'a str, usize>, Vec
 }
 
 /// Returns the prefix of the parent folder.
-fn up(prefix: &str) -> Option<&str> {
+fn parent_prefix(prefix: &str) -> Option<&str> {
     let inside = prefix.strip_suffix('/').unwrap_or(prefix);
     (!prefix.is_empty()).then(|| inside.rfind('/').map_or("", |slash| &inside[..=slash]))
 }
@@ -78,10 +78,10 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let text = String::from_utf8_lossy(&excerpt.start);
     let stored = call.node().store().get(key).await?;
     let stored = stored.and_then(|stored| call.node().store().size_of(key, &stored.value));
-    let cut = text.char_indices().nth(VALUE).map(|(end, _)| end);
+    let cut = text.char_indices().nth(MAX_VALUE_CHARS).map(|(end, _)| end);
     let body = html! {
         @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
-        p { a href={ (root) "store?prefix=" (encode(up(key).unwrap_or_default())) } { "all keys in this folder" } }
+        p { a href={ (root) "store?prefix=" (encode(parent_prefix(key).unwrap_or_default())) } { "all keys in this folder" } }
         dl {
             dt { "Version" } dd { (entry.version) }
             dt { "Codec" } dd { (name(&entry.codec)) }
@@ -111,7 +111,7 @@ struct Excerpt {
 
 impl io::Write for Excerpt {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.start.extend(bytes.iter().take(4 * (VALUE + 1) - self.start.len()));
+        self.start.extend(bytes.iter().take(4 * (MAX_VALUE_CHARS + 1) - self.start.len()));
         self.size += bytes.len();
         Ok(bytes.len())
     }
@@ -146,7 +146,7 @@ fn edit(call: &Call, version: u64) -> Markup {
         section aria-labelledby="edit" {
             h2 id="edit" { "Change an entry" }
             form method="post" {
-                (mark(call))
+                (csrf_field(call))
                 input type="hidden" name="version" value=(version);
                 label { "Entry " input name="entry" required; } " "
                 label { "JSON " input name="value" placeholder="null removes it" size="40"; } " "
@@ -173,7 +173,7 @@ pub(in crate::http) async fn write(call: Call) -> Result<Response, ApiError> {
     } else {
         "There was nothing to change."
     };
-    see(&format!("?done={}", encode(said)))
+    see_other(&format!("?done={}", encode(said)))
 }
 
 #[cfg(test)]
@@ -183,8 +183,11 @@ mod tests {
     #[test]
     fn keys_are_shown_folder_by_folder() {
         let keys = ["a", "b/c", "b/d/e", "b/f"].map(str::to_owned);
-        assert_eq!(below(&keys, ""), (BTreeMap::from([("b/", 3)]), vec!["a"]));
-        assert_eq!(below(&keys[1..], "b/"), (BTreeMap::from([("b/d/", 1)]), vec!["b/c", "b/f"]));
-        assert_eq!([up(""), up("b/"), up("b/d/"), up("b/c")], [None, Some(""), Some("b/"), Some("b/")]);
+        assert_eq!(children(&keys, ""), (BTreeMap::from([("b/", 3)]), vec!["a"]));
+        assert_eq!(children(&keys[1..], "b/"), (BTreeMap::from([("b/d/", 1)]), vec!["b/c", "b/f"]));
+        assert_eq!(
+            [parent_prefix(""), parent_prefix("b/"), parent_prefix("b/d/"), parent_prefix("b/c")],
+            [None, Some(""), Some("b/"), Some("b/")]
+        );
     }
 }

@@ -116,7 +116,7 @@ pub(super) fn write_text_format(open_metrics: &str, writer: &mut impl Write) -> 
                 writeln!(writer, "{mark}{name}{total} {said}")?;
             }
             None if line.starts_with('#') => {}
-            None => match whole_end(line) {
+            None => match split_integer_bound(line) {
                 Some((name, end, rest)) => writeln!(writer, "{name}{BUCKET}{end}\"{rest}")?,
                 None => writeln!(writer, "{line}")?,
             },
@@ -129,7 +129,7 @@ pub(super) fn write_text_format(open_metrics: &str, writer: &mut impl Write) -> 
 const BUCKET: &str = "_bucket{le=\"";
 
 /// Splits a bucket line with an integer bound into the metric name, the bound without `.0`, and the rest.
-fn whole_end(line: &str) -> Option<(&str, &str, &str)> {
+fn split_integer_bound(line: &str) -> Option<(&str, &str, &str)> {
     let (name, labels) = line.split_once(BUCKET).filter(|(name, _)| !name.contains('{'))?;
     let (end, rest) = labels.split_once('"')?;
     Some((name, end.strip_suffix(".0")?, rest))

@@ -10,13 +10,13 @@ use super::view::one;
 use super::{Metric, Sample};
 
 /// Clock ticks per second in `/proc` (`USER_HZ`). It is the same on all Linux targets that Rust supports.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Used only on a node's own page by default, because an application's page has its own process metrics.
 pub(super) static METRICS: &[Metric] = &[
     counter("process_cpu_seconds", "User and system CPU time", |_| {
         let stat = Stat::read()?;
-        one((stat.field(14)? + stat.field(15)?) / TICKS)
+        one((stat.field(14)? + stat.field(15)?) / TICKS_PER_SECOND)
     }),
     gauge("process_open_fds", "Open file descriptors", |_| one(fs::read_dir("/proc/self/fd").ok()?.count())),
     gauge("process_max_fds", "Maximum number of open file descriptors", |_| one(limit("Max open files")?)),
@@ -30,7 +30,7 @@ pub(super) static METRICS: &[Metric] = &[
     gauge("process_start_time_seconds", "Start time of the process, in Unix seconds", |_| {
         let machine = fs::read_to_string("/proc/stat").ok()?;
         let booted = machine.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse::<f64>().ok());
-        one(booted? + Stat::read()?.field(22)? / TICKS)
+        one(booted? + Stat::read()?.field(22)? / TICKS_PER_SECOND)
     }),
     counter("process_network_receive_bytes", "Bytes received in the process's network namespace", |_| {
         one(octets(&fs::read_to_string("/proc/self/net/netstat").ok()?, "InOctets")?)

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus_client::metrics::MetricType;
 
-use super::upstream::{DSKIT, Here, MEMBERLIST, Upstream};
+use super::upstream::{DSKIT, MEMBERLIST, Support, Upstream};
 use super::{Metric, process, table};
 
 const HEAD: &str = "\
@@ -81,9 +81,9 @@ fn page() -> String {
         page += &format!("| *{package}* | | | |\n");
         for Upstream { name, kind, labels: of, here } in *rows {
             let here = match here {
-                Here::Same => "yes".to_owned(),
-                Here::But(remark) => format!("yes: {remark}"),
-                Here::Not(reason) => format!("no: {reason}"),
+                Support::Same => "yes".to_owned(),
+                Support::Differs(remark) => format!("yes: {remark}"),
+                Support::Unsupported(reason) => format!("no: {reason}"),
             };
             page += &format!("| `{name}` | {} | {} | {here} |\n", word(*kind), labels(of));
         }
@@ -116,7 +116,7 @@ fn dskit_compatible_metrics_have_the_same_type_and_labels() {
         all().map(|metric| (shown(metric), metric)).map(|((name, kind), metric)| (name, (kind, metric))).collect();
     for Upstream { name, kind, labels, here } in DSKIT.iter().flat_map(|(_, rows)| *rows) {
         let found = ours.get(*name);
-        if matches!(here, Here::Not(_)) {
+        if matches!(here, Support::Unsupported(_)) {
             assert!(found.is_none(), "{name} is there");
             continue;
         }

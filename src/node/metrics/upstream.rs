@@ -10,22 +10,22 @@ pub(super) struct Upstream {
     pub(super) kind: MetricType,
     /// Includes the labels that dskit's rings and lifecyclers add to store metrics (`kv_name`).
     pub(super) labels: &'static [&'static str],
-    pub(super) here: Here,
+    pub(super) here: Support,
 }
 
 /// How Annulus supports a dskit metric.
-pub(super) enum Here {
+pub(super) enum Support {
     /// Exported with the same meaning.
     Same,
     /// Exported under the same name, with a note.
-    But(&'static str),
+    Differs(&'static str),
     /// Not exported, with the reason.
-    Not(&'static str),
+    Unsupported(&'static str),
 }
 
-use Here::{But, Not, Same};
+use Support::{Differs, Same, Unsupported};
 
-const fn row(name: &'static str, kind: MetricType, labels: &'static [&'static str], here: Here) -> Upstream {
+const fn row(name: &'static str, kind: MetricType, labels: &'static [&'static str], here: Support) -> Upstream {
     Upstream { name, kind, labels, here }
 }
 
@@ -38,19 +38,21 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "kv_request_duration_seconds",
                 Histogram,
                 &["kv_name", "operation", "role", "status_code", "type"],
-                But("for a watch, measures the time to its first response; dskit reports how long the watch was open"),
+                Differs(
+                    "for a watch, measures the time to its first response; dskit reports how long the watch was open",
+                ),
             ),
             row(
                 "multikv_mirror_enabled",
                 Gauge,
                 &["kv_name"],
-                But("one series for all rings, which share one pair of stores"),
+                Differs("one series for all rings, which share one pair of stores"),
             ),
             row(
                 "multikv_mirror_write_errors_total",
                 Counter,
                 &["kv_name"],
-                But("counts failed attempts, which are retried"),
+                Differs("counts failed attempts, which are retried"),
             ),
             row("multikv_mirror_writes_total", Counter, &["kv_name"], Same),
             row("multikv_primary_store", Gauge, &["kv_name", "store"], Same),
@@ -62,7 +64,7 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
             "consul_request_duration_seconds",
             Histogram,
             &["kv_name", "operation", "status_code"],
-            But("excludes the blocking queries of watches; all rings are counted together"),
+            Differs("excludes the blocking queries of watches; all rings are counted together"),
         )],
     ),
     (
@@ -78,31 +80,36 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "memberlist_client_kv_store_value_tombstones",
                 Gauge,
                 &["key"],
-                But("at most 64 keys; the rest are counted as `(others)`"),
+                Differs("at most 64 keys; the rest are counted as `(others)`"),
             ),
             row(
                 "memberlist_client_kv_store_value_tombstones_removed_total",
                 Counter,
                 &["key"],
-                But("at most 64 keys; the rest are counted as `(others)`"),
+                Differs("at most 64 keys; the rest are counted as `(others)`"),
             ),
             row("memberlist_client_messages_in_broadcast_queue", Gauge, &["queue"], Same),
             row("memberlist_client_messages_in_broadcast_queue_bytes", Gauge, &[], Same),
             row("memberlist_client_messages_to_broadcast_dropped_total", Counter, &[], Same),
             row("memberlist_client_pending_key_notifications", Gauge, &[], Same),
             row("memberlist_client_received_broadcasts_bytes_total", Counter, &[], Same),
-            row("memberlist_client_received_broadcasts_dropped_total", Counter, &[], But("counts batches")),
+            row("memberlist_client_received_broadcasts_dropped_total", Counter, &[], Differs("counts batches")),
             row("memberlist_client_received_broadcasts_invalid_total", Counter, &[], Same),
             row("memberlist_client_received_broadcasts_total", Counter, &[], Same),
-            row("memberlist_client_state_pulls_bytes_total", Counter, &[], But("counts sent states, as in dskit")),
-            row("memberlist_client_state_pulls_total", Counter, &[], But("counts sent states, as in dskit")),
-            row("memberlist_client_state_pushes_bytes_total", Counter, &[], But("counts received states, as in dskit")),
-            row("memberlist_client_state_pushes_total", Counter, &[], But("counts received states, as in dskit")),
+            row("memberlist_client_state_pulls_bytes_total", Counter, &[], Differs("counts sent states, as in dskit")),
+            row("memberlist_client_state_pulls_total", Counter, &[], Differs("counts sent states, as in dskit")),
+            row(
+                "memberlist_client_state_pushes_bytes_total",
+                Counter,
+                &[],
+                Differs("counts received states, as in dskit"),
+            ),
+            row("memberlist_client_state_pushes_total", Counter, &[], Differs("counts received states, as in dskit")),
             row(
                 "memberlist_client_watch_prefix_dropped_notifications",
                 Counter,
                 &["prefix"],
-                But("the latest value of each key is still delivered; at most 32 prefixes, then `(others)`"),
+                Differs("the latest value of each key is still delivered; at most 32 prefixes, then `(others)`"),
             ),
             row("memberlist_client_zone_aware_routing_select_nodes_skipped_total", Counter, &[], Same),
             row("memberlist_client_zone_aware_routing_select_nodes_total", Counter, &[], Same),
@@ -133,13 +140,13 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "partition_ring_lifecycler_reconciles_failed_total",
                 Counter,
                 &["name", "type"],
-                But("both `type` values have the same count"),
+                Differs("both `type` values have the same count"),
             ),
             row(
                 "partition_ring_lifecycler_reconciles_total",
                 Counter,
                 &["name", "type"],
-                But("both `type` values have the same count"),
+                Differs("both `type` values have the same count"),
             ),
             row("partition_ring_partitions", Gauge, &["name", "state"], Same),
             row("ring_member_heartbeats_total", Counter, &["name"], Same),
@@ -150,7 +157,7 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "ring_oldest_member_timestamp",
                 Gauge,
                 &["name", "state"],
-                But("absent for a state without instances; dskit reports 0"),
+                Differs("absent for a state without instances; dskit reports 0"),
             ),
             row("ring_tokens_total", Gauge, &["name"], Same),
             row("ring_zone_members", Gauge, &["name", "state", "zone"], Same),
@@ -158,8 +165,10 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "shutdown_duration_seconds",
                 Histogram,
                 &["name", "op", "status"],
-                But("exported only if the application registers a callback that transfers its data on shutdown; the \
-                     label `op` is always `transfer`"),
+                Differs(
+                    "exported only if the application registers a callback that transfers its data on shutdown; the \
+                     label `op` is always `transfer`",
+                ),
             ),
         ],
     ),
@@ -170,16 +179,16 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 "client_invalid_cluster_validation_label_requests_total",
                 Counter,
                 &["client", "method", "protocol"],
-                Not("Annulus does not fetch runtime files over HTTP"),
+                Unsupported("Annulus does not fetch runtime files over HTTP"),
             ),
-            row("runtime_config_hash", Gauge, &["config", "sha256"], But("`config` is `annulus`")),
+            row("runtime_config_hash", Gauge, &["config", "sha256"], Differs("`config` is `annulus`")),
             row(
                 "runtime_config_http_request_duration_seconds",
                 Histogram,
                 &["config", "status_code", "url"],
-                Not("Annulus does not fetch runtime files over HTTP"),
+                Unsupported("Annulus does not fetch runtime files over HTTP"),
             ),
-            row("runtime_config_last_reload_successful", Gauge, &["config"], But("`config` is `annulus`")),
+            row("runtime_config_last_reload_successful", Gauge, &["config"], Differs("`config` is `annulus`")),
         ],
     ),
     (

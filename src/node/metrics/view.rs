@@ -15,10 +15,10 @@ use crate::actors::handshakes::Handshakes;
 use crate::actors::heartbeat::shared::HeartbeatShared;
 use crate::actors::members::Members;
 use crate::actors::partition_ring::shared::PartitionRingShared;
-use crate::actors::seed_book::Lookups;
+use crate::actors::seed_book::DnsStats;
 use crate::actors::system::System;
 use crate::actors::transport::TransportShared;
-use crate::histogram::Spread;
+use crate::histogram::HistogramSnapshot;
 use crate::stores::timed::{BOTH_STORES, Client};
 use crate::transport::{CounterValues, TcpCounterValues};
 
@@ -26,10 +26,10 @@ use crate::transport::{CounterValues, TcpCounterValues};
 const UNHEALTHY: &str = "Unhealthy";
 
 /// Maximum zones reported per ring, as in dskit. Instances choose their own zone, so the cardinality needs a bound.
-const MOST_ZONES: usize = 32;
+const MAX_ZONES: usize = 32;
 
 /// The phase of a node whose store is not `multi`.
-const SOLO: &str = "solo";
+const SINGLE_STORE_PHASE: &str = "solo";
 
 /// A node's state at the time of a scrape.
 pub(super) struct NodeView<'a> {
@@ -45,7 +45,7 @@ pub(super) struct NodeView<'a> {
 pub(super) struct GossipView<'a> {
     pub(super) transport: &'a TransportShared,
     pub(super) members: Arc<Members>,
-    pub(super) moved: CounterValues,
+    pub(super) traffic: CounterValues,
 }
 
 impl<'a> NodeView<'a> {
@@ -53,7 +53,7 @@ impl<'a> NodeView<'a> {
         let gossip = system.transport.as_deref().map(|transport| GossipView {
             transport,
             members: system.members.load_full(),
-            moved: transport.transport.counters().snapshot(),
+            traffic: transport.transport.counters().snapshot(),
         });
         let rings = system.rings.iter().map(|ring| (ring.config.name.as_str(), ring.shared.snapshot.load_full()));
         Self {
@@ -79,8 +79,8 @@ impl<'a> NodeView<'a> {
     }
 
     /// Returns the transport's traffic counters.
-    pub(super) fn moved(&self) -> Option<&CounterValues> {
-        Some(&self.gossip()?.moved)
+    pub(super) fn traffic(&self) -> Option<&CounterValues> {
+        Some(&self.gossip()?.traffic)
     }
 
     /// Returns the counters that only the TCP-only transport has.
@@ -88,14 +88,14 @@ impl<'a> NodeView<'a> {
         self.gossip()?.transport.transport.tcp_counters()
     }
 
-    /// Returns [`moved`](Self::moved) if the transport is TCP-only.
-    pub(super) fn moved_by_tcp(&self) -> Option<&CounterValues> {
-        self.tcp().and_then(|_| self.moved())
+    /// Returns [`traffic`](Self::traffic) if the transport is TCP-only.
+    pub(super) fn tcp_traffic(&self) -> Option<&CounterValues> {
+        self.tcp().and_then(|_| self.traffic())
     }
 
-    /// Returns [`moved`](Self::moved) if packets use UDP.
-    pub(super) fn moved_by_udp(&self) -> Option<&CounterValues> {
-        self.moved().filter(|_| self.tcp().is_none())
+    /// Returns [`traffic`](Self::traffic) if packets use UDP.
+    pub(super) fn udp_traffic(&self) -> Option<&CounterValues> {
+        self.traffic().filter(|_| self.tcp().is_none())
     }
 
     /// Returns the expiry time of each certificate in use, in Unix seconds.
@@ -119,8 +119,8 @@ impl<'a> NodeView<'a> {
     /// Returns 1 for this node's phase and 0 for the others. Nodes with one store report too, so that the metric shows
     /// the progress of a rollout.
     pub(super) fn phases(&self) -> impl Iterator<Item = (&'static str, bool)> {
-        let now = self.migration().map_or(SOLO, |status| status.phase.as_str());
-        let names = std::iter::once(SOLO).chain(Phase::ALL.iter().map(|phase| phase.as_str()));
+        let now = self.migration().map_or(SINGLE_STORE_PHASE, |status| status.phase.as_str());
+        let names = std::iter::once(SINGLE_STORE_PHASE).chain(Phase::ALL.iter().map(|phase| phase.as_str()));
         names.map(move |name| (name, name == now))
     }
 
@@ -160,7 +160,7 @@ impl<'a> NodeView<'a> {
             let mut zones = ring.zones.lock();
             let mut counts: BTreeMap<_, _> = zones.iter().map(|zone| (zone.clone(), States::none())).collect();
             for (instance, heartbeat) in snapshot.heartbeats() {
-                if !counts.contains_key(&instance.zone) && counts.len() < MOST_ZONES {
+                if !counts.contains_key(&instance.zone) && counts.len() < MAX_ZONES {
                     zones.insert(instance.zone.clone());
                     counts.insert(instance.zone.clone(), States::none());
                 }
@@ -195,16 +195,16 @@ impl<'a> NodeView<'a> {
     }
 
     /// Returns the durations of the application's hand-overs on leaving.
-    pub(super) fn hand_overs(&self) -> impl Iterator<Item = ([String; 3], Spread)> {
+    pub(super) fn hand_overs(&self) -> impl Iterator<Item = ([String; 3], HistogramSnapshot)> {
         self.joined().flat_map(|(name, heartbeat)| {
-            let of_status = ["success", "fail"].into_iter().zip(&heartbeat.counts.gave_away);
-            let spreads = of_status.map(|(status, took)| (status, took.spread())).filter(|(_, took)| took.count > 0);
+            let of_status = ["success", "fail"].into_iter().zip(&heartbeat.counts.hand_over_durations);
+            let spreads = of_status.map(|(status, took)| (status, took.snapshot())).filter(|(_, took)| took.count > 0);
             spreads.map(move |(status, took)| ([name.to_owned(), "transfer".to_owned(), status.to_owned()], took))
         })
     }
 
     /// Returns store request durations by client, store, operation and status.
-    pub(super) fn requests(&self) -> Vec<([String; 5], Spread)> {
+    pub(super) fn requests(&self) -> Vec<([String; 5], HistogramSnapshot)> {
         let mut all = Vec::new();
         for (Client { name, role, kind }, times) in self.system.requests.all() {
             all.extend(times.all().map(|(operation, status, took)| {
@@ -215,7 +215,7 @@ impl<'a> NodeView<'a> {
     }
 
     /// Returns the durations of Consul API requests by operation and status.
-    pub(super) fn consul_requests(&self) -> Option<Vec<([String; 3], Spread)>> {
+    pub(super) fn consul_requests(&self) -> Option<Vec<([String; 3], HistogramSnapshot)>> {
         let all = self.system.requests.consul()?.all().map(|(operation, status, took)| {
             // dskit capitalizes this operation differently in this metric.
             let operation = if operation == "GET" { "Get" } else { operation };
@@ -225,7 +225,7 @@ impl<'a> NodeView<'a> {
     }
 
     /// Returns the gossip store's counters, or `None` if the node does not use gossip.
-    pub(super) fn kept(&self) -> Option<&GossipStats> {
+    pub(super) fn store_counters(&self) -> Option<&GossipStats> {
         self.gossip().map(|_| &self.store)
     }
 
@@ -235,7 +235,7 @@ impl<'a> NodeView<'a> {
     }
 
     /// Returns the counters of DNS lookups for seeds.
-    pub(super) fn lookups(&self) -> Option<Lookups> {
+    pub(super) fn lookups(&self) -> Option<DnsStats> {
         Some(self.system.membership_shared.as_ref()?.lookups())
     }
 

@@ -44,7 +44,7 @@ impl RingView {
     pub fn get(&mut self, key: u32, operation: Operation) -> Result<Replicas<'_>, RingError> {
         let answer = self.snapshot.load().replicas(key, operation);
         if let Some(shadow) = &self.shadow {
-            shadow.saw(key, operation, &answer);
+            shadow.record_lookup(key, operation, &answer);
         }
         answer
     }

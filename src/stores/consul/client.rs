@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::http::{Answer, Http, escape};
+use super::http::{Http, HttpResponse, escape};
 use super::staleness::Staleness;
 use super::{ConsulOptions, VALUE_LIMIT};
 use crate::config::consul_key;
@@ -55,17 +55,17 @@ pub(super) struct Block {
 }
 
 /// Maximum number of rejected key names remembered.
-const MOST_BAD_KEYS: usize = 1024;
+const MAX_BAD_KEYS: usize = 1024;
 /// The header that Consul sets when ACLs filtered a listing.
-const HIDDEN: &str = "x-consul-results-filtered-by-acls";
+const ACL_FILTERED_HEADER: &str = "x-consul-results-filtered-by-acls";
 /// Minimum interval between warnings about filtered listings.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Minimum time for which a server may be without a leader. Healthy followers lag by a fraction of this.
-const SHORTEST_MAX_STALE: Duration = Duration::from_secs(1);
+const MIN_MAX_STALE: Duration = Duration::from_secs(1);
 
 /// The path prefix of the key-value API.
-const BASE: &str = "/v1/kv/";
+const KV_PATH: &str = "/v1/kv/";
 
 /// The Consul client of one store.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl Client {
             bad_keys: Mutex::default(),
             hidden_logged: Mutex::default(),
             staleness: Mutex::default(),
-            max_stale: config.watch_patience.max(SHORTEST_MAX_STALE),
+            max_stale: config.watch_patience.max(MIN_MAX_STALE),
         })
     }
 
@@ -126,7 +126,7 @@ impl Client {
         let index = index_of(&response);
         if response.status() == StatusCode::NOT_FOUND {
             return self
-                .nothing_there(response, index)
+                .not_found_index(response, index)
                 .await
                 .map(|index| Reply { index: Some(index), pairs: Vec::new() });
         }
@@ -149,7 +149,7 @@ impl Client {
         let index = index_of(&response);
         if response.status() == StatusCode::NOT_FOUND {
             self.report_hidden(prefix, &response);
-            return self.nothing_there(response, index).await.map(|index| (Vec::new(), Some(index)));
+            return self.not_found_index(response, index).await.map(|index| (Vec::new(), Some(index)));
         }
         let response = self.check("list", prefix, response).await?;
         self.report_hidden(prefix, &response);
@@ -190,14 +190,14 @@ impl Client {
             return Err(too_large(limit.unwrap_or_else(|| size.saturating_sub(1))));
         }
         let response = self.check("write", key, response).await?;
-        self.verdict(response).await
+        self.parse_bool(response).await
     }
 
     /// Deletes a key unconditionally.
     pub(super) async fn delete(&self, key: &str) -> Result<(), StoreError> {
         let response = self.send(Method::DELETE, &self.key_url("delete", key)?).await?;
         let response = self.check("delete", key, response).await?;
-        match self.verdict(response).await? {
+        match self.parse_bool(response).await? {
             true => Ok(()),
             false => Err(unavailable("the key was not deleted")),
         }
@@ -213,11 +213,11 @@ impl Client {
         if !key.is_empty() && consul_key::refusal(key).is_some() {
             return Err(bad_key(operation, key));
         }
-        Ok(format!("{BASE}{}", escape(key)))
+        Ok(format!("{KV_PATH}{}", escape(key)))
     }
 
     /// Sends a read. A stale read fails if its server has been without a leader for too long.
-    async fn get(&self, url: &str, consistency: Consistency) -> Result<Answer, StoreError> {
+    async fn get(&self, url: &str, consistency: Consistency) -> Result<HttpResponse, StoreError> {
         let sent = Instant::now();
         let response = self.send(Method::GET, url).await?;
         let has_data = matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND);
@@ -232,13 +232,13 @@ impl Client {
         Ok(response)
     }
 
-    async fn send(&self, method: Method, url: &str) -> Result<Answer, StoreError> {
+    async fn send(&self, method: Method, url: &str) -> Result<HttpResponse, StoreError> {
         self.http.send(method, url, Vec::new()).await.map_err(|failed| self.http.error(failed))
     }
 
     /// Returns the index of a 404 response that means "no such key". A 404 without an index comes from something else
     /// at this address, such as a proxy, and is an error.
-    async fn nothing_there(&self, response: Answer, index: Option<u64>) -> Result<u64, StoreError> {
+    async fn not_found_index(&self, response: HttpResponse, index: Option<u64>) -> Result<u64, StoreError> {
         match index {
             Some(index) => Ok(index),
             None => {
@@ -261,12 +261,12 @@ impl Client {
 
     /// Remembers a key name that Consul rejected, because versions differ in the names they accept. Ignores bad
     /// requests with other causes, such as plain HTTP sent to a TLS port.
-    fn learn_key(&self, key: &str, status: StatusCode, text: &str) {
+    fn remember_bad_key(&self, key: &str, status: StatusCode, text: &str) {
         let text = text.to_ascii_lowercase();
         let about_key = ["invalid key", "key name", "non-printable"].iter().any(|part| text.contains(part));
         let mut bad = self.bad_keys.lock();
         if status == StatusCode::URI_TOO_LONG || (status == StatusCode::BAD_REQUEST && about_key) {
-            if bad.len() >= MOST_BAD_KEYS {
+            if bad.len() >= MAX_BAD_KEYS {
                 bad.pop_first();
             }
             bad.insert(key.to_owned());
@@ -275,10 +275,10 @@ impl Client {
 
     /// Warns, at most once a minute, that ACLs filtered a listing. Hidden keys look absent when the stores are
     /// compared.
-    fn report_hidden(&self, prefix: &str, response: &Answer) {
-        let hidden = response.headers().get(HIDDEN).is_some_and(|value| value.as_bytes() == b"true");
+    fn report_hidden(&self, prefix: &str, response: &HttpResponse) {
+        let hidden = response.headers().get(ACL_FILTERED_HEADER).is_some_and(|value| value.as_bytes() == b"true");
         let mut logged = self.hidden_logged.lock();
-        if hidden && logged.is_none_or(|logged| logged.elapsed() >= LOG_EVERY) {
+        if hidden && logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());
             tracing::warn!(
                 prefix,
@@ -289,13 +289,18 @@ impl Client {
     }
 
     /// Converts any status other than 200 into an error.
-    async fn check(&self, operation: &'static str, key: &str, response: Answer) -> Result<Answer, StoreError> {
+    async fn check(
+        &self,
+        operation: &'static str,
+        key: &str,
+        response: HttpResponse,
+    ) -> Result<HttpResponse, StoreError> {
         let status = response.status();
         if status == StatusCode::OK {
             return Ok(response);
         }
         let reason = format!("{status}: {}", self.error_text(response).await);
-        self.learn_key(key, status, &reason);
+        self.remember_bad_key(key, status, &reason);
         if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS && status != StatusCode::REQUEST_TIMEOUT
         {
             return Err(StoreError::Refused { store: StoreKind::Consul, operation, key: key.to_owned(), reason });
@@ -304,7 +309,7 @@ impl Client {
         Err(unavailable(format!("{reason} ({operation} of {key:?})")))
     }
 
-    async fn verdict(&self, response: Answer) -> Result<bool, StoreError> {
+    async fn parse_bool(&self, response: HttpResponse) -> Result<bool, StoreError> {
         match self.body(response, ERROR_BODY_LIMIT).await?.trim_ascii() {
             b"true" => Ok(true),
             b"false" => Ok(false),
@@ -312,7 +317,7 @@ impl Client {
         }
     }
 
-    async fn body(&self, mut response: Answer, limit: usize) -> Result<Vec<u8>, StoreError> {
+    async fn body(&self, mut response: HttpResponse, limit: usize) -> Result<Vec<u8>, StoreError> {
         let too_long =
             || unavailable(format!("the response has more than {limit} bytes, which is the limit of Annulus"));
         if response.length().is_some_and(|length| length > limit as u64) {
@@ -329,7 +334,7 @@ impl Client {
     }
 
     /// Returns the body of an error response, truncated and safe to log.
-    async fn error_text(&self, mut response: Answer) -> String {
+    async fn error_text(&self, mut response: HttpResponse) -> String {
         let mut text = Vec::new();
         while text.len() < ERROR_BODY_LIMIT {
             let Ok(Some(chunk)) = self.http.chunk(&mut response).await else { break };
@@ -375,7 +380,7 @@ pub(super) fn parse_pairs(body: &[u8], target: &Target) -> Result<Vec<Pair>, Sto
         .collect()
 }
 
-fn index_of(response: &Answer) -> Option<u64> {
+fn index_of(response: &HttpResponse) -> Option<u64> {
     response.headers().get("X-Consul-Index")?.to_str().ok()?.parse().ok()
 }
 

@@ -47,16 +47,16 @@ impl std::fmt::Debug for Http {
 }
 
 /// A response whose body has not been read yet. The request's deadline also applies to the body.
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     response: Response<Incoming>,
     end: Instant,
 }
 
 /// The reason why a request produced no response.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum RequestError {
     /// The request timed out.
-    Late,
+    TimedOut,
     /// Any other failure, with its message.
     Other(String),
 }
@@ -87,7 +87,7 @@ impl Http {
     }
 
     /// Sends a request to `path`, which includes the query, and waits for the response headers.
-    pub(super) async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Answer, Failed> {
+    pub(super) async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<HttpResponse, RequestError> {
         let mut request = Request::new(Full::new(Bytes::from(body)));
         *request.method_mut() = method;
         let more = match (self.scope.as_str(), path.contains('?')) {
@@ -96,18 +96,19 @@ impl Http {
             (_, false) => "?",
         };
         let uri = format!("{}{path}{more}{}", self.base, self.scope);
-        *request.uri_mut() = uri.parse().map_err(|_| Failed::Other("the key does not form a valid URL".into()))?;
+        *request.uri_mut() =
+            uri.parse().map_err(|_| RequestError::Other("the key does not form a valid URL".into()))?;
         request.headers_mut().extend(self.token.current().await.map(|token| (TOKEN, token)));
         let end = Instant::now() + self.timeout;
         match tokio::time::timeout_at(end, self.client.request(request)).await {
-            Ok(Ok(response)) => Ok(Answer { response, end }),
+            Ok(Ok(response)) => Ok(HttpResponse { response, end }),
             Ok(Err(error)) => Err(self.failed(&error)),
-            Err(_) => Err(Failed::Late),
+            Err(_) => Err(RequestError::TimedOut),
         }
     }
 
     /// Returns the next chunk of the body, or `None` at its end.
-    pub(super) async fn chunk(&self, answer: &mut Answer) -> Result<Option<Bytes>, Failed> {
+    pub(super) async fn chunk(&self, answer: &mut HttpResponse) -> Result<Option<Bytes>, RequestError> {
         loop {
             match tokio::time::timeout_at(answer.end, answer.response.body_mut().frame()).await {
                 Ok(None) => return Ok(None),
@@ -117,31 +118,31 @@ impl Http {
                     }
                 }
                 Ok(Some(Err(error))) => return Err(self.failed(&error)),
-                Err(_) => return Err(Failed::Late),
+                Err(_) => return Err(RequestError::TimedOut),
             }
         }
     }
 
     /// Converts a request failure into a store error.
-    pub(super) fn error(&self, failed: Failed) -> StoreError {
+    pub(super) fn error(&self, failed: RequestError) -> StoreError {
         match failed {
-            Failed::Late => StoreError::Timeout { store: StoreKind::Consul, after: self.timeout },
-            Failed::Other(reason) => unavailable(reason),
+            RequestError::TimedOut => StoreError::Timeout { store: StoreKind::Consul, after: self.timeout },
+            RequestError::Other(reason) => unavailable(reason),
         }
     }
 
-    fn failed(&self, error: &(dyn StdError + 'static)) -> Failed {
+    fn failed(&self, error: &(dyn StdError + 'static)) -> RequestError {
         let causes: Vec<_> = std::iter::successors(Some(error), |error| (*error).source()).collect();
         let io = || causes.iter().filter_map(|error| error.downcast_ref::<io::Error>());
         if let Some(reason) = io().find_map(|error| self.tls.explain(error)) {
-            return Failed::Other(reason);
+            return RequestError::Other(reason);
         }
         // Include all causes: the outermost error is just "client error".
         let mut text = String::new();
         for cause in &causes {
             let _ = write!(text, "{}{cause}", if text.is_empty() { "" } else { ": " });
         }
-        Failed::Other(text)
+        RequestError::Other(text)
     }
 }
 
@@ -180,7 +181,7 @@ impl Server {
     }
 }
 
-impl Answer {
+impl HttpResponse {
     pub(super) fn status(&self) -> StatusCode {
         self.response.status()
     }

@@ -15,7 +15,7 @@ const LAST_CONTACT: &str = "x-consul-lastcontact";
 
 /// Responses without a leader that are further apart than this may belong to different elections. It exceeds a watch's
 /// longest interval between retries.
-const LONGEST_GAP: Duration = Duration::from_secs(15);
+const MAX_GAP: Duration = Duration::from_secs(15);
 
 /// Tracks how long Consul has been without a leader, across all stale reads of one store.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Staleness {
         let last_contact = Duration::from_millis(header(LAST_CONTACT).and_then(|ms| ms.parse().ok()).unwrap_or(0));
         let leaderless = header(KNOWN_LEADER) == Some("false");
         let staleness = match self.latest {
-            Some((at, Some(before))) if leaderless && sent.saturating_duration_since(at) <= LONGEST_GAP => {
+            Some((at, Some(before))) if leaderless && sent.saturating_duration_since(at) <= MAX_GAP => {
                 let tracked = before.saturating_add(sent.saturating_duration_since(at));
                 last_contact.max(tracked.saturating_sub(at.saturating_duration_since(sent)))
             }

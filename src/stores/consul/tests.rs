@@ -20,27 +20,27 @@ fn watch_position_confirms_an_index_regression_with_the_leader() {
     assert_eq!(position.wait_for(), None);
     for nothing in [None, Some(0)] {
         let mut position = WatchPosition::default();
-        assert_eq!(position.answered(nothing), IndexChange::Forward);
+        assert_eq!(position.on_response(nothing), IndexChange::Forward);
         assert_eq!(position.wait_for(), Some(1), "index 0 would not block");
     }
-    assert_eq!(position.answered(Some(10)), IndexChange::Forward);
+    assert_eq!(position.on_response(Some(10)), IndexChange::Forward);
     assert_eq!(position.wait_for(), Some(10));
-    assert_eq!(position.answered(Some(10)), IndexChange::Same);
+    assert_eq!(position.on_response(Some(10)), IndexChange::Same);
 
-    assert_eq!(position.answered(Some(4)), IndexChange::Behind);
-    assert!(position.asks_leader() && position.wait_for().is_none());
+    assert_eq!(position.on_response(Some(4)), IndexChange::Behind);
+    assert!(position.queries_leader() && position.wait_for().is_none());
     position.failed();
-    assert!(position.asks_leader(), "a failure is not a response from the leader");
-    assert_eq!(position.answered(Some(12)), IndexChange::Forward);
-    assert!(!position.asks_leader());
+    assert!(position.queries_leader(), "a failure is not a response from the leader");
+    assert_eq!(position.on_response(Some(12)), IndexChange::Forward);
+    assert!(!position.queries_leader());
 
     position.failed();
     assert_eq!(position.wait_for(), None);
-    assert_eq!(position.answered(None), IndexChange::Behind);
-    assert_eq!(position.answered(Some(3)), IndexChange::Back);
+    assert_eq!(position.on_response(None), IndexChange::Behind);
+    assert_eq!(position.on_response(Some(3)), IndexChange::Back);
     assert_eq!(position.wait_for(), Some(3));
-    assert!(!position.asks_leader());
-    assert_eq!(position.answered(Some(u64::MAX)), IndexChange::Forward);
+    assert!(!position.queries_leader());
+    assert_eq!(position.on_response(Some(u64::MAX)), IndexChange::Forward);
 }
 
 #[test]

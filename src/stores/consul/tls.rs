@@ -121,7 +121,7 @@ mod with_rustls {
                 );
             }
             let authorities = match &config.ca_path {
-                _ if config.insecure_skip_verify => Authorities::Anybody,
+                _ if config.insecure_skip_verify => Authorities::Unverified,
                 Some(path) => Authorities::File(path.clone()),
                 None => Authorities::System { setting: CA_PATH },
             };
@@ -150,7 +150,7 @@ mod with_rustls {
                 ),
             };
             Some(match fault {
-                Fault::Certificate(bad @ BadCertificate::Misnamed(_)) => format!(
+                Fault::Certificate(bad @ BadCertificate::NameMismatch(_)) => format!(
                     "Consul's certificate {}: set kv.consul.tls_server_name to a name in it",
                     bad.explain(&authorities, &name)
                 ),
@@ -164,7 +164,7 @@ mod with_rustls {
                         .to_owned()
                 }
                 Fault::NoCertificate => "TLS: the server presented no certificate".to_owned(),
-                Fault::NothingInCommon(error) | Fault::Other(error) => format!("TLS: {error}"),
+                Fault::Incompatible(error) | Fault::Other(error) => format!("TLS: {error}"),
             })
         }
     }

@@ -16,9 +16,9 @@ use crate::stores::remote::view::WatchView;
 use crate::stores::target::Target;
 
 /// Maximum wait of a blocking query.
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
-const FIRST_RETRY: Duration = Duration::from_millis(100);
-const LONGEST_RETRY: Duration = Duration::from_secs(10);
+const MAX_WAIT: Duration = Duration::from_secs(10);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// See [`watch_task`].
 pub(super) fn start(shared: Arc<Shared>, target: Target) -> Watch {
@@ -46,7 +46,7 @@ pub(super) struct WatchPosition {
     /// Whether the next query blocks. It does not after a failure, so that recovery is detected at once. If the index
     /// was reset meanwhile, blocking on the old index would also use up the whole wait.
     block: bool,
-    ask_leader: bool,
+    query_leader: bool,
 }
 
 impl WatchPosition {
@@ -55,8 +55,8 @@ impl WatchPosition {
         self.block.then_some(self.index)
     }
 
-    pub(super) fn asks_leader(&self) -> bool {
-        self.ask_leader
+    pub(super) fn queries_leader(&self) -> bool {
+        self.query_leader
     }
 
     /// Records a failed query.
@@ -66,19 +66,19 @@ impl WatchPosition {
 
     /// Records the index of a response. A zero or missing index counts as 1, because a query with index 0 does not
     /// block.
-    pub(super) fn answered(&mut self, index: Option<u64>) -> IndexChange {
+    pub(super) fn on_response(&mut self, index: Option<u64>) -> IndexChange {
         let index = index.unwrap_or(0).max(1);
         let progress = match index.cmp(&self.index) {
-            std::cmp::Ordering::Less if !self.ask_leader => {
+            std::cmp::Ordering::Less if !self.query_leader => {
                 self.block = false;
-                self.ask_leader = true;
+                self.query_leader = true;
                 return IndexChange::Behind;
             }
             std::cmp::Ordering::Less => IndexChange::Back,
             std::cmp::Ordering::Equal => IndexChange::Same,
             std::cmp::Ordering::Greater => IndexChange::Forward,
         };
-        *self = Self { index, block: true, ask_leader: false };
+        *self = Self { index, block: true, query_leader: false };
         progress
     }
 }
@@ -87,9 +87,9 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
     let Shared { env, client, config, codecs, .. } = &*shared;
     let patience = config.watch_patience;
     // Consul sets the leader headers before it waits, so a lost leader can take two waits to show.
-    let wait = (config.http_client_timeout.min(patience) / 2).min(LONGEST_WAIT);
+    let wait = (config.http_client_timeout.min(patience) / 2).min(MAX_WAIT);
     let (rate, mut requests) = (config.watch_rate(), TokenBucket::default());
-    let mut backoff = Backoff::new(FIRST_RETRY, LONGEST_RETRY);
+    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     let mut view = WatchView::new(StoreKind::Consul, target.clone(), codecs.clone(), config.left_timeout);
     let mut position = WatchPosition::default();
     let mut out_of_reach = false;
@@ -98,7 +98,7 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
             tokio::time::sleep(requests.acquire(Instant::now().into_std(), rate)).await;
         }
         let consistency = match config.read_consistency() {
-            Consistency::Stale if position.asks_leader() => Consistency::Leader,
+            Consistency::Stale if position.queries_leader() => Consistency::Leader,
             configured => configured,
         };
         let block = position.wait_for().map(|index| Block { index, wait });
@@ -119,13 +119,13 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
                 continue;
             }
         };
-        let progress = position.answered(index);
+        let progress = position.on_response(index);
         if progress == IndexChange::Behind {
             pause(&mut backoff).await;
             continue;
         }
         let now = env.now();
-        reader.heard(now);
+        reader.record_response(now);
         // A prefix's index includes the tombstones of deleted keys. It decreases when Consul collects them, but the
         // keys and their versions stay the same.
         if progress == IndexChange::Back && !view.is_unchanged(&pairs) {

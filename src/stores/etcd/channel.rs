@@ -30,7 +30,7 @@ use crate::stores::secret_file::SecretFile;
 
 /// Response size limit, sized for all keys under a prefix. It also applies to watches, because etcd cannot split one
 /// event into fragments.
-const ANSWER_LIMIT: usize = 32 * 1024 * 1024;
+const RESPONSE_LIMIT: usize = 32 * 1024 * 1024;
 /// Maximum length of an error message, in characters.
 const REASON_LIMIT: usize = 512;
 
@@ -40,14 +40,14 @@ pub(super) struct Rpc<'a> {
     pub(super) key: &'a str,
     pub(super) path: &'static str,
     /// Whether the call is idempotent.
-    pub(super) repeatable: bool,
+    pub(super) idempotent: bool,
 }
 
 type Token = MetadataValue<Ascii>;
 
 /// The authentication state.
 #[derive(Clone, Debug)]
-enum Proof {
+enum AuthState {
     /// Not logged in yet.
     Unknown,
     /// Authentication is disabled on the servers.
@@ -58,7 +58,7 @@ enum Proof {
 struct Account {
     name: String,
     password: Password,
-    proof: tokio::sync::Mutex<Proof>,
+    auth_state: tokio::sync::Mutex<AuthState>,
 }
 
 /// The source of the account's password.
@@ -92,7 +92,7 @@ impl Server {
 }
 
 /// The etcd servers and the account used on them.
-pub(super) struct Calls {
+pub(super) struct RpcClient {
     servers: Vec<Server>,
     pub(super) dialer: Dialer,
     current: AtomicUsize,
@@ -100,14 +100,14 @@ pub(super) struct Calls {
     timeout: Duration,
 }
 
-impl std::fmt::Debug for Calls {
+impl std::fmt::Debug for RpcClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let uris: Vec<_> = self.servers.iter().map(|server| server.endpoint.uri().to_string()).collect();
         f.debug_struct("Calls").field("servers", &uris).field("timeout", &self.timeout).finish()
     }
 }
 
-impl Calls {
+impl RpcClient {
     pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
         if config.endpoints.is_empty() {
             return Err(unavailable("no endpoints are configured"));
@@ -129,7 +129,7 @@ impl Calls {
         let account = (!config.username.is_empty()).then(|| Account {
             name: config.username.clone(),
             password,
-            proof: tokio::sync::Mutex::new(Proof::Unknown),
+            auth_state: tokio::sync::Mutex::new(AuthState::Unknown),
         });
         Ok(Self {
             servers: servers.collect::<Result<_, StoreError>>()?,
@@ -182,7 +182,7 @@ impl Calls {
 
     pub(super) async fn forget_token(&self) {
         if let Some(account) = &self.account {
-            *account.proof.lock().await = Proof::Unknown;
+            *account.auth_state.lock().await = AuthState::Unknown;
         }
     }
 
@@ -197,7 +197,7 @@ impl Calls {
         F: Future<Output = Result<A, Status>> + Send,
     {
         let end = Instant::now() + self.timeout;
-        let mut left = if call.repeatable { self.servers.len() } else { 1 };
+        let mut left = if call.idempotent { self.servers.len() } else { 1 };
         let mut new_proof = false;
         loop {
             let at = self.current.load(Ordering::Relaxed);
@@ -215,25 +215,25 @@ impl Calls {
                     return Ok(answer);
                 }
                 Ok(Err(Failure::Status(status))) => {
-                    if self.account.is_some() && !new_proof && is_about_token(&status) {
+                    if self.account.is_some() && !new_proof && is_token_error(&status) {
                         new_proof = true;
                         self.forget_token().await;
                         continue;
                     }
-                    match meaning(&status) {
-                        Meaning::Refusal => return Err(refused(call, &status)),
-                        Meaning::Failure => unavailable(describe(&status)),
+                    match classify(&status) {
+                        ErrorClass::Refusal => return Err(refused(call, &status)),
+                        ErrorClass::Failure => unavailable(describe(&status)),
                     }
                 }
-                Ok(Err(Failure::Login(status))) => match meaning(&status) {
-                    Meaning::Refusal => return Err(refused(&Rpc { operation: "log-in", ..*call }, &status)),
-                    Meaning::Failure => unavailable(describe(&status)),
+                Ok(Err(Failure::Login(status))) => match classify(&status) {
+                    ErrorClass::Refusal => return Err(refused(&Rpc { operation: "log-in", ..*call }, &status)),
+                    ErrorClass::Failure => unavailable(describe(&status)),
                 },
                 Ok(Err(Failure::BadToken)) => return Err(malformed("the auth token is not a valid header value")),
                 Err(_) => StoreError::Timeout { store: StoreKind::Etcd, after: self.timeout },
             };
             self.server(at).set_failure(Some(error.to_string()));
-            self.leave(at);
+            self.fail_over(at);
             left -= 1;
             if left == 0 || Instant::now() >= end {
                 return Err(error);
@@ -244,26 +244,26 @@ impl Calls {
     /// Returns the auth token, logging in first if necessary. Returns `None` if authentication is not used.
     async fn token(&self, at: usize) -> Result<Option<Token>, Failure> {
         let Some(account) = &self.account else { return Ok(None) };
-        let mut proof = account.proof.lock().await;
-        if matches!(*proof, Proof::Unknown) {
+        let mut auth_state = account.auth_state.lock().await;
+        if matches!(*auth_state, AuthState::Unknown) {
             let password = account.password.current().await.expose().to_owned();
             let request = AuthenticateRequest { name: account.name.clone(), password };
             let codec = ProstCodec::<_, AuthenticateResponse>::default();
             let path = uri_path(path::AUTHENTICATE).map_err(Failure::Login)?;
             let mut grpc = self.grpc(at).await.map_err(Failure::Login)?;
-            *proof = match grpc.unary(Request::new(request), path, codec).await {
+            *auth_state = match grpc.unary(Request::new(request), path, codec).await {
                 Ok(answer) => {
                     let mut token: Token = answer.into_inner().token.parse().map_err(|_| Failure::BadToken)?;
                     token.set_sensitive(true);
-                    Proof::Token(token)
+                    AuthState::Token(token)
                 }
-                Err(status) if status.message().contains("authentication is not enabled") => Proof::NotNeeded,
+                Err(status) if status.message().contains("authentication is not enabled") => AuthState::NotNeeded,
                 Err(status) => return Err(Failure::Login(status)),
             };
         }
-        Ok(match &*proof {
-            Proof::Token(token) => Some(token.clone()),
-            Proof::Unknown | Proof::NotNeeded => None,
+        Ok(match &*auth_state {
+            AuthState::Token(token) => Some(token.clone()),
+            AuthState::Unknown | AuthState::NotNeeded => None,
         })
     }
 
@@ -279,7 +279,7 @@ impl Calls {
             let mut channel = server.channel.lock();
             channel.get_or_insert_with(|| self.dialer.channel(&server.endpoint)).clone()
         };
-        let mut grpc = Grpc::new(channel).max_decoding_message_size(ANSWER_LIMIT);
+        let mut grpc = Grpc::new(channel).max_decoding_message_size(RESPONSE_LIMIT);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
         Ok(grpc)
     }
@@ -314,9 +314,9 @@ impl Calls {
             };
             match tokio::time::timeout(self.timeout, question).await {
                 Ok(Ok(_)) => server.set_failure(None),
-                Ok(Err(Failure::Status(status) | Failure::Login(status))) => match meaning(&status) {
-                    Meaning::Refusal => server.set_failure(None),
-                    Meaning::Failure => server.set_failure(Some(unavailable(describe(&status)).to_string())),
+                Ok(Err(Failure::Status(status) | Failure::Login(status))) => match classify(&status) {
+                    ErrorClass::Refusal => server.set_failure(None),
+                    ErrorClass::Failure => server.set_failure(Some(unavailable(describe(&status)).to_string())),
                 },
                 Ok(Err(Failure::BadToken)) => {}
                 Err(_) => {
@@ -328,7 +328,7 @@ impl Calls {
     }
 
     /// Moves on to the next server after a failure, unless another call already did.
-    fn leave(&self, at: usize) {
+    fn fail_over(&self, at: usize) {
         if self.current.compare_exchange(at, at.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             *self.server(at).channel.lock() = None;
         }
@@ -346,37 +346,37 @@ enum Failure {
 
 /// The class of a gRPC error.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum ErrorClass {
     /// The server understood the request and rejected it.
     Refusal,
     /// The server is unreachable or temporarily unable to serve the request.
     Failure,
 }
 
-pub(super) fn meaning(status: &Status) -> Meaning {
+pub(super) fn classify(status: &Status) -> ErrorClass {
     match status.code() {
         Code::InvalidArgument
         | Code::NotFound
         | Code::AlreadyExists
         | Code::PermissionDenied
         | Code::Unauthenticated
-        | Code::Unimplemented => Meaning::Refusal,
-        Code::ResourceExhausted if is_about_size(status.message()) => Meaning::Refusal,
+        | Code::Unimplemented => ErrorClass::Refusal,
+        Code::ResourceExhausted if is_size_error(status.message()) => ErrorClass::Refusal,
         // For example, "not leader".
-        _ => Meaning::Failure,
+        _ => ErrorClass::Failure,
     }
 }
 
 /// Returns whether the call was rejected, without effect, because of its auth token. The token has expired, belongs to
 /// another cluster, predates a change of accounts, or is missing because authentication was just enabled.
-pub(super) fn is_about_token(status: &Status) -> bool {
+pub(super) fn is_token_error(status: &Status) -> bool {
     let about = ["invalid auth token", "revision of auth store is old", "user name is empty"];
     status.code() == Code::Unauthenticated || about.iter().any(|text| status.message().contains(text))
 }
 
 /// Returns whether an error message rejects a request for its size. etcd checks `--max-request-bytes` itself, but its
 /// gRPC layer rejects a request first if it exceeds that limit by more than 512 KiB.
-pub(super) fn is_about_size(message: &str) -> bool {
+pub(super) fn is_size_error(message: &str) -> bool {
     ["request is too large", "received message larger than max"].iter().any(|text| message.contains(text))
 }
 

@@ -9,7 +9,7 @@ use prost::Message as _;
 use tonic::Streaming;
 
 use super::EtcdOptions;
-use super::channel::{Calls, Rpc, describe, is_about_size};
+use super::channel::{Rpc, RpcClient, describe, is_size_error};
 use super::error::{malformed, unavailable};
 use super::proto::{
     COMPARE_MOD, Compare, DeleteRangeRequest, DeleteRangeResponse, EVENT_DELETE, Event, KeyValue, PutRequest,
@@ -47,7 +47,7 @@ pub(super) struct Change {
 
 /// One response on a watch stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Report {
+pub(super) enum WatchUpdate {
     /// A batch of changes. Empty for a progress notification.
     Changes(Vec<Change>),
     /// The watch's start revision has been compacted.
@@ -59,7 +59,7 @@ pub(super) enum Report {
 /// The etcd client of one store.
 #[derive(Debug)]
 pub(super) struct Client {
-    calls: Calls,
+    rpc: RpcClient,
     overhead: usize,
     max_request: usize,
 }
@@ -67,12 +67,12 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
         let overhead = REQUEST_OVERHEAD + config.username.len();
-        Ok(Self { calls: Calls::new(config)?, overhead, max_request: config.max_request_bytes })
+        Ok(Self { rpc: RpcClient::new(config)?, overhead, max_request: config.max_request_bytes })
     }
 
     /// Returns the underlying gRPC client.
-    pub(super) fn calls(&self) -> &Calls {
-        &self.calls
+    pub(super) fn rpc(&self) -> &RpcClient {
+        &self.rpc
     }
 
     /// Reads a key or all keys under a prefix.
@@ -95,8 +95,8 @@ impl Client {
     async fn range(&self, operation: &'static str, target: &Target, keys_only: bool) -> Result<Reply, StoreError> {
         let (key, range_end) = range_of(operation, target)?;
         let request = RangeRequest { key, range_end, serializable: false, keys_only };
-        let call = Rpc { operation, key: target.name(), path: path::RANGE, repeatable: true };
-        let answer: RangeResponse = self.calls.unary(&call, request).await?;
+        let call = Rpc { operation, key: target.name(), path: path::RANGE, idempotent: true };
+        let answer: RangeResponse = self.rpc.unary(&call, request).await?;
         checked_range(answer, target)
     }
 
@@ -109,10 +109,10 @@ impl Client {
         if size > limit {
             return Err(StoreError::TooLarge { store: StoreKind::Etcd, key: key.to_owned(), size, limit });
         }
-        let call = Rpc { operation: "write", key, path: path::TXN, repeatable: false };
-        let answer: TxnResponse = match self.calls.unary(&call, request).await {
+        let call = Rpc { operation: "write", key, path: path::TXN, idempotent: false };
+        let answer: TxnResponse = match self.rpc.unary(&call, request).await {
             // The server's limit is lower than configured here, and the error does not include it.
-            Err(StoreError::Refused { reason, .. }) if is_about_size(&reason) => {
+            Err(StoreError::Refused { reason, .. }) if is_size_error(&reason) => {
                 let limit = size.saturating_sub(1);
                 return Err(StoreError::TooLarge { store: StoreKind::Etcd, key: key.to_owned(), size, limit });
             }
@@ -135,39 +135,39 @@ impl Client {
     /// Deletes a key unconditionally.
     pub(super) async fn delete(&self, key: &str) -> Result<(), StoreError> {
         let (bytes, _) = range_of("delete", &Target::Key(key.into()))?;
-        let call = Rpc { operation: "delete", key, path: path::DELETE_RANGE, repeatable: false };
-        let answer: DeleteRangeResponse = self.calls.unary(&call, DeleteRangeRequest { key: bytes }).await?;
+        let call = Rpc { operation: "delete", key, path: path::DELETE_RANGE, idempotent: false };
+        let answer: DeleteRangeResponse = self.rpc.unary(&call, DeleteRangeRequest { key: bytes }).await?;
         position_of(answer.header).map(drop)
     }
 
     /// Watches a key or prefix from revision `start`.
-    pub(super) async fn watch(&self, target: &Target, start: u64) -> Result<Reports, StoreError> {
+    pub(super) async fn watch(&self, target: &Target, start: u64) -> Result<WatchStream, StoreError> {
         let (key, range_end) = range_of("watch", target)?;
         let start_revision = i64::try_from(start).map_err(|_| malformed("a revision is out of range"))?;
         let create = WatchCreateRequest { key, range_end, start_revision, progress_notify: true, fragment: true };
         let request = WatchRequest { create_request: Some(create) };
-        let call = Rpc { operation: "watch", key: target.name(), path: path::WATCH, repeatable: true };
+        let call = Rpc { operation: "watch", key: target.name(), path: path::WATCH, idempotent: true };
         // Keep the request stream open, because closing it would end the watch.
         let requests = || stream::once(std::future::ready(request.clone())).chain(stream::pending());
-        Ok(Reports { answers: self.calls.streaming(&call, requests).await?, target: target.clone() })
+        Ok(WatchStream { answers: self.rpc.streaming(&call, requests).await?, target: target.clone() })
     }
 
     /// Forces a new login before the next call, in case the account has changed.
     pub(super) async fn forget_token(&self) {
-        self.calls.forget_token().await;
+        self.rpc.forget_token().await;
     }
 }
 
 /// The response stream of one watch.
 #[derive(Debug)]
-pub(super) struct Reports {
+pub(super) struct WatchStream {
     answers: Streaming<WatchResponse>,
     target: Target,
 }
 
-impl Reports {
+impl WatchStream {
     /// Returns the next response, or an error if the stream has ended.
-    pub(super) async fn next(&mut self) -> Result<Report, StoreError> {
+    pub(super) async fn next(&mut self) -> Result<WatchUpdate, StoreError> {
         match self.answers.message().await {
             Ok(Some(answer)) => checked_watch(answer, &self.target),
             Ok(None) => Err(unavailable("the server closed the watch stream")),
@@ -208,13 +208,13 @@ pub(super) fn checked_range(answer: RangeResponse, target: &Target) -> Result<Re
 }
 
 /// Validates a response to a watch of `target`, rejecting keys outside the target.
-pub(super) fn checked_watch(answer: WatchResponse, target: &Target) -> Result<Report, StoreError> {
+pub(super) fn checked_watch(answer: WatchResponse, target: &Target) -> Result<WatchUpdate, StoreError> {
     if answer.compact_revision != 0 {
-        return Ok(Report::Compacted);
+        return Ok(WatchUpdate::Compacted);
     }
     if answer.canceled {
         let reason = answer.cancel_reason.chars().map(|c| if c.is_control() { ' ' } else { c }).take(512).collect();
-        return Ok(Report::Cancelled(reason));
+        return Ok(WatchUpdate::Cancelled(reason));
     }
     let mut changes = Vec::with_capacity(answer.events.len());
     for Event { kind, kv } in answer.events {
@@ -228,7 +228,7 @@ pub(super) fn checked_watch(answer: WatchResponse, target: &Target) -> Result<Re
         };
         changes.push(Change { key, pair, revision });
     }
-    Ok(Report::Changes(changes))
+    Ok(WatchUpdate::Changes(changes))
 }
 
 fn revision_of(kv: &KeyValue, target: &Target) -> Result<u64, StoreError> {

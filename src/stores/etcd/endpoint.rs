@@ -13,8 +13,8 @@ use crate::config::store_address::StoreAddress;
 use crate::tls::Reload;
 
 /// etcd disconnects clients that send HTTP/2 pings more often than every 5 s.
-const SHORTEST_KEEPALIVE: Duration = Duration::from_secs(6);
-const LONGEST_KEEPALIVE: Duration = Duration::from_secs(10);
+const MIN_KEEPALIVE: Duration = Duration::from_secs(6);
+const MAX_KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// Validates `address` and returns its endpoint.
 pub(super) fn endpoint(address: &str, config: &EtcdOptions) -> Result<Endpoint, StoreError> {
@@ -31,7 +31,7 @@ pub(super) fn endpoint(address: &str, config: &EtcdOptions) -> Result<Endpoint, 
     Ok(endpoint
         .connect_timeout(config.dial_timeout)
         .tcp_nodelay(true)
-        .http2_keep_alive_interval(config.request_timeout.clamp(SHORTEST_KEEPALIVE, LONGEST_KEEPALIVE))
+        .http2_keep_alive_interval(config.request_timeout.clamp(MIN_KEEPALIVE, MAX_KEEPALIVE))
         .keep_alive_timeout(config.request_timeout)
         .keep_alive_while_idle(true))
 }

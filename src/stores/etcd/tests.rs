@@ -3,8 +3,8 @@
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use super::channel::{Meaning, describe, is_about_token, meaning};
-use super::client::{Change, Position, Report, checked_range, checked_watch, range_of};
+use super::channel::{ErrorClass, classify, describe, is_token_error};
+use super::client::{Change, Position, WatchUpdate, checked_range, checked_watch, range_of};
 use super::proto::{
     COMPARE_MOD, Compare, Event, KeyValue, PutRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
     WatchResponse,
@@ -82,13 +82,13 @@ fn watch_responses_are_validated_against_the_request() {
         Change { key: "ka".into(), pair: Some(pair("ka", "v", 5)), revision: 5 },
         Change { key: "kb".into(), pair: None, revision: 6 },
     ];
-    assert_eq!(check(both).unwrap(), Report::Changes(expected.into()));
+    assert_eq!(check(both).unwrap(), WatchUpdate::Changes(expected.into()));
     let created = WatchResponse { created: true, ..events(vec![]) };
-    assert_eq!(check(created).unwrap(), Report::Changes(vec![]));
+    assert_eq!(check(created).unwrap(), WatchUpdate::Changes(vec![]));
     let compacted = WatchResponse { canceled: true, compact_revision: 4, ..events(vec![]) };
-    assert_eq!(check(compacted).unwrap(), Report::Compacted);
+    assert_eq!(check(compacted).unwrap(), WatchUpdate::Compacted);
     let cancelled = WatchResponse { canceled: true, cancel_reason: "no\nleader".into(), ..events(vec![]) };
-    assert_eq!(check(cancelled).unwrap(), Report::Cancelled("no leader".into()));
+    assert_eq!(check(cancelled).unwrap(), WatchUpdate::Cancelled("no leader".into()));
     for bad in [
         event(0, None),
         event(2, Some(kv("k", "v", 5))),
@@ -117,17 +117,17 @@ fn watch_skips_seen_revisions_and_detects_a_revision_rollback() {
 #[test]
 fn status_codes_are_classified_as_refusal_failure_or_stale_token() {
     for (code, expected) in [
-        (Code::PermissionDenied, Meaning::Refusal),
-        (Code::InvalidArgument, Meaning::Refusal),
-        (Code::Unavailable, Meaning::Failure),
-        (Code::ResourceExhausted, Meaning::Failure),
-        (Code::Unknown, Meaning::Failure),
+        (Code::PermissionDenied, ErrorClass::Refusal),
+        (Code::InvalidArgument, ErrorClass::Refusal),
+        (Code::Unavailable, ErrorClass::Failure),
+        (Code::ResourceExhausted, ErrorClass::Failure),
+        (Code::Unknown, ErrorClass::Failure),
     ] {
-        assert_eq!(meaning(&Status::new(code, "etcdserver: no")), expected, "{code:?}");
+        assert_eq!(classify(&Status::new(code, "etcdserver: no")), expected, "{code:?}");
     }
-    assert!(is_about_token(&Status::unauthenticated("etcdserver: invalid auth token")));
-    assert!(is_about_token(&Status::invalid_argument("etcdserver: revision of auth store is old")));
-    assert!(!is_about_token(&Status::permission_denied("etcdserver: permission denied")));
+    assert!(is_token_error(&Status::unauthenticated("etcdserver: invalid auth token")));
+    assert!(is_token_error(&Status::invalid_argument("etcdserver: revision of auth store is old")));
+    assert!(!is_token_error(&Status::permission_denied("etcdserver: permission denied")));
     assert_eq!(describe(&Status::internal("a\nb")), "a b");
 }
 

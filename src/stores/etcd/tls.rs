@@ -56,7 +56,7 @@ impl Tls {
     /// Returns the cause of a failed handshake and its remedy.
     fn explain(&self, error: &io::Error, name: &str) -> String {
         match Fault::of(error) {
-            Some(Fault::Certificate(bad @ BadCertificate::Misnamed(_))) => format!(
+            Some(Fault::Certificate(bad @ BadCertificate::NameMismatch(_))) => format!(
                 "etcd's certificate {}: set kv.etcd.tls_server_name to a name in it",
                 bad.explain(&self.authorities, name)
             ),

@@ -11,14 +11,14 @@ use annulus_core::backoff::Backoff;
 use annulus_core::kv::{StoreError, StoreKind, Watch};
 
 use super::Shared;
-use super::client::{Change, Position, Report};
+use super::client::{Change, Position, WatchUpdate};
 use crate::stores::remote::mailbox::{Sender, watch_task};
 use crate::stores::remote::pause;
 use crate::stores::remote::view::WatchView;
 use crate::stores::target::Target;
 
-const FIRST_RETRY: Duration = Duration::from_millis(100);
-const LONGEST_RETRY: Duration = Duration::from_secs(5);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Interval between full reads that catch changes which a server failed to report. etcd has had such bugs (etcd#18089,
 /// etcd#19179).
 const COMPARE_PERIOD: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ pub(super) fn start(shared: Arc<Shared>, target: Target) -> Watch {
         let follower = Follower {
             view: WatchView::new(StoreKind::Etcd, target.clone(), shared.codecs.clone(), keep),
             place: WatchPosition::default(),
-            backoff: Backoff::new(FIRST_RETRY, LONGEST_RETRY),
+            backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
             out_of_reach: false,
             reader,
             target,
@@ -71,7 +71,7 @@ impl WatchPosition {
 }
 
 /// The reason why a watch must restart.
-enum Lost {
+enum RestartReason {
     /// The revision to resume from was compacted.
     History,
     /// The stream broke, stalled or was cancelled by the server.
@@ -96,13 +96,13 @@ impl Follower {
         loop {
             match self.follow().await {
                 Ok(never) => match never {},
-                Err(Lost::History) => {
+                Err(RestartReason::History) => {
                     tracing::info!(target = &*name, "etcd compacted the watch's start revision; reading again");
                 }
-                Err(Lost::Stream(reason)) => {
+                Err(RestartReason::Stream(reason)) => {
                     tracing::info!(target = &*name, reason, "watch lost its stream from etcd; reading again");
                 }
-                Err(Lost::Store(error)) => {
+                Err(RestartReason::Store(error)) => {
                     if !std::mem::replace(&mut self.out_of_reach, true) {
                         tracing::warn!(target = &*name, %error, "watch cannot reach etcd; retrying");
                         self.view.out_of_reach().into_iter().for_each(|change| self.reader.send(change));
@@ -114,10 +114,10 @@ impl Follower {
     }
 
     /// Reads the current state, then streams changes until the watch must restart.
-    async fn follow(&mut self) -> Result<std::convert::Infallible, Lost> {
+    async fn follow(&mut self) -> Result<std::convert::Infallible, RestartReason> {
         let shared = self.shared.clone();
         let start = self.read().await?.saturating_add(1);
-        let mut reports = shared.client.watch(&self.target, start).await.map_err(Lost::Store)?;
+        let mut reports = shared.client.watch(&self.target, start).await.map_err(RestartReason::Store)?;
         let mut compare = Box::pin(tokio::time::sleep(COMPARE_PERIOD));
         let patience = shared.config.watch_patience;
         let mut quiet = Box::pin(tokio::time::sleep(patience));
@@ -129,23 +129,23 @@ impl Follower {
                         Err(error) => {
                             // A server without a leader ends the stream, and would then hold a full read for the whole
                             // request timeout. The probe detects that outage sooner.
-                            self.look(patience).await?;
-                            return Err(Lost::Stream(error.to_string()));
+                            self.probe(patience).await?;
+                            return Err(RestartReason::Stream(error.to_string()));
                         }
                     };
                     match report {
-                        Report::Compacted => return Err(Lost::History),
-                        Report::Cancelled(reason) => {
+                        WatchUpdate::Compacted => return Err(RestartReason::History),
+                        WatchUpdate::Cancelled(reason) => {
                             // Accounts or permissions may have changed.
                             shared.client.forget_token().await;
-                            return Err(Lost::Stream(reason));
+                            return Err(RestartReason::Stream(reason));
                         }
-                        Report::Changes(changes) => self.changed(changes),
+                        WatchUpdate::Changes(changes) => self.changed(changes),
                     }
                     quiet.as_mut().reset(tokio::time::Instant::now() + patience);
                 }
                 () = &mut quiet => {
-                    self.look(patience).await?;
+                    self.probe(patience).await?;
                     quiet.as_mut().reset(tokio::time::Instant::now() + patience);
                 }
                 () = &mut compare => {
@@ -159,28 +159,28 @@ impl Follower {
 
     /// Probes the server after an idle period. A stream from a hung server stays open far longer than the heartbeat
     /// timeout.
-    async fn look(&mut self, patience: Duration) -> Result<(), Lost> {
+    async fn probe(&mut self, patience: Duration) -> Result<(), RestartReason> {
         let name = self.target.name().clone();
         // The key need not exist, but it must not be empty.
         let key = if name.is_empty() { "0" } else { &*name };
         let late = StoreError::Timeout { store: StoreKind::Etcd, after: patience };
         let answer = tokio::time::timeout(patience, self.shared.client.revision_of(key)).await;
-        let revision = answer.unwrap_or(Err(late)).map_err(Lost::Store)?.unwrap_or(0);
-        self.reader.heard(self.shared.env.now());
+        let revision = answer.unwrap_or(Err(late)).map_err(RestartReason::Store)?.unwrap_or(0);
+        self.reader.record_response(self.shared.env.now());
         match &self.target {
             // The stream missed a write. The probe may have reached a different server.
             Target::Key(key) if self.view.index_of(key) != revision => {
-                Err(Lost::Stream("the watch stream missed a change".to_owned()))
+                Err(RestartReason::Stream("the watch stream missed a change".to_owned()))
             }
             _ => Ok(()),
         }
     }
 
     /// Reads the whole target and delivers any changes. Returns the revision of the read.
-    async fn read(&mut self) -> Result<u64, Lost> {
-        let reply = self.shared.client.read(&self.target).await.map_err(Lost::Store)?;
+    async fn read(&mut self) -> Result<u64, RestartReason> {
+        let reply = self.shared.client.read(&self.target).await.map_err(RestartReason::Store)?;
         let now = self.shared.env.now();
-        self.reader.heard(now);
+        self.reader.record_response(now);
         if self.place.read(reply.position) {
             tracing::warn!(
                 target = &**self.target.name(),
@@ -188,11 +188,11 @@ impl Follower {
             );
             self.view.index_went_back(now);
         }
-        let was_out_of_reach = std::mem::take(&mut self.out_of_reach);
-        if was_out_of_reach {
+        let was_unreachable = std::mem::take(&mut self.out_of_reach);
+        if was_unreachable {
             tracing::info!(target = &**self.target.name(), "watch reconnected to etcd");
         }
-        let news = self.view.found(reply.pairs, was_out_of_reach, now);
+        let news = self.view.found(reply.pairs, was_unreachable, now);
         news.into_iter().for_each(|change| self.reader.send(change));
         self.reader.retains(self.view.retained());
         Ok(reply.position.revision)
@@ -200,7 +200,7 @@ impl Follower {
 
     fn changed(&mut self, changes: Vec<Change>) {
         let now = self.shared.env.now();
-        self.reader.heard(now);
+        self.reader.record_response(now);
         for Change { key, pair, revision } in changes {
             if self.place.follows(revision)
                 && let Some(news) = self.view.changed(&key, pair, now)

@@ -19,7 +19,7 @@ pub(super) struct Watcher {
     /// The last reported state of each key. `None` means that the key was reported as missing.
     reported: BTreeMap<Arc<str>, Option<Entry>>,
     /// Whether the store was available at the last check. `None` before the first check.
-    in_reach: Option<bool>,
+    reachable: Option<bool>,
     queue: VecDeque<KeyChange>,
 }
 
@@ -27,29 +27,29 @@ impl Watcher {
     pub(super) fn start(client: Client, target: Target) -> Watch {
         let changes = client.shared.changes.subscribe();
         let watcher =
-            Self { client, target, changes, reported: BTreeMap::new(), in_reach: None, queue: VecDeque::new() };
+            Self { client, target, changes, reported: BTreeMap::new(), reachable: None, queue: VecDeque::new() };
         Box::pin(stream::unfold(watcher, |mut watcher| async move {
             loop {
                 if let Some(change) = watcher.queue.pop_front() {
                     return Some((change, watcher));
                 }
                 // Never fails: the watcher keeps the sender alive through the shared data.
-                if watcher.in_reach.is_some() && watcher.changes.changed().await.is_err() {
+                if watcher.reachable.is_some() && watcher.changes.changed().await.is_err() {
                     return None;
                 }
                 watcher.changes.mark_unchanged();
-                watcher.look();
+                watcher.queue_changes();
             }
         }))
     }
 
     /// Compares the store with the last report and queues the differences.
-    fn look(&mut self) {
+    fn queue_changes(&mut self) {
         let shared = self.client.shared.clone();
         let data = shared.lock();
         if data.out_of_reach.is_some() {
             drop(data);
-            if self.in_reach.replace(false) != Some(false) {
+            if self.reachable.replace(false) != Some(false) {
                 self.report_all(false);
             }
             return;
@@ -61,7 +61,7 @@ impl Watcher {
             }
         };
         drop(data);
-        let back = self.in_reach.replace(true) == Some(false);
+        let back = self.reachable.replace(true) == Some(false);
         let gone: Vec<_> = self.reported.keys().filter(|key| !cells.contains_key(*key)).cloned().collect();
         for key in gone {
             self.reported.remove(&key);

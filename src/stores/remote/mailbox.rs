@@ -24,7 +24,7 @@ struct Mailbox {
     slots: Mutex<Slots>,
     reader: AtomicWaker,
     /// When the store last responded, or when the watch started if it has not responded yet.
-    heard: Mutex<Instant>,
+    last_response: Mutex<Instant>,
 }
 
 #[derive(Default)]
@@ -50,8 +50,11 @@ pub(in crate::stores) struct Watches(Mutex<Vec<Weak<Mailbox>>>);
 impl Watches {
     /// Registers a new watch and returns both halves of its channel.
     pub(in crate::stores) fn open(&self, now: Now) -> (Sender, Receiver) {
-        let mailbox =
-            Arc::new(Mailbox { slots: Mutex::default(), reader: AtomicWaker::new(), heard: Mutex::new(now.mono) });
+        let mailbox = Arc::new(Mailbox {
+            slots: Mutex::default(),
+            reader: AtomicWaker::new(),
+            last_response: Mutex::new(now.mono),
+        });
         let mut open = self.0.lock();
         open.retain(|mailbox| mailbox.strong_count() > 0);
         open.push(Arc::downgrade(&mailbox));
@@ -61,8 +64,8 @@ impl Watches {
     /// Returns the longest time since any watch had a response from the store, or `None` if there are no watches.
     pub(in crate::stores) fn age(&self, now: Now) -> Option<Duration> {
         let open = self.0.lock();
-        let heard = open.iter().filter_map(Weak::upgrade).map(|mailbox| mailbox.heard()).min()?;
-        Some(now.mono.saturating_duration_since(heard))
+        let last_response = open.iter().filter_map(Weak::upgrade).map(|mailbox| mailbox.last_response()).min()?;
+        Some(now.mono.saturating_duration_since(last_response))
     }
 
     /// Returns whether any watch of `key` retains entries that the store lost.
@@ -96,21 +99,21 @@ impl Mailbox {
         self.slots.lock()
     }
 
-    fn heard(&self) -> Instant {
-        *self.heard.lock()
+    fn last_response(&self) -> Instant {
+        *self.last_response.lock()
     }
 }
 
 impl std::fmt::Debug for Mailbox {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Mailbox").field("heard", &self.heard()).finish_non_exhaustive()
+        f.debug_struct("Mailbox").field("last_response", &self.last_response()).finish_non_exhaustive()
     }
 }
 
 impl Sender {
     /// Records a response from the store, whether or not it contained changes.
-    pub(in crate::stores) fn heard(&self, now: Now) {
-        *self.0.heard.lock() = now.mono;
+    pub(in crate::stores) fn record_response(&self, now: Now) {
+        *self.0.last_response.lock() = now.mono;
     }
 
     /// Records the result of `WatchView::retained`.

@@ -222,9 +222,9 @@ fn watch_age_is_that_of_the_longest_silent_watch() {
     assert_eq!(watches.age(start), None, "no open watches");
     let (busy, _busy) = watches.open(start);
     let (silent, reader) = watches.open(after(1));
-    busy.heard(after(8));
+    busy.record_response(after(8));
     assert_eq!(watches.age(after(10)), Some(Duration::from_secs(9)), "one watch never got a response");
-    silent.heard(after(9));
+    silent.record_response(after(9));
     assert_eq!(watches.age(after(10)), Some(Duration::from_secs(2)));
     busy.send(KeyChange { key: "a".into(), entry: None, fresh: false });
     assert_eq!(watches.age(after(10)), Some(Duration::from_secs(2)), "a notification is not a store response");

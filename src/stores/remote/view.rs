@@ -18,7 +18,7 @@ use crate::stores::target::Target;
 pub(in crate::stores) struct WatchView {
     store: StoreKind,
     target: Target,
-    keys: BTreeMap<Arc<str>, Shown>,
+    keys: BTreeMap<Arc<str>, KeyState>,
     codecs: Arc<Codecs>,
     /// How long delivered values are retained after the index decreases.
     keep: Duration,
@@ -26,7 +26,7 @@ pub(in crate::stores) struct WatchView {
 
 /// The state of one watched key.
 #[derive(Default)]
-struct Shown {
+struct KeyState {
     /// The store's version of the key in the last response, or 0 if the key was absent.
     index: u64,
     found: Option<Value>,
@@ -45,7 +45,7 @@ impl WatchView {
         let mut keys = BTreeMap::new();
         if let Target::Key(key) = &target {
             // A single watched key is tracked even while it does not exist.
-            keys.insert(key.clone(), Shown::default());
+            keys.insert(key.clone(), KeyState::default());
         }
         Self { store, target, keys, codecs, keep }
     }
@@ -84,23 +84,23 @@ impl WatchView {
     }
 
     /// Applies a full response. Returns the changes to deliver, or all keys if the store was unreachable before.
-    pub(in crate::stores) fn found(&mut self, pairs: Vec<Pair>, was_out_of_reach: bool, now: Now) -> Vec<KeyChange> {
+    pub(in crate::stores) fn found(&mut self, pairs: Vec<Pair>, was_unreachable: bool, now: Now) -> Vec<KeyChange> {
         let mut pairs: BTreeMap<String, Pair> = pairs.into_iter().map(|pair| (pair.key.clone(), pair)).collect();
         for key in pairs.keys() {
             if !self.keys.contains_key(key.as_str()) {
-                self.keys.insert(key.as_str().into(), Shown::default());
+                self.keys.insert(key.as_str().into(), KeyState::default());
             }
         }
         let mut news = Vec::new();
         let keys: Vec<_> = self.keys.keys().cloned().collect();
         for key in keys {
             let pair = pairs.remove(&*key);
-            news.extend(self.take(&key, pair, was_out_of_reach, now));
+            news.extend(self.take(&key, pair, was_unreachable, now));
         }
-        if was_out_of_reach && self.keys.is_empty() {
+        if was_unreachable && self.keys.is_empty() {
             news = self.all(true);
         }
-        self.forget_the_gone();
+        self.prune_removed_keys();
         news
     }
 
@@ -114,25 +114,25 @@ impl WatchView {
         self.keys.entry(key.clone()).or_default();
         let news = self.take(&key, pair, false, now);
         // Prune only this key: a full scan per event would be slow when many keys change.
-        if matches!(self.target, Target::Prefix(_)) && self.keys.get(&key).is_some_and(Shown::is_gone) {
+        if matches!(self.target, Target::Prefix(_)) && self.keys.get(&key).is_some_and(KeyState::is_gone) {
             self.keys.remove(&key);
         }
         news
     }
 
-    fn take(&mut self, key: &Arc<str>, pair: Option<Pair>, was_out_of_reach: bool, now: Now) -> Option<KeyChange> {
+    fn take(&mut self, key: &Arc<str>, pair: Option<Pair>, was_unreachable: bool, now: Now) -> Option<KeyChange> {
         let shown = self.keys.get_mut(key)?;
         let was_unreadable = shown.unreadable;
         let changed = shown.update(self.store, key, pair, &self.codecs, now);
         let report = |fresh| KeyChange { key: key.clone(), entry: shown.entry.clone(), fresh };
         if matches!(self.target, Target::Key(_)) && shown.unreadable {
             // Mark the key as not fresh, so that the reader does not mistake silence for an unchanged value.
-            return (!was_unreadable || was_out_of_reach).then(|| report(false));
+            return (!was_unreadable || was_unreachable).then(|| report(false));
         }
-        ((changed || was_out_of_reach) && shown.announced).then(|| report(true))
+        ((changed || was_unreachable) && shown.announced).then(|| report(true))
     }
 
-    fn forget_the_gone(&mut self) {
+    fn prune_removed_keys(&mut self) {
         if let Target::Prefix(_) = self.target {
             self.keys.retain(|_, shown| !shown.is_gone());
         }
@@ -147,7 +147,7 @@ impl WatchView {
     }
 }
 
-impl Shown {
+impl KeyState {
     /// Returns whether the key's state can be dropped.
     fn is_gone(&self) -> bool {
         self.entry.is_none() && self.index == 0
@@ -203,7 +203,7 @@ impl Shown {
             return false;
         }
         self.announced = true;
-        let Some(value) = self.above_floor(now) else {
+        let Some(value) = self.merged_with_floor(now) else {
             self.entry = None;
             return true;
         };
@@ -213,7 +213,7 @@ impl Shown {
     }
 
     /// Returns the stored value merged with the retained one.
-    fn above_floor(&mut self, now: Now) -> Option<Value> {
+    fn merged_with_floor(&mut self, now: Now) -> Option<Value> {
         let Some((floor, _)) = &mut self.floor else { return self.found.clone() };
         let Some(found) = &self.found else { return Some(floor.clone()) };
         match found.join(floor, now) {

@@ -19,11 +19,11 @@ use crate::transport::budget::StreamRefused;
 use crate::transport::counters::add;
 use crate::transport::framing::{Carries, FramingError, Unframed};
 use crate::transport::io::{ReadError, ReadLimits, feed_until};
-use crate::transport::tcp::is_of_the_peer;
+use crate::transport::tcp::is_peer_error;
 use crate::transport::{InboundPacket, RETRY};
 
 /// Timeout for the first byte of a connection.
-const FIRST_BYTE: Duration = Duration::from_secs(2);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sets the `ended` signal when the accept task ends for any reason.
 struct Ended(Arc<Shared>);
@@ -35,19 +35,19 @@ impl Drop for Ended {
 }
 
 /// Accepts connections until the transport is closed. A panic loses only the connection being handled.
-pub(super) async fn attend(shared: Arc<Shared>) {
+pub(super) async fn accept_loop(shared: Arc<Shared>) {
     let ended = Ended(shared);
-    revive(|| accept(ended.0.clone())).await;
+    restart_on_panic(|| accept(ended.0.clone())).await;
 }
 
 /// Runs `work`, restarting it with backoff whenever it panics.
-async fn revive<F: Future<Output = ()> + Send + 'static>(mut work: impl FnMut() -> F) {
+async fn restart_on_panic<F: Future<Output = ()> + Send + 'static>(mut work: impl FnMut() -> F) {
     let mut backoff = RETRY;
     while let Err(error) = task::spawn(work()).await
         && error.is_panic()
     {
         tracing::error!(%error, "the task that accepts gossip connections panicked; restarting it");
-        tokio::time::sleep(backoff.next_pause()).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
@@ -74,8 +74,8 @@ async fn accept(shared: Arc<Shared>) {
                 }
                 Some(Err(error)) => {
                     add(&shared.counters.stream_errors, 1);
-                    if !is_of_the_peer(&error) {
-                        tokio::time::sleep(backoff.next_pause()).await;
+                    if !is_peer_error(&error) {
+                        tokio::time::sleep(backoff.next_delay()).await;
                     }
                 }
             }
@@ -99,7 +99,7 @@ async fn serve(shared: Arc<Shared>, stream: Accepted<TcpStream>, from: SocketAdd
 async fn secured(shared: &Shared, stream: Accepted<TcpStream>, from: SocketAddr) -> Option<Box<dyn Stream>> {
     let Some(secure) = &shared.secure else { return Some(Box::new(stream)) };
     let (start, mut first) = (Instant::now(), [0]);
-    match timeout_at(start + FIRST_BYTE, stream.get_ref().peek(&mut first)).await {
+    match timeout_at(start + FIRST_BYTE_TIMEOUT, stream.get_ref().peek(&mut first)).await {
         Ok(Ok(1)) => secure.accepted(from, first[0], Box::new(stream), start + shared.settings.read_timeout).await.ok(),
         // Closed without data, as load balancer health checks do. Not an error.
         Ok(_) => None,
@@ -112,7 +112,7 @@ async fn secured(shared: &Shared, stream: Accepted<TcpStream>, from: SocketAddr)
 
 async fn receive(shared: &Arc<Shared>, mut stream: Box<dyn Stream>, from: SocketAddr) {
     let start = Instant::now();
-    let first = match timeout_at(start + FIRST_BYTE, stream.read_u8()).await {
+    let first = match timeout_at(start + FIRST_BYTE_TIMEOUT, stream.read_u8()).await {
         Ok(Ok(first)) => first,
         // Closed without data, as load balancer health checks do. Not an error.
         Ok(Err(_)) => return,
@@ -152,7 +152,7 @@ async fn read_packet(
     let settings = &shared.settings;
     // Allow one extra byte, so that EOF is still seen after a packet of maximum size.
     let max = shared.framing.frame_len(settings.max_packet) + 1;
-    let limits = ReadLimits { first_byte: FIRST_BYTE, ..ReadLimits::new(start + settings.read_timeout, max) };
+    let limits = ReadLimits { first_byte: FIRST_BYTE_TIMEOUT, ..ReadLimits::new(start + settings.read_timeout, max) };
     let mut permit = shared.budget.permit();
     let mut connection = BytesMut::from(&[first][..]);
     let read = feed_until(stream, &limits, &mut permit, |piece| {
@@ -185,7 +185,7 @@ mod tests {
             let run = runs.fetch_add(1, Ordering::Relaxed);
             async move { assert!(run == 2, "a bug") }
         };
-        revive(work).await;
+        restart_on_panic(work).await;
         assert_eq!(runs.load(Ordering::Relaxed), 3);
     }
 }

@@ -37,7 +37,7 @@ use tokio::time::Instant;
 
 pub use self::counters::TcpCounterValues;
 use self::counters::{Counted, TcpCounters};
-use self::outbox::{PER_DESTINATION, PacketOutbox};
+use self::outbox::{MAX_WRITES_PER_DESTINATION, PacketOutbox};
 use super::budget::StreamBudget;
 use super::close::CloseSignal;
 use super::counters::Counters;
@@ -183,7 +183,8 @@ impl TcpTransport {
         }
         let (streams, to_accept) = mpsc::channel(settings.limits.max_streams.max(1));
         // A handshake adds two round trips, so allow more concurrent writes to keep the same packet rate.
-        let per_destination = if secure.is_some() { 2 * PER_DESTINATION } else { PER_DESTINATION };
+        let per_destination =
+            if secure.is_some() { 2 * MAX_WRITES_PER_DESTINATION } else { MAX_WRITES_PER_DESTINATION };
         let shared = Arc::new(Shared {
             settings,
             framing,
@@ -200,7 +201,7 @@ impl TcpTransport {
             counters: Counters::default(),
             tcp: Arc::default(),
         });
-        task::spawn_on(&runtime, inbound::attend(shared.clone()));
+        task::spawn_on(&runtime, inbound::accept_loop(shared.clone()));
         Ok(Self { addrs, to_accept: tokio::sync::Mutex::new(to_accept), shared, runtime })
     }
 

@@ -19,7 +19,7 @@ use crate::transport::tcp;
 /// Timeout for the peer's part of a handshake, and again for the peer to close or reject the connection after the
 /// write. The peer is reachable but may be busy, in which case a plaintext connection would wait in its kernel's
 /// queues. A packet that took longer would be stale.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts a writer for each packet that is ready. Each writer calls this again when it finishes.
 pub(super) fn pump(shared: &Arc<Shared>, runtime: &Handle) {
@@ -29,7 +29,7 @@ pub(super) fn pump(shared: &Arc<Shared>, runtime: &Handle) {
         let Some(job) = job else { return };
         task::spawn_on(
             runtime,
-            deliver(shared.clone(), runtime.clone(), Writing { shared: shared.clone(), job, outcome: None }),
+            deliver(shared.clone(), runtime.clone(), WriteGuard { shared: shared.clone(), job, outcome: None }),
         );
     }
 }
@@ -43,15 +43,15 @@ pub(super) fn dropped(shared: &Shared, count: usize) {
 }
 
 /// A packet being written. Releases its writer slot on drop, even if the task panics or is cancelled.
-struct Writing {
+struct WriteGuard {
     shared: Arc<Shared>,
     job: ReadyPacket,
     outcome: Option<Delivery>,
 }
 
-impl Drop for Writing {
+impl Drop for WriteGuard {
     fn drop(&mut self) {
-        let outcome = self.outcome.unwrap_or(Delivery::NotTaken);
+        let outcome = self.outcome.unwrap_or(Delivery::NotAccepted);
         let gone = self.shared.outbox.lock().done(Instant::now(), &self.job, outcome);
         if outcome != Delivery::Written {
             add(&self.shared.tcp.packets_sent_errors, gone + 1);
@@ -61,7 +61,7 @@ impl Drop for Writing {
     }
 }
 
-async fn deliver(shared: Arc<Shared>, runtime: Handle, mut writing: Writing) {
+async fn deliver(shared: Arc<Shared>, runtime: Handle, mut writing: WriteGuard) {
     // Connecting occupies the thread for a while. Yield first, so that a caller waiting for its write to be
     // acknowledged runs sooner.
     tokio::task::yield_now().await;
@@ -77,7 +77,7 @@ async fn write(shared: &Shared, job: &ReadyPacket) -> Delivery {
         Err(outcome) => return outcome,
     };
     // Set before the first packet is queued.
-    let Some(from) = shared.advertised.get() else { return Delivery::NotTaken };
+    let Some(from) = shared.advertised.get() else { return Delivery::NotAccepted };
     let frame = shared.framing.frame(*from, &job.packet);
     let write = async {
         stream.write_all(&frame).await?;
@@ -91,7 +91,7 @@ async fn write(shared: &Shared, job: &ReadyPacket) -> Delivery {
     if !settled && is_refused(&mut stream).await {
         return Delivery::NotConnected;
     }
-    if matches!(written, Ok(Ok(()))) { Delivery::Written } else { Delivery::NotTaken }
+    if matches!(written, Ok(Ok(()))) { Delivery::Written } else { Delivery::NotAccepted }
 }
 
 /// Opens the connection for a packet. Retries once if the peer hangs up during the handshake, because a failure also
@@ -102,11 +102,11 @@ async fn dial(shared: &Shared, to: SocketAddr) -> Result<Dialed, Delivery> {
         let Ok(stream) = tcp::connect(to, Instant::now() + shared.settings.dial_timeout).await else {
             return Err(Delivery::NotConnected);
         };
-        match shared.secured(to, stream, Instant::now() + PATIENCE).await {
+        match shared.secured(to, stream, Instant::now() + PEER_TIMEOUT).await {
             Ok(dialed) => return Ok(dialed),
-            Err(error) if again && Refusal::is_without_a_word(&error) && begun.elapsed() < PATIENCE => again = false,
+            Err(error) if again && Refusal::is_silent_close(&error) && begun.elapsed() < PEER_TIMEOUT => again = false,
             Err(error) if Refusal::is(&error) => return Err(Delivery::NotConnected),
-            Err(_) => return Err(Delivery::NotTaken),
+            Err(_) => return Err(Delivery::NotAccepted),
         }
     }
 }
@@ -114,6 +114,6 @@ async fn dial(shared: &Shared, to: SocketAddr) -> Result<Dialed, Delivery> {
 /// Returns whether the peer rejected the connection. With TLS 1.3, writing starts before the peer has verified the
 /// client certificate. This read also receives the session ticket that makes the next handshake cheaper.
 async fn is_refused(stream: &mut Box<dyn Stream>) -> bool {
-    let verdict = timeout(PATIENCE, stream.read_u8()).await;
+    let verdict = timeout(PEER_TIMEOUT, stream.read_u8()).await;
     matches!(verdict, Ok(Err(error)) if Refusal::is(&error))
 }

@@ -4,7 +4,7 @@
 //! all writers. Probes to healthy members would then fail too, and those members would be suspected. Therefore:
 //!
 //! * Each destination has its own short queue, which drops its oldest packet when full. Gossip is retransmitted anyway.
-//! * Destinations are served round-robin, each with at most [`PER_DESTINATION`] concurrent writes.
+//! * Destinations are served round-robin, each with at most [`MAX_WRITES_PER_DESTINATION`] concurrent writes.
 //! * A destination whose last packet failed gets one write at a time. All such destinations together get at most half
 //!   of the writers, which leaves the other half for healthy destinations.
 //! * A packet that has waited longer than [`MAX_WAIT`] is stale and is dropped.
@@ -19,9 +19,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 /// Maximum queued packets per destination.
-const QUEUE: usize = 32;
+const MAX_QUEUED_PER_DESTINATION: usize = 32;
 /// Maximum concurrent writes per destination. More than one, so that a large packet does not delay a small one.
-pub(super) const PER_DESTINATION: usize = 2;
+pub(super) const MAX_WRITES_PER_DESTINATION: usize = 2;
 /// Maximum queued packets in total.
 const MAX_WAITING: usize = 4096;
 /// Maximum queued bytes in total.
@@ -29,7 +29,7 @@ const MAX_BYTES: usize = 64 << 20;
 /// Maximum time in the queue. There is no benefit in exceeding the probe timeout.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 /// How long a destination's failure is remembered.
-const REMEMBERED: Duration = Duration::from_secs(30);
+const FAILURE_TTL: Duration = Duration::from_secs(30);
 
 /// Tracks queued packets and writes in progress.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ pub(super) enum Delivery {
     /// The connection failed or was rejected.
     NotConnected,
     /// The peer was reachable, but the handshake or the write did not complete.
-    NotTaken,
+    NotAccepted,
 }
 
 impl PacketOutbox {
@@ -112,7 +112,7 @@ impl PacketOutbox {
             self.turns.push_back(to);
         }
         let mut dropped = 0;
-        if destination.waiting.len() >= QUEUE
+        if destination.waiting.len() >= MAX_QUEUED_PER_DESTINATION
             && let Some(oldest) = destination.waiting.pop_front()
         {
             self.waiting -= 1;
@@ -231,7 +231,7 @@ impl PacketOutbox {
         }
         let over = self.destinations.len() >= MAX_WAITING;
         self.destinations.retain(|_, destination| {
-            let recent = destination.failed.is_some_and(|at| now.saturating_duration_since(at) < REMEMBERED);
+            let recent = destination.failed.is_some_and(|at| now.saturating_duration_since(at) < FAILURE_TTL);
             !destination.waiting.is_empty() || destination.writing > 0 || recent && !over
         });
     }
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn destinations_that_do_not_answer_leave_half_of_the_writers_to_the_others() {
         let now = Instant::now();
-        let mut outbox = PacketOutbox::new(8, PER_DESTINATION);
+        let mut outbox = PacketOutbox::new(8, MAX_WRITES_PER_DESTINATION);
         // Every destination fails once.
         for gone in 1..=20 {
             outbox.push(now, addr(gone), "x".into()).unwrap();
@@ -278,7 +278,7 @@ mod tests {
     #[test]
     fn destination_gets_at_most_two_writers_in_round_robin_order() {
         let now = Instant::now();
-        let mut outbox = PacketOutbox::new(8, PER_DESTINATION);
+        let mut outbox = PacketOutbox::new(8, MAX_WRITES_PER_DESTINATION);
         for _ in 0..3 {
             outbox.push(now, addr(1), "one".into()).unwrap();
         }
@@ -296,9 +296,10 @@ mod tests {
     #[test]
     fn outbox_is_bounded_and_drops_the_oldest_packet_of_the_same_destination() {
         let now = Instant::now();
-        let mut outbox = PacketOutbox::new(2, PER_DESTINATION);
-        let dropped: usize = (0..QUEUE + 3).map(|_| outbox.push(now, addr(1), "x".into()).unwrap()).sum();
-        assert_eq!((dropped, outbox.waiting), (3, QUEUE));
+        let mut outbox = PacketOutbox::new(2, MAX_WRITES_PER_DESTINATION);
+        let dropped: usize =
+            (0..MAX_QUEUED_PER_DESTINATION + 3).map(|_| outbox.push(now, addr(1), "x".into()).unwrap()).sum();
+        assert_eq!((dropped, outbox.waiting), (3, MAX_QUEUED_PER_DESTINATION));
         assert_eq!(outbox.push(now, addr(2), Bytes::from(vec![0; MAX_BYTES])), None, "too many bytes");
         let mut port = 0;
         while outbox.waiting < MAX_WAITING {
@@ -313,13 +314,13 @@ mod tests {
     #[test]
     fn expired_packets_and_packets_for_unreachable_peers_are_dropped() {
         let now = Instant::now();
-        let mut outbox = PacketOutbox::new(2, PER_DESTINATION);
+        let mut outbox = PacketOutbox::new(2, MAX_WRITES_PER_DESTINATION);
         for _ in 0..4 {
             outbox.push(now, addr(1), "old".into()).unwrap();
         }
         let jobs = take(&mut outbox, now);
         assert_eq!(outbox.done(now, &jobs[0], Delivery::NotConnected), 2);
-        outbox.done(now, &jobs[1], Delivery::NotTaken);
+        outbox.done(now, &jobs[1], Delivery::NotAccepted);
         outbox.push(now, addr(2), "old".into()).unwrap();
         let later = now + MAX_WAIT + Duration::from_millis(1);
         let (job, dropped) = outbox.next(later);
@@ -330,7 +331,7 @@ mod tests {
     #[test]
     fn flush_does_not_wait_for_later_packets() {
         let now = Instant::now();
-        let mut outbox = PacketOutbox::new(8, PER_DESTINATION);
+        let mut outbox = PacketOutbox::new(8, MAX_WRITES_PER_DESTINATION);
         outbox.push(now, addr(1), "goodbye".into()).unwrap();
         outbox.push(now, addr(2), "goodbye".into()).unwrap();
         let goodbye = outbox.last();
@@ -338,14 +339,14 @@ mod tests {
         outbox.push(now, addr(1), "an answer".into()).unwrap();
         outbox.done(now, &jobs[0], Delivery::Written);
         assert!(!outbox.is_finished(goodbye));
-        outbox.done(now, &jobs[1], Delivery::NotTaken);
+        outbox.done(now, &jobs[1], Delivery::NotAccepted);
         assert!(outbox.is_finished(goodbye) && !outbox.is_finished(outbox.last()));
     }
 
     #[test]
     fn failed_destination_tracking_is_bounded() {
         let now = Instant::now();
-        let mut outbox = PacketOutbox::new(2, PER_DESTINATION);
+        let mut outbox = PacketOutbox::new(2, MAX_WRITES_PER_DESTINATION);
         for port in 1..=20_000 {
             outbox.push(now, SocketAddr::from(([10, 1, 0, 1], port)), "x".into()).unwrap();
             for job in take(&mut outbox, now) {

@@ -12,10 +12,10 @@ use crate::transport::secure::Refusal;
 use crate::transport::tests::TestFraming;
 
 /// Fails a test that hangs; never reached otherwise, so no test depends on its length.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn soon<T>(work: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, work).await.expect("the operation timed out")
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    timeout(TEST_TIMEOUT, work).await.expect("the operation timed out")
 }
 
 fn bind(settings: TcpSettings) -> TcpTransport {
@@ -25,23 +25,23 @@ fn bind(settings: TcpSettings) -> TcpTransport {
 async fn receive(transport: &TcpTransport, count: usize) -> Vec<InboundPacket> {
     let mut packets = Vec::new();
     while packets.len() < count {
-        soon(transport.recv_packets(&mut packets, count)).await.unwrap();
+        with_timeout(transport.recv_packets(&mut packets, count)).await.unwrap();
     }
     packets
 }
 
 /// Writes these bytes to a connection of their own, ends it, and waits until the other side has hung up, too.
-async fn say(to: &TcpTransport, bytes: &[u8]) {
+async fn send_raw(to: &TcpTransport, bytes: &[u8]) {
     let mut stream = TcpStream::connect(to.local_addr()).await.unwrap();
     // The other side may hang up before it has read everything.
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
-    let _ = soon(stream.read_to_end(&mut Vec::new())).await;
+    let _ = with_timeout(stream.read_to_end(&mut Vec::new())).await;
 }
 
 /// Lets the other tasks run until this holds.
 async fn until(condition: impl Fn() -> bool) {
-    soon(async {
+    with_timeout(async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -60,7 +60,7 @@ async fn packet_source_is_the_senders_advertised_address() {
     a.try_send_packet(b.local_addr(), b"ping").unwrap();
     let got = receive(&b, 1).await;
     assert_eq!((got[0].from.to_string().as_str(), &got[0].bytes[..]), ("10.9.8.7:6543", &b"ping"[..]));
-    soon(a.flush()).await;
+    with_timeout(a.flush()).await;
     let tcp = (a.tcp_counters().unwrap(), b.tcp_counters().unwrap());
     let framed = TestFraming.frame(got[0].from, b"ping").len() as u64;
     assert_eq!((tcp.0.sent_bytes, tcp.1.received_bytes), (framed, framed));
@@ -75,7 +75,7 @@ async fn every_packet_arrives_also_when_many_are_sent_at_once() {
     let mut numbers: Vec<u8> = receive(&b, 20).await.iter().map(|packet| packet.bytes[0]).collect();
     numbers.sort_unstable();
     assert_eq!(numbers, (0..20).collect::<Vec<u8>>());
-    soon(a.flush()).await;
+    with_timeout(a.flush()).await;
     assert_eq!(a.counters().snapshot().packets_out, 20);
 }
 
@@ -85,9 +85,9 @@ async fn a_damaged_packet_is_dropped_and_counted() {
     let mut damaged = sent(b"hello");
     let at = damaged.len() - 2;
     damaged[at] ^= 1;
-    say(&transport, &damaged).await;
-    say(&transport, b"p").await;
-    say(&transport, &sent(b"whole")).await;
+    send_raw(&transport, &damaged).await;
+    send_raw(&transport, b"p").await;
+    send_raw(&transport, &sent(b"whole")).await;
     assert_eq!(&receive(&transport, 1).await[0].bytes[..], b"whole");
     let tcp = transport.tcp_counters().unwrap();
     assert_eq!((tcp.packets_received_errors, tcp.packets_damaged, tcp.unknown_connections), (2, 1, 0));
@@ -97,8 +97,8 @@ async fn a_damaged_packet_is_dropped_and_counted() {
 #[tokio::test]
 async fn unknown_connection_type_is_closed_and_a_port_probe_is_not_an_error() {
     let transport = bind(TcpSettings::default());
-    say(&transport, b"GET / HTTP/1.1\r\n\r\n").await;
-    say(&transport, b"").await;
+    send_raw(&transport, b"GET / HTTP/1.1\r\n\r\n").await;
+    send_raw(&transport, b"").await;
     let tcp = transport.tcp_counters().unwrap();
     assert_eq!((tcp.unknown_connections, tcp.packets_received_errors), (1, 0));
 }
@@ -110,7 +110,7 @@ async fn a_packet_over_the_largest_size_is_neither_sent_nor_received() {
     assert_eq!(b.try_send_packet(a.local_addr(), &[7; 1001]).unwrap_err().kind(), ErrorKind::InvalidInput);
     a.try_send_packet(b.local_addr(), &[7; 1001]).unwrap();
     a.try_send_packet(b.local_addr(), &[7; 100_000]).unwrap();
-    soon(a.flush()).await;
+    with_timeout(a.flush()).await;
     until(|| b.tcp_counters().unwrap().packets_received_errors == 2).await;
     a.try_send_packet(b.local_addr(), &[7; 1000]).unwrap();
     assert_eq!(receive(&b, 1).await[0].bytes.len(), 1000);
@@ -144,7 +144,7 @@ async fn peers_that_hang_do_not_keep_packets_from_the_others() {
     while let Ok(stream) = timeout(Duration::from_millis(200), TcpStream::connect(hole)).await {
         fillers.push(stream.unwrap());
     }
-    let settings = TcpSettings { writers: 4, dial_timeout: PATIENCE, ..TcpSettings::default() };
+    let settings = TcpSettings { writers: 4, dial_timeout: TEST_TIMEOUT, ..TcpSettings::default() };
     let (a, b) = (bind(settings), bind(TcpSettings::default()));
     for _ in 0..100 {
         a.try_send_packet(hole, b"into the void").unwrap();
@@ -162,7 +162,7 @@ async fn packets_to_a_closed_port_are_counted_as_failed() {
     let addr = gone.local_addr().unwrap();
     drop(gone);
     a.try_send_packet(addr, b"x").unwrap();
-    soon(a.flush()).await;
+    with_timeout(a.flush()).await;
     assert_eq!(a.tcp_counters().unwrap().packets_sent_errors, 1);
     assert_eq!(a.counters().snapshot().packets_out, 0);
 }
@@ -178,7 +178,7 @@ impl Secure for HangsUp {
         let hangs_up = self.dialed.fetch_add(1, Ordering::Relaxed) < self.times;
         Box::pin(async move {
             if hangs_up {
-                return Err(Refusal("it hung up".to_owned()).without_a_word());
+                return Err(Refusal("it hung up".to_owned()).silent_close());
             }
             Ok(Dialed { stream, settled: true })
         })
@@ -214,20 +214,20 @@ async fn handshake_disconnect_is_retried_once_without_dropping_queued_packets() 
         a.try_send_packet(b.local_addr(), &[number]).unwrap();
     }
     receive(&b, 20).await;
-    soon(a.flush()).await;
+    with_timeout(a.flush()).await;
     assert_eq!((secure.dialed.load(Ordering::Relaxed), a.tcp_counters().unwrap().packets_sent_errors), (21, 0));
 
     let (a, secure) = hanging_up(usize::MAX);
     a.try_send_packet(b.local_addr(), b"x").unwrap();
-    soon(a.flush()).await;
+    with_timeout(a.flush()).await;
     assert_eq!((secure.dialed.load(Ordering::Relaxed), a.tcp_counters().unwrap().packets_sent_errors), (2, 1));
 }
 
 #[tokio::test]
 async fn close_disconnects_streams_not_yet_accepted() {
     let (a, b) = (bind(TcpSettings::default()), bind(TcpSettings::default()));
-    let mut stream = a.connect(b.local_addr(), Instant::now() + PATIENCE).await.unwrap();
+    let mut stream = a.connect(b.local_addr(), Instant::now() + TEST_TIMEOUT).await.unwrap();
     until(|| b.counters().snapshot().streams_in == 1).await;
     b.close();
-    assert_eq!(soon(stream.read(&mut [0; 1])).await.unwrap_or(0), 0);
+    assert_eq!(with_timeout(stream.read(&mut [0; 1])).await.unwrap_or(0), 0);
 }

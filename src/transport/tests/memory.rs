@@ -13,7 +13,7 @@ fn pair() -> (MemoryNetwork, MemoryTransport, MemoryTransport) {
 async fn waiting(from: &MemoryTransport, to: &MemoryTransport) -> usize {
     from.try_send_packet(to.local_addr(), b"end").unwrap();
     let mut packets = Vec::new();
-    soon(to.recv_packets(&mut packets, usize::MAX)).await.unwrap();
+    with_timeout(to.recv_packets(&mut packets, usize::MAX)).await.unwrap();
     assert_eq!(&packets.pop().unwrap().bytes[..], b"end");
     packets.len()
 }
@@ -55,7 +55,7 @@ async fn a_connect_across_a_partition_hangs_until_its_deadline() {
 async fn a_connect_succeeds_when_the_network_heals_before_its_deadline() {
     let (network, a, b) = pair();
     network.partition(&[a.local_addr()], &[b.local_addr()]);
-    let connect = a.connect(b.local_addr(), in_time());
+    let connect = a.connect(b.local_addr(), test_deadline());
     let heal = async {
         tokio::task::yield_now().await;
         network.heal();
@@ -74,7 +74,7 @@ async fn an_open_stream_stalls_in_a_partition_and_goes_on_when_it_heals() {
     tokio::task::yield_now().await;
     network.heal();
     ours.write_u8(42).await.unwrap();
-    assert_eq!(soon(read).await.unwrap().unwrap(), 42);
+    assert_eq!(with_timeout(read).await.unwrap().unwrap(), 42);
 }
 
 #[tokio::test]
@@ -101,7 +101,7 @@ async fn a_receiver_that_falls_behind_loses_the_oldest_packets_and_counts_them()
         a.try_send_packet(b.local_addr(), &number.to_be_bytes()).unwrap();
     }
     let mut packets = Vec::new();
-    soon(b.recv_packets(&mut packets, usize::MAX)).await.unwrap();
+    with_timeout(b.recv_packets(&mut packets, usize::MAX)).await.unwrap();
     assert_eq!(packets.len(), PacketQueue::DEFAULT_CAPACITY);
     assert_eq!(packets[0].bytes[..], 3_usize.to_be_bytes());
     assert_eq!(b.counters().snapshot().packets_dropped, 3);
@@ -119,7 +119,7 @@ async fn a_port_that_was_asked_for_is_not_handed_out_again() {
 #[tokio::test]
 async fn rebound_endpoint_replaces_the_old_one_and_survives_its_drop() {
     let (network, a, b) = pair();
-    let mut waiting = a.connect(b.local_addr(), in_time()).await.unwrap();
+    let mut waiting = a.connect(b.local_addr(), test_deadline()).await.unwrap();
     let again = network.endpoint(b.local_addr());
     assert_eq!(b.accept().await.err().unwrap().kind(), ErrorKind::NotConnected);
     assert!(is_hung_up(&mut waiting).await, "the pending connection is closed");

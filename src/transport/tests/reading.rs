@@ -126,7 +126,7 @@ async fn closed_error_reports_the_number_of_bytes_received() {
 }
 
 /// Reads a megabyte from a peer that sends `piece` bytes every 100 ms of virtual time.
-async fn read_from_a_peer_sending(piece: usize, limits: ReadLimits) -> (Result<io::Received, ReadError<String>>, u64) {
+async fn read_from_paced_peer(piece: usize, limits: ReadLimits) -> (Result<io::Received, ReadError<String>>, u64) {
     let (mut ours, mut theirs) = tokio::io::duplex(1 << 20);
     let start = Instant::now();
     let sender = tokio::spawn(async move {
@@ -146,25 +146,25 @@ async fn read_from_a_peer_sending(piece: usize, limits: ReadLimits) -> (Result<i
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_drips_single_bytes_is_cut_off_long_before_the_deadline() {
-    let (read, seconds) = read_from_a_peer_sending(1, limits(2 << 20)).await;
+    let (read, seconds) = read_from_paced_peer(1, limits(2 << 20)).await;
     assert!(matches!(read, Err(ReadError::TooSlow { received: 20 | 21 })), "{read:?}");
     assert_eq!(seconds, 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_above_the_lowest_rate_may_take_until_the_deadline_and_no_longer() {
-    let (read, seconds) = read_from_a_peer_sending(8 * 1024, limits(2 << 20)).await;
+    let (read, seconds) = read_from_paced_peer(8 * 1024, limits(2 << 20)).await;
     assert!(matches!(read, Err(ReadError::Deadline { received }) if received > 800_000), "{read:?}");
     assert_eq!(seconds, 10);
     let later = ReadLimits { deadline: Instant::now() + Duration::from_secs(60), ..limits(2 << 20) };
-    let (read, seconds) = read_from_a_peer_sending(8 * 1024, later).await;
+    let (read, seconds) = read_from_paced_peer(8 * 1024, later).await;
     assert!(read.unwrap().len() >= 1 << 20);
     assert_eq!(seconds, 12);
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_a_lowest_rate_only_the_deadline_ends_a_slow_peer() {
-    let (read, seconds) = read_from_a_peer_sending(1, ReadLimits { min_rate: 0, ..limits(2 << 20) }).await;
+    let (read, seconds) = read_from_paced_peer(1, ReadLimits { min_rate: 0, ..limits(2 << 20) }).await;
     assert!(matches!(read, Err(ReadError::Deadline { .. })), "{read:?}");
     assert_eq!(seconds, 10);
 }

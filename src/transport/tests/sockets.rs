@@ -68,8 +68,8 @@ async fn several_addresses_share_one_port_and_each_family_sends_from_its_own() {
         assert_eq!(receive(&*both, 1).await[0].from, other.local_addr());
         both.try_send_packet(other.local_addr(), b"out").unwrap();
         assert_eq!(receive(&other, 1).await[0].from, *at);
-        let _ours = other.connect(*at, in_time()).await.unwrap();
-        assert_eq!(soon(both.accept()).await.unwrap().1.ip(), *ip);
+        let _ours = other.connect(*at, test_deadline()).await.unwrap();
+        assert_eq!(with_timeout(both.accept()).await.unwrap().1.ip(), *ip);
     }
 }
 
@@ -82,8 +82,8 @@ async fn a_family_that_is_not_bound_cannot_be_sent_to_and_a_mapped_address_is_ip
     let mapped = SocketAddr::new("::ffff:127.0.0.1".parse().unwrap(), transport.local_addr().port());
     transport.try_send_packet(mapped, b"y").unwrap();
     assert_eq!(receive(&transport, 1).await[0].from, transport.local_addr());
-    let _ours = transport.connect(mapped, in_time()).await.unwrap();
-    soon(transport.accept()).await.unwrap();
+    let _ours = transport.connect(mapped, test_deadline()).await.unwrap();
+    with_timeout(transport.accept()).await.unwrap();
 }
 
 #[tokio::test]

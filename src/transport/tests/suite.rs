@@ -24,7 +24,7 @@ pub(super) async fn packets_that_are_ready_come_in_batches_up_to_the_maximum(net
     let mut batches = Vec::new();
     while packets.len() < 10 {
         let before = packets.len();
-        soon(b.recv_packets(&mut packets, 4)).await.unwrap();
+        with_timeout(b.recv_packets(&mut packets, 4)).await.unwrap();
         batches.push(packets.len() - before);
     }
     assert!(batches.iter().all(|size| (1..=4).contains(size)), "{batches:?}");
@@ -45,13 +45,13 @@ pub(super) async fn the_largest_datagram_arrives_whole_and_a_larger_one_is_refus
 
 pub(super) async fn streams_go_both_ways_and_end(network: &dyn Network) {
     let (a, b) = (network.open_any(), network.open_any());
-    let mut ours = a.connect(b.local_addr(), in_time()).await.unwrap();
-    let (mut theirs, from) = soon(b.accept()).await.unwrap();
+    let mut ours = a.connect(b.local_addr(), test_deadline()).await.unwrap();
+    let (mut theirs, from) = with_timeout(b.accept()).await.unwrap();
     assert_eq!(from.ip(), a.local_addr().ip());
     // More than any buffer on the way holds, so both ends have to work at the same time.
     let question = vec![7; 8 << 20];
     let ask = async {
-        write_all_deadline(&mut ours, &question, in_time()).await.unwrap();
+        write_all_deadline(&mut ours, &question, test_deadline()).await.unwrap();
         let mut answer = Vec::new();
         ours.read_to_end(&mut answer).await.unwrap();
         answer
@@ -59,11 +59,11 @@ pub(super) async fn streams_go_both_ways_and_end(network: &dyn Network) {
     let reply = async {
         let mut got = vec![0; 8 << 20];
         theirs.read_exact(&mut got).await.unwrap();
-        write_all_deadline(&mut theirs, &got[..3], in_time()).await.unwrap();
+        write_all_deadline(&mut theirs, &got[..3], test_deadline()).await.unwrap();
         theirs.shutdown().await.unwrap();
         got
     };
-    let (answer, got) = soon(async { tokio::join!(ask, reply) }).await;
+    let (answer, got) = with_timeout(async { tokio::join!(ask, reply) }).await;
     assert!(got == question);
     assert_eq!(answer, [7; 3]);
     assert_eq!((a.counters().snapshot().streams_out, b.counters().snapshot().streams_in), (1, 1));
@@ -95,7 +95,7 @@ pub(super) async fn a_port_where_nobody_listens_refuses_streams(network: &dyn Ne
     let gone = b.local_addr();
     b.close();
     drop(b);
-    let Err(error) = a.connect(gone, in_time()).await else { panic!("connected to a closed port") };
+    let Err(error) = a.connect(gone, test_deadline()).await else { panic!("connected to a closed port") };
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     assert_eq!(a.counters().snapshot().stream_errors, 1);
     a.try_send_packet(gone, b"into the void").unwrap();
@@ -121,14 +121,14 @@ async fn a_limit_of_two(network: &dyn Network, limits: Limits) {
     let (a, b) = (network.open_any(), network.open(None, limits));
     let (_first, accepted) = stream_pair(&*a, &*b).await;
     let (_second, _also_accepted) = stream_pair(&*a, &*b).await;
-    let mut third = a.connect(b.local_addr(), in_time()).await.unwrap();
+    let mut third = a.connect(b.local_addr(), test_deadline()).await.unwrap();
     let refusing = async {
         tokio::select! {
             _ = b.accept() => panic!("the third stream is over the limit"),
             hung_up = is_hung_up(&mut third) => hung_up,
         }
     };
-    assert!(soon(refusing).await);
+    assert!(with_timeout(refusing).await);
     assert_eq!(b.counters().snapshot().streams_refused(), 1);
     drop(accepted);
     let (_fourth, _accepted_again) = stream_pair(&*a, &*b).await;
@@ -158,7 +158,7 @@ pub(super) async fn packets_over_their_sources_rate_are_dropped_and_members_may_
                 }
             }
         };
-        soon(all).await;
+        with_timeout(all).await;
         received.len()
     };
     assert_eq!(flood(20).await, 5);
@@ -179,12 +179,12 @@ pub(super) async fn close_ends_every_call_that_waits_and_every_later_one(network
     });
     tokio::task::yield_now().await;
     transport.close();
-    assert_eq!(soon(receiving).await.unwrap(), ErrorKind::NotConnected);
-    assert_eq!(soon(accepting).await.unwrap(), ErrorKind::NotConnected);
+    assert_eq!(with_timeout(receiving).await.unwrap(), ErrorKind::NotConnected);
+    assert_eq!(with_timeout(accepting).await.unwrap(), ErrorKind::NotConnected);
     let own = transport.local_addr();
     assert_eq!(transport.try_send_packet(own, b"").unwrap_err().kind(), ErrorKind::NotConnected);
     assert_eq!(transport.accept().await.err().unwrap().kind(), ErrorKind::NotConnected);
-    assert_eq!(transport.connect(own, in_time()).await.err().unwrap().kind(), ErrorKind::NotConnected);
+    assert_eq!(transport.connect(own, test_deadline()).await.err().unwrap().kind(), ErrorKind::NotConnected);
     let received = transport.recv_packets(&mut Vec::new(), 1).await;
     assert_eq!(received.unwrap_err().kind(), ErrorKind::NotConnected);
 }
@@ -199,7 +199,7 @@ pub(super) async fn the_same_port_can_be_opened_again_after_close(network: &dyn 
     });
     tokio::task::yield_now().await;
     b.close();
-    soon(receiving).await.unwrap().unwrap_err();
+    with_timeout(receiving).await.unwrap().unwrap_err();
     // The old transport still exists, and a stream of it is still open.
     let again = network.open(Some(addr), Limits::default());
     assert_eq!(again.local_addr(), addr);

@@ -171,8 +171,8 @@ impl Alertmanager {
     }
 
     /// Whether it still runs.
-    pub fn runs(&mut self) -> bool {
-        self.process.runs()
+    pub fn is_running(&mut self) -> bool {
+        self.process.is_running()
     }
 
     /// Terminates it gracefully, so that it leaves the cluster.

@@ -45,7 +45,7 @@ enum Command {
     Keys(Keyring),
 }
 
-enum Happening {
+enum StreamEvent {
     Request { from: SocketAddr, label: Label, message: StreamMessage, answer: oneshot::Sender<Option<Bytes>> },
     Reply { exchange: ExchangeId, result: Result<Option<StreamMessage>, String> },
 }
@@ -156,7 +156,7 @@ impl CoreNode {
     }
 
     /// Waits until a message arrived.
-    pub async fn hears(&self, message: impl AsRef<[u8]>) -> Duration {
+    pub async fn wait_for_message(&self, message: impl AsRef<[u8]>) -> Duration {
         let wanted = message.as_ref();
         let what = format!("{} hears {:?}", self.name, String::from_utf8_lossy(&wanted[..wanted.len().min(40)]));
         let shown = async || self.messages().iter().map(|message| message.slice(..message.len().min(40))).collect();
@@ -225,7 +225,7 @@ impl CoreNode {
             content: Vec::new(),
             version: 1,
             local: true,
-            only_ours: false,
+            annulus_only: false,
             payload: message.into(),
             beats: Vec::new(),
             retires: Vec::new(),
@@ -266,7 +266,7 @@ struct Driver {
     transport: Arc<NetTransport>,
     view: Arc<Mutex<View>>,
     muted: Arc<AtomicBool>,
-    happened: mpsc::UnboundedSender<Happening>,
+    happened: mpsc::UnboundedSender<StreamEvent>,
     answers: HashMap<ExchangeId, oneshot::Sender<Option<Bytes>>>,
     next_inbound: u64,
     joins: HashMap<u64, oneshot::Sender<Result<usize, String>>>,
@@ -279,12 +279,12 @@ impl Driver {
     async fn run(
         mut self,
         mut commands: mpsc::UnboundedReceiver<Command>,
-        mut happenings: mpsc::UnboundedReceiver<Happening>,
+        mut happenings: mpsc::UnboundedReceiver<StreamEvent>,
     ) {
         let transport = self.transport.clone();
         let mut packets: Vec<InboundPacket> = Vec::new();
         loop {
-            self.carry_out();
+            self.handle_outputs();
             let deadline = self.swim.next_deadline().unwrap_or_else(|| Instant::now() + Duration::from_secs(3600));
             tokio::select! {
                 received = transport.recv_packets(&mut packets, BATCH) => if received.is_err() { return },
@@ -292,7 +292,7 @@ impl Driver {
                     Ok((stream, from)) => self.accept(stream, from),
                     Err(_) => return,
                 },
-                Some(happening) = happenings.recv() => self.happening(happening),
+                Some(happening) = happenings.recv() => self.handle_stream_event(happening),
                 Some(command) = commands.recv() => self.command(command),
                 () = tokio::time::sleep_until(deadline.into()) => self.swim.handle(Now::read(), Input::Tick),
             }
@@ -329,22 +329,22 @@ impl Driver {
         }
     }
 
-    fn happening(&mut self, happening: Happening) {
+    fn handle_stream_event(&mut self, happening: StreamEvent) {
         let input = match happening {
-            Happening::Request { from, label, message, answer } => {
+            StreamEvent::Request { from, label, message, answer } => {
                 let exchange = ExchangeId(INBOUND | self.next_inbound);
                 self.next_inbound += 1;
                 self.answers.insert(exchange, answer);
                 Input::StreamRequest { exchange, from, label, message }
             }
-            Happening::Reply { exchange, result } => {
+            StreamEvent::Reply { exchange, result } => {
                 Input::StreamReply { exchange, result: result.map_err(Into::into) }
             }
         };
         self.swim.handle(Now::read(), input);
     }
 
-    fn carry_out(&mut self) {
+    fn handle_outputs(&mut self) {
         while let Some(output) = self.swim.poll_output() {
             match output {
                 Output::SendPacket { to, bytes } => {
@@ -380,7 +380,7 @@ impl Driver {
                 Output::Event(event) => self.see(|view| view.events.push(event)),
                 Output::LabelChecked { .. }
                 | Output::Contacted { .. }
-                | Output::Stranger { .. }
+                | Output::PacketRejected { .. }
                 | Output::Twin { .. }
                 | Output::Undialable { .. } => {}
             }
@@ -420,7 +420,7 @@ impl Driver {
             };
             let result = tokio::time::timeout_at(deadline, exchanged).await;
             let result = result.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-            let _ = happened.send(Happening::Reply { exchange, result });
+            let _ = happened.send(StreamEvent::Reply { exchange, result });
         });
     }
 
@@ -434,7 +434,7 @@ impl Driver {
             // Close the stream without a reply if the input is invalid.
             let Ok((label, message)) = read(&mut stream, &options, StreamSide::Accepted).await else { return };
             let (answer, answered) = oneshot::channel();
-            let _ = happened.send(Happening::Request { from, label, message, answer });
+            let _ = happened.send(StreamEvent::Request { from, label, message, answer });
             if let Ok(Some(bytes)) = answered.await {
                 let _ = stream.write_all(&bytes).await;
             }

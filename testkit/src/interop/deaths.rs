@@ -8,7 +8,7 @@ use super::matrix::Scenario;
 
 /// Three clusters of three, in each of which one was killed.
 #[derive(Debug)]
-pub struct Deaths {
+pub struct DetectionTimes {
     /// The time for two Annulus nodes to detect a killed peer.
     pub by_us: Duration,
     /// The time for two peers to detect a killed Annulus node.
@@ -17,12 +17,12 @@ pub struct Deaths {
     pub among_them: Duration,
 }
 
-impl Deaths {
+impl DetectionTimes {
     /// Records all three times, and checks the two that involve Annulus.
     ///
     /// # Panics
     /// If one is both much longer than the time among peers and longer than the protocol allows.
-    pub fn are_noticed_in_time(&self, config: &SwimConfig, passed: impl Fn(Scenario, Duration)) {
+    pub fn assert_within_bound(&self, config: &SwimConfig, passed: impl Fn(Scenario, Duration)) {
         passed(Scenario::TheirDeath, self.by_us);
         passed(Scenario::OurDeath, self.by_them);
         passed(Scenario::DeathAmongThem, self.among_them);

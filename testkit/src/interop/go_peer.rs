@@ -148,7 +148,7 @@ impl GoPeer {
     }
 
     /// Gives a command and waits for the answer.
-    pub async fn ask(&self, command: &str) -> Value {
+    pub async fn try_call(&self, command: &str) -> Value {
         let _alone = self.asking.lock().await;
         let before = self.lines().len();
         {
@@ -160,9 +160,9 @@ impl GoPeer {
         answer().unwrap()
     }
 
-    /// As [`GoPeer::ask`]; fails the test when the peer reports an error.
-    pub async fn tell(&self, command: &str) -> Value {
-        let answer = self.ask(command).await;
+    /// As [`GoPeer::try_call`]; fails the test when the peer reports an error.
+    pub async fn call(&self, command: &str) -> Value {
+        let answer = self.try_call(command).await;
         assert!(answer["error"].is_null(), "{} on {command:.40}: {answer}", self.name);
         answer
     }
@@ -172,7 +172,7 @@ impl GoPeer {
     /// # Errors
     /// The peer's error message, if the join failed.
     pub async fn join(&self, seed: SocketAddr) -> Result<(), String> {
-        let answer = self.ask(&format!("join {seed}")).await;
+        let answer = self.try_call(&format!("join {seed}")).await;
         match answer["error"].as_str() {
             None => Ok(()),
             Some(error) => Err(error.to_owned()),
@@ -181,7 +181,7 @@ impl GoPeer {
 
     /// Returns the name, address and metadata of each alive or suspect member.
     pub async fn members(&self) -> Vec<(String, String, String)> {
-        let answer = self.tell("members").await;
+        let answer = self.call("members").await;
         let text = |member: &Value, what: &str| member[what].as_str().unwrap_or_default().to_owned();
         let members = answer["members"].as_array().unwrap();
         let mut members: Vec<_> = members.iter().map(|m| (text(m, "name"), text(m, "addr"), text(m, "meta"))).collect();
@@ -213,7 +213,7 @@ impl GoPeer {
     }
 
     /// Waits until it receives this user message.
-    pub async fn hears(&self, text: &str) -> Duration {
+    pub async fn wait_for_message(&self, text: &str) -> Duration {
         self.reports("a message", |line| line["event"] == "message" && line["text"] == text).await
     }
 

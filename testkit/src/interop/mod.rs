@@ -39,7 +39,7 @@ macro_rules! for_each_version {
 pub use for_each_version;
 
 /// A timeout that only a hang reaches, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until the condition holds, and returns the elapsed time. On timeout, fails the test and prints the last value.
 ///
@@ -51,7 +51,10 @@ pub async fn until<T: Debug>(what: &str, seen: impl AsyncFn() -> T, mut holds: i
         if holds(&now) {
             return begin.elapsed();
         }
-        assert!(begin.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}; last seen: {now:?}");
+        assert!(
+            begin.elapsed() < WAIT_TIMEOUT,
+            "timed out after {WAIT_TIMEOUT:?} waiting until {what}; last seen: {now:?}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -2,11 +2,11 @@
 
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 
-use crate::running::Running;
+use crate::running::ChildGuard;
 
 /// A running program. Killed when dropped.
 pub struct Process {
-    child: Running,
+    child: ChildGuard,
     log: tempfile::NamedTempFile,
 }
 
@@ -45,8 +45,8 @@ impl Process {
     }
 
     /// Whether it still runs.
-    pub fn runs(&mut self) -> bool {
-        self.child.runs()
+    pub fn is_running(&mut self) -> bool {
+        self.child.is_running()
     }
 
     /// Suspends the process. Connections stay open but get no response.

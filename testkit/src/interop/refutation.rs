@@ -33,7 +33,12 @@ pub async fn peer_refutes(ours: &[&CoreNode], name: &str, pause: impl FnOnce(), 
 
 /// Cuts off an Annulus node until the peer logs a suspicion, then reconnects it. Returns the time until a newcomer that
 /// joins through the peer knew of the refutation.
-pub async fn we_refute(ours: &CoreNode, peer: SocketAddr, log: impl Fn() -> String, newcomer: &CoreNode) -> Duration {
+pub async fn annulus_refutes(
+    ours: &CoreNode,
+    peer: SocketAddr,
+    log: impl Fn() -> String,
+    newcomer: &CoreNode,
+) -> Duration {
     let as_seen_by = |node: &CoreNode| node.member(ours.name()).map(|member| (member.state, member.incarnation));
     let before = ours.member(ours.name()).unwrap().incarnation;
     let suspicion = format!("Suspect {} has failed", ours.name());

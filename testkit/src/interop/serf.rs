@@ -117,7 +117,7 @@ impl Serf {
     }
 
     /// Waits until its handler receives a user event.
-    pub async fn hears(&self, event: &str, payload: &str) -> Duration {
+    pub async fn wait_for_message(&self, event: &str, payload: &str) -> Duration {
         let wanted = format!("{event} {payload}");
         let what = format!("{} hears {event}", self.name);
         until(&what, async || self.events(), |text| text.lines().any(|line| line == wanted)).await

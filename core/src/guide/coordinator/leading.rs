@@ -14,7 +14,7 @@ use crate::kv::Mergeable as _;
 use crate::migration::ParityReport;
 
 /// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
-const MEASURE_CLOCKS: Duration = Duration::from_secs(5);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A decision that this node intends to issue.
 #[derive(Clone, Debug)]
@@ -121,7 +121,7 @@ impl Coordinator {
         match self.leader.decide((id, latest), fleet, self.config.patience, now) {
             Next::Done => self.resign(),
             Next::Wait(waits) => self.waits = waits,
-            Next::Watch => {
+            Next::Soak => {
                 let soak = humantime::format_duration(Duration::from_millis(latest.soak_ms)).to_string();
                 self.waits = vec![format!("the canary nodes to stay healthy for {}", soak.replace(' ', ""))];
             }
@@ -158,10 +158,9 @@ impl Coordinator {
     /// Returns whether the leader should now send a decision directly to all nodes, which also measures their clocks.
     pub fn should_announce(&mut self, (id, epoch): (&EpochId, &Epoch), now: Instant) -> bool {
         let repeats = matches!(epoch.step, Step::Prepare { .. } | Step::Commit { only: Some(_), .. });
-        let is_due = self
-            .announced
-            .as_ref()
-            .is_none_or(|(last, at)| last != id || (repeats && now.saturating_duration_since(*at) >= MEASURE_CLOCKS));
+        let is_due = self.announced.as_ref().is_none_or(|(last, at)| {
+            last != id || (repeats && now.saturating_duration_since(*at) >= CLOCK_CHECK_INTERVAL)
+        });
         if is_due {
             self.announced = Some((id.clone(), now));
         }

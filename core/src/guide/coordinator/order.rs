@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Coordinator, Proposal};
-use crate::guide::{Ack, Epoch, EpochId, Fleet, Stage, Step, aim, few, reached};
+use crate::guide::{Ack, Epoch, EpochId, Fleet, Stage, Step, reached, retarget, summarize};
 use crate::migration::MigrationStatus;
 
 /// An operator's request to move the fleet to a stage.
@@ -71,7 +71,7 @@ impl Coordinator {
         let follows = self.chain.latest().map(|(id, _)| id.clone()).unwrap_or_default();
         let running = self.running(goal)?;
         let epoch = match running {
-            Some(latest) => aim((&follows, latest), goal)?,
+            Some(latest) => retarget((&follows, latest), goal)?,
             None => self.first(&follows, goal, status),
         };
         let stage = epoch.stage;
@@ -153,7 +153,7 @@ impl Proposal {
         if away.is_empty() && !fleet.nodes.is_empty() {
             return Ok(());
         }
-        let named = if away.is_empty() { "no nodes are visible".to_owned() } else { few(&away) };
+        let named = if away.is_empty() { "no nodes are visible".to_owned() } else { summarize(&away) };
         Err(NotStarted::Waiting(format!(
             "cannot start the migration until all nodes are at {stage}. These nodes are at another stage or have not \
              reported: {named}"

@@ -9,7 +9,7 @@ use crate::migration::RuntimeMulti;
 fn following(epoch: Epoch) -> Coordinator {
     let mut coordinator = Coordinator::new(config("a"), Follower::default());
     coordinator.set_loaded();
-    coordinator.see(&vec![epoch].into(), Now::read()).unwrap();
+    coordinator.adopt(&vec![epoch].into(), Now::read()).unwrap();
     coordinator
 }
 
@@ -27,7 +27,7 @@ fn settings_wait_for_the_stores_and_a_decision_overrules_the_file() {
     assert!(!restarted.acknowledge(&status_at(Stage::Sealed), &[], Now::read()));
     restarted.set_loaded();
     let runtime = Stage::Sealed.runtime(STORES.0, STORES.1);
-    assert_eq!(restarted.settings(), Some(MirrorSettings { runtime, guided: true, given_up: true }));
+    assert_eq!(restarted.settings(), Some(MirrorSettings { runtime, guided: true, retired: true }));
     restarted.set_file(RuntimeMulti::default());
     assert!(!restarted.overrules_file());
     restarted.set_file(RuntimeMulti { primary: None, mirror_enabled: Some(true) });
@@ -39,10 +39,10 @@ fn settings_wait_for_the_stores_and_a_decision_overrules_the_file() {
 fn a_node_that_missed_the_rollback_applies_it_when_the_migration_is_cancelled() {
     let mut coordinator = following(rest(Stage::Flipped, Stage::Flipped));
     let cancelled = Epoch { number: 9, releases: true, ..rest(Stage::Wired, Stage::Wired) };
-    let adopted = coordinator.see(&vec![cancelled].into(), Now::read()).unwrap();
+    let adopted = coordinator.adopt(&vec![cancelled].into(), Now::read()).unwrap();
     let runtime = Stage::Wired.runtime(STORES.0, STORES.1);
-    assert_eq!(adopted.last_settings, Some(MirrorSettings { runtime, guided: true, given_up: false }));
-    let from_file = MirrorSettings { runtime: RuntimeMulti::default(), guided: false, given_up: false };
+    assert_eq!(adopted.last_settings, Some(MirrorSettings { runtime, guided: true, retired: false }));
+    let from_file = MirrorSettings { runtime: RuntimeMulti::default(), guided: false, retired: false };
     assert_eq!(coordinator.settings(), Some(from_file));
 }
 
@@ -80,8 +80,8 @@ fn a_blocked_step_times_out_when_its_countdown_ends() {
         assert!(coordinator.step((&id, &epoch), &silent, now).is_none());
         assert_eq!(coordinator.countdown(now), Some(Countdown { timeout_ms, soak_ms: None, steady_ms: None }));
     }
-    let given_up = coordinator.step((&id, &epoch), &silent, start + Duration::from_secs(601)).unwrap();
-    assert_eq!(given_up.epoch.goal, Stage::Wired);
+    let retired = coordinator.step((&id, &epoch), &silent, start + Duration::from_secs(601)).unwrap();
+    assert_eq!(retired.epoch.goal, Stage::Wired);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn the_soak_counts_down_once_the_canaries_have_flipped() {
     let step = Step::Commit { next: Stage::Flipped, only: Some(["a".to_owned()].into()) };
     let epoch = Epoch { number: 1, step, soak_ms: 30_000, ..rest(Stage::Shadow, Stage::Flipped) };
     let (id, start) = (epoch.id(), Now::read());
-    coordinator.see(&vec![epoch.clone()].into(), start).unwrap();
+    coordinator.adopt(&vec![epoch.clone()].into(), start).unwrap();
     coordinator.take_lead();
     for (stage, seconds, left) in
         [(Stage::Shadow, 0, None), (Stage::Flipped, 0, Some(30)), (Stage::Flipped, 12, Some(18))]

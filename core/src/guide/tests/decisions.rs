@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::super::*;
-use super::{ack, because, rest};
+use super::{ack, blocker, rest};
 use crate::clock::Now;
 use crate::kv::{Mergeable, laws};
 use crate::migration::{Objection, Phase};
 
 /// A fleet in which every node applies each decision immediately.
-struct Obedient {
+struct InstantFleet {
     followers: BTreeMap<String, Follower>,
     chain: Chain,
     closed: BTreeMap<String, Objection>,
 }
 
-impl Obedient {
+impl InstantFleet {
     fn new(first: Epoch) -> Self {
         let mut chain = Chain::default();
         chain.push(first);
@@ -29,7 +29,7 @@ impl Obedient {
         let latest = self.chain.latest().unwrap();
         let mut fleet = Fleet::default();
         for (node, follower) in &mut self.followers {
-            follower.see(latest.0, latest.1);
+            follower.adopt(latest.0, latest.1);
             let said = Ack { closed: self.closed.clone(), ..ack(follower, follower.target(node).unwrap()) };
             fleet.nodes.insert(node.clone(), Some(said));
         }
@@ -57,23 +57,23 @@ impl Obedient {
 
 #[test]
 fn fleet_advances_and_rolls_back_but_cannot_roll_back_once_finished() {
-    let mut fleet = Obedient::new(rest(Stage::Wired, Stage::Flipped));
+    let mut fleet = InstantFleet::new(rest(Stage::Wired, Stage::Flipped));
     assert_eq!(fleet.go(), [Stage::Wired, Stage::Dual, Stage::Shadow, Stage::Flipped]);
-    let back = aim(fleet.chain.latest().unwrap(), Stage::Dual).unwrap();
+    let back = retarget(fleet.chain.latest().unwrap(), Stage::Dual).unwrap();
     fleet.chain.push(back);
     assert_eq!(fleet.go(), [Stage::Flipped, Stage::Shadow, Stage::Dual]);
-    let on = aim(fleet.chain.latest().unwrap(), Stage::Clean).unwrap();
+    let on = retarget(fleet.chain.latest().unwrap(), Stage::Clean).unwrap();
     fleet.chain.push(on);
     assert_eq!(fleet.go().last(), Some(&Stage::Clean));
-    let refused = aim(fleet.chain.latest().unwrap(), Stage::Flipped).unwrap_err();
+    let refused = retarget(fleet.chain.latest().unwrap(), Stage::Flipped).unwrap_err();
     assert!(refused.contains("cannot roll back"), "{refused}");
     assert_eq!(fleet.chain.breaks(), []);
 }
 
 #[test]
 fn closed_gate_blocks_the_fleet_until_overridden() {
-    let mut fleet = Obedient::new(rest(Stage::Wired, Stage::Dual));
-    fleet.closed.insert("size".to_owned(), because("too large"));
+    let mut fleet = InstantFleet::new(rest(Stage::Wired, Stage::Dual));
+    fleet.closed.insert("size".to_owned(), blocker("too large"));
     fleet.step(false, true);
     let (next, _) = fleet.step(false, true);
     assert!(matches!(&next, Next::Wait(waits) if waits.len() == 3 && waits[0] == "a: size: too large"), "{next:?}");
@@ -81,7 +81,7 @@ fn closed_gate_blocks_the_fleet_until_overridden() {
         matches!(fleet.step(true, true), (Next::Issue(epoch), _) if epoch.step == Step::Rest && epoch.goal == Stage::Wired)
     );
     let overrides = BTreeMap::from([("size".to_owned(), "one value, which nobody needs".to_owned())]);
-    let again = Epoch { overrides, ..aim(fleet.chain.latest().unwrap(), Stage::Dual).unwrap() };
+    let again = Epoch { overrides, ..retarget(fleet.chain.latest().unwrap(), Stage::Dual).unwrap() };
     fleet.chain.push(again);
     assert_eq!(fleet.go().last(), Some(&Stage::Dual));
 }
@@ -109,8 +109,8 @@ fn decision_log_reports_when_the_current_stage_was_reached() {
     let mut chain = Chain::default();
     assert_eq!(chain.since(), None);
     let first = Epoch { unix_ms: 5, ..rest(Stage::Flipped, Stage::Sealed) };
-    let there = Epoch { unix_ms: 70, ..first.then(&first.id(), Stage::Sealed, Step::Rest, Stage::Sealed) };
-    let on = Epoch { unix_ms: 90, ..aim((&there.id(), &there), Stage::Clean).unwrap() };
+    let there = Epoch { unix_ms: 70, ..first.successor(&first.id(), Stage::Sealed, Step::Rest, Stage::Sealed) };
+    let on = Epoch { unix_ms: 90, ..retarget((&there.id(), &there), Stage::Clean).unwrap() };
     [first, there, on].into_iter().for_each(|epoch| chain.push(epoch));
     assert_eq!(chain.since(), Some(70));
 }
@@ -118,12 +118,12 @@ fn decision_log_reports_when_the_current_stage_was_reached() {
 #[test]
 fn canary_flips_first_and_the_rest_follow_after_a_healthy_soak() {
     let canary = Some(BTreeSet::from(["b".to_owned()]));
-    let mut fleet = Obedient::new(Epoch { canary, ..rest(Stage::Shadow, Stage::Flipped) });
+    let mut fleet = InstantFleet::new(Epoch { canary, ..rest(Stage::Shadow, Stage::Flipped) });
     let (shadow, flipped) = (Stage::Shadow, Stage::Flipped);
     fleet.step(false, false);
     fleet.step(false, false);
     let (next, stages) = fleet.step(false, false);
-    assert_eq!(next, Next::Watch);
+    assert_eq!(next, Next::Soak);
     assert_eq!(stages, [shadow, flipped, shadow]);
     fleet.step(false, true);
     assert_eq!(fleet.step(false, false).1, [flipped; 3]);
@@ -131,7 +131,7 @@ fn canary_flips_first_and_the_rest_follow_after_a_healthy_soak() {
 
 #[test]
 fn unresponsive_node_triggers_a_fleet_rollback() {
-    let mut fleet = Obedient::new(rest(Stage::Shadow, Stage::Flipped));
+    let mut fleet = InstantFleet::new(rest(Stage::Shadow, Stage::Flipped));
     fleet.step(false, true);
     fleet.step(false, true);
     // This node receives no further decisions.
@@ -139,7 +139,7 @@ fn unresponsive_node_triggers_a_fleet_rollback() {
     let latest = fleet.chain.latest().unwrap();
     let mut all = Fleet::default();
     for (node, follower) in &mut fleet.followers {
-        follower.see(latest.0, latest.1);
+        follower.adopt(latest.0, latest.1);
         all.nodes.insert(node.clone(), Some(ack(follower, follower.target(node).unwrap())));
     }
     all.nodes.insert("c".to_owned(), Some(ack(&deaf, Stage::Shadow)));
@@ -158,7 +158,7 @@ fn decision_log_merges_keeps_100_entries_and_detects_tampering() {
     for number in 0..120 {
         let goal = if number % 2 == 0 { Stage::Dual } else { Stage::Wired };
         let last: &Epoch = epochs.last().unwrap();
-        epochs.push(aim((&last.id(), last), goal).unwrap());
+        epochs.push(retarget((&last.id(), last), goal).unwrap());
     }
     let whole = Chain::from(epochs.clone());
     assert_eq!((whole.iter().count(), whole.breaks().len()), (100, 0));
@@ -191,12 +191,12 @@ fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
         (Stage::Flipped, Stage::Shadow, None),
         (Stage::Dual, Stage::Wired, Some("mirror_enabled: true, primary: consul")),
     ] {
-        let mut fleet = Obedient::new(rest(stage, goal));
+        let mut fleet = InstantFleet::new(rest(stage, goal));
         fleet.step(false, true);
         let (id, latest) = fleet.chain.latest().unwrap();
         let mut all = Fleet { others: ["mimir-1".to_owned()].into(), ..Fleet::default() };
         for (node, follower) in &mut fleet.followers {
-            follower.see(id, latest);
+            follower.adopt(id, latest);
             all.nodes.insert(node.clone(), Some(ack(follower, stage)));
         }
         match (advance((id, latest), &all, false, true), first) {
@@ -215,7 +215,7 @@ fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
 #[test]
 fn dead_canary_triggers_rollback_and_a_timed_out_abort_does_not_release_the_fleet() {
     let canary = Some(BTreeSet::from(["b".to_owned()]));
-    let mut fleet = Obedient::new(Epoch { canary, ..rest(Stage::Shadow, Stage::Flipped) });
+    let mut fleet = InstantFleet::new(Epoch { canary, ..rest(Stage::Shadow, Stage::Flipped) });
     fleet.step(false, false);
     fleet.step(false, false);
     fleet.step(false, false);
@@ -223,14 +223,14 @@ fn dead_canary_triggers_rollback_and_a_timed_out_abort_does_not_release_the_flee
     assert!(matches!(fleet.step(false, true).0, Next::Wait(_)), "a dead canary never passes the soak");
     assert!(matches!(fleet.step(true, true).0, Next::Issue(epoch) if epoch.step == Step::Return));
 
-    let mut fleet = Obedient::new(Epoch { releases: true, ..rest(Stage::Flipped, Stage::Wired) });
-    fleet.closed.insert("rollback".to_owned(), because("stale"));
+    let mut fleet = InstantFleet::new(Epoch { releases: true, ..rest(Stage::Flipped, Stage::Wired) });
+    fleet.closed.insert("rollback".to_owned(), blocker("stale"));
     fleet.step(false, true);
     fleet.step(true, true);
     let (_, latest) = fleet.chain.latest().unwrap();
     assert_eq!((latest.stage, latest.goal, latest.is_released()), (Stage::Flipped, Stage::Flipped, false));
     fleet.closed.clear();
-    let back = Epoch { releases: true, ..aim(fleet.chain.latest().unwrap(), Stage::Wired).unwrap() };
+    let back = Epoch { releases: true, ..retarget(fleet.chain.latest().unwrap(), Stage::Wired).unwrap() };
     fleet.chain.push(back);
     for _ in 0..20 {
         if fleet.chain.latest().unwrap().1.is_released() {
@@ -242,32 +242,32 @@ fn dead_canary_triggers_rollback_and_a_timed_out_abort_does_not_release_the_flee
 }
 
 /// A fleet whose canary `b` has reached the goal and is observed for a minute.
-struct Watched {
-    fleet: Obedient,
+struct SoakingFleet {
+    fleet: InstantFleet,
     answers: Fleet,
     leader: Leader,
     begun: Instant,
 }
 
-impl Watched {
+impl SoakingFleet {
     fn new() -> Self {
         let canary = Some(BTreeSet::from(["b".to_owned()]));
-        let mut fleet = Obedient::new(Epoch { canary, soak_ms: 60_000, ..rest(Stage::Shadow, Stage::Flipped) });
+        let mut fleet = InstantFleet::new(Epoch { canary, soak_ms: 60_000, ..rest(Stage::Shadow, Stage::Flipped) });
         fleet.step(false, false);
         fleet.step(false, false);
         let mut answers = Fleet::default();
         let (id, latest) = fleet.chain.latest().unwrap();
         for (node, follower) in &mut fleet.followers {
-            follower.see(id, latest);
+            follower.adopt(id, latest);
             answers.nodes.insert(node.clone(), Some(ack(follower, follower.target(node).unwrap())));
         }
         Self { fleet, answers, leader: Leader::default(), begun: Now::read().mono }
     }
 
     /// Makes a node report one closed gate, or all gates open. The node's clock is arbitrary.
-    fn says(&mut self, node: &str, closed: Option<&str>) {
+    fn report(&mut self, node: &str, closed: Option<&str>) {
         let ack = self.answers.nodes.get_mut(node).unwrap().as_mut().unwrap();
-        ack.closed = closed.map(|gate| (gate.to_owned(), because("it is so"))).into_iter().collect();
+        ack.closed = closed.map(|gate| (gate.to_owned(), blocker("it is so"))).into_iter().collect();
         ack.unix_ms = 7_200_000 - ack.unix_ms - 1;
     }
 
@@ -277,13 +277,13 @@ impl Watched {
         self.leader.decide(self.fleet.chain.latest().unwrap(), &self.answers, Patience::default(), now)
     }
 
-    fn goes_back(&mut self, seconds: u64, why: &str) {
+    fn assert_rolls_back(&mut self, seconds: u64, why: &str) {
         let next = self.at(seconds);
         let is_back = |epoch: &Epoch| epoch.step == Step::Return && epoch.reason.contains(why);
         assert!(matches!(&next, Next::Issue(epoch) if is_back(epoch)), "{next:?}");
     }
 
-    fn goes_on(&mut self, seconds: u64) {
+    fn assert_proceeds(&mut self, seconds: u64) {
         let next = self.at(seconds);
         let all = Step::Commit { next: Stage::Flipped, only: None };
         assert!(matches!(&next, Next::Issue(epoch) if epoch.step == all), "{next:?}");
@@ -292,86 +292,86 @@ impl Watched {
 
 #[test]
 fn canary_soak_uses_the_leader_clock_and_restarts_after_a_closed_gate() {
-    let mut watched = Watched::new();
-    assert_eq!(watched.at(0), Next::Watch);
-    watched.says("b", Some("ready"));
+    let mut watched = SoakingFleet::new();
+    assert_eq!(watched.at(0), Next::Soak);
+    watched.report("b", Some("ready"));
     assert!(matches!(watched.at(50), Next::Wait(waits) if waits == ["b: ready: it is so"]));
-    watched.says("b", None);
-    assert_eq!(watched.at(62), Next::Watch);
-    assert_eq!(watched.at(121), Next::Watch);
-    watched.goes_on(123);
+    watched.report("b", None);
+    assert_eq!(watched.at(62), Next::Soak);
+    assert_eq!(watched.at(121), Next::Soak);
+    watched.assert_proceeds(123);
 }
 
 #[test]
 fn unhealthy_canary_triggers_a_fleet_rollback() {
-    let mut watched = Watched::new();
-    assert_eq!(watched.at(0), Next::Watch);
-    watched.says("b", Some("ready"));
+    let mut watched = SoakingFleet::new();
+    assert_eq!(watched.at(0), Next::Soak);
+    watched.report("b", Some("ready"));
     for seconds in [50, 60, 65] {
         assert!(matches!(watched.at(seconds), Next::Wait(_)), "{seconds}");
     }
-    watched.goes_back(66, "b: ready");
+    watched.assert_rolls_back(66, "b: ready");
 
     // The time counts from the canary's flip, which may take up to a minute.
-    let mut watched = Watched::new();
+    let mut watched = SoakingFleet::new();
     let flipped = watched.answers.nodes.insert("b".to_owned(), None).unwrap();
     for seconds in [0, 20] {
         assert!(matches!(watched.at(seconds), Next::Wait(_)), "{seconds}");
     }
     watched.answers.nodes.insert("b".to_owned(), flipped);
-    watched.says("b", Some("ready"));
+    watched.report("b", Some("ready"));
     for seconds in [21, 36] {
         assert!(matches!(watched.at(seconds), Next::Wait(_)), "{seconds}");
     }
-    watched.goes_back(37, "b: ready");
+    watched.assert_rolls_back(37, "b: ready");
 
     // A gate closes repeatedly, but never for long.
-    let mut watched = Watched::new();
+    let mut watched = SoakingFleet::new();
     for turn in 0..66 {
-        watched.says("b", (turn % 2 == 1).then_some("lag"));
-        assert!(matches!(watched.at(10 * turn), Next::Watch | Next::Wait(_)), "{turn}");
+        watched.report("b", (turn % 2 == 1).then_some("lag"));
+        assert!(matches!(watched.at(10 * turn), Next::Soak | Next::Wait(_)), "{turn}");
     }
-    watched.goes_back(661, "b: lag");
+    watched.assert_rolls_back(661, "b: lag");
 }
 
 #[test]
 fn canary_gets_one_minute_for_its_first_parity_check() {
-    let mut watched = Watched::new();
+    let mut watched = SoakingFleet::new();
     let why = crate::migration::Objection::NotCompared { age_ms: None, error: None };
     watched.answers.nodes.get_mut("b").unwrap().as_mut().unwrap().closed.insert("parity".to_owned(), why);
     for seconds in [0, 20, 60, 61, 76] {
         assert!(matches!(watched.at(seconds), Next::Wait(_)), "{seconds}");
     }
-    watched.goes_back(77, "b: parity");
+    watched.assert_rolls_back(77, "b: parity");
 }
 
 #[test]
 fn node_joining_during_the_canary_soak_gets_time_to_acknowledge() {
-    let mut watched = Watched::new();
-    assert_eq!(watched.at(0), Next::Watch);
-    assert_eq!(watched.at(59), Next::Watch);
+    let mut watched = SoakingFleet::new();
+    assert_eq!(watched.at(0), Next::Soak);
+    assert_eq!(watched.at(59), Next::Soak);
     watched.answers.nodes.insert("d".to_owned(), None);
     for seconds in [61, 600] {
         assert!(matches!(watched.at(seconds), Next::Wait(waits) if waits == ["d has not answered"]), "{seconds}");
     }
     let answer = watched.answers.nodes["a"].clone();
     watched.answers.nodes.insert("d".to_owned(), answer);
-    watched.goes_on(601);
+    watched.assert_proceeds(601);
 }
 
 #[test]
 fn non_canary_nodes_flip_only_while_their_gates_are_open() {
-    let mut watched = Watched::new();
-    assert_eq!(watched.at(0), Next::Watch);
-    watched.says("a", Some("members"));
-    assert_eq!(watched.at(60), Next::Watch, "its gates do not matter during the soak");
+    let mut watched = SoakingFleet::new();
+    assert_eq!(watched.at(0), Next::Soak);
+    watched.report("a", Some("members"));
+    assert_eq!(watched.at(60), Next::Soak, "its gates do not matter during the soak");
     assert!(matches!(watched.at(61), Next::Wait(waits) if waits == ["a: members: it is so"]));
-    watched.says("a", None);
-    watched.goes_on(62);
+    watched.report("a", None);
+    watched.assert_proceeds(62);
 
-    let mut watched = Watched::new();
-    assert_eq!(watched.at(0), Next::Watch);
-    watched.says("a", Some("members"));
+    let mut watched = SoakingFleet::new();
+    assert_eq!(watched.at(0), Next::Soak);
+    watched.report("a", Some("members"));
     assert!(matches!(watched.at(61), Next::Wait(_)));
-    watched.goes_back(662, "a: members");
+    watched.assert_rolls_back(662, "a: members");
 }

@@ -21,20 +21,20 @@ use crate::wire::message::{MemberState, VSN, WireIp};
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// A member that has been silent for this long is considered dead.
-const SILENT: Duration = Duration::from_secs(6);
+const DEAD_AFTER: Duration = Duration::from_secs(6);
 
 /// How long a starting node waits to read the decisions from the stores.
-const FIRST_LOOK: Duration = Duration::from_secs(15);
+const INITIAL_READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// After this long without progress, the operator repeats the order on another node.
-const AGAIN: Duration = Duration::from_secs(5);
+const ORDER_RETRY: Duration = Duration::from_secs(5);
 
 /// Shorter than the production timeouts, which would leave most runs waiting.
 const PATIENCE: Patience = Patience { prepare: Duration::from_secs(60), commit: Duration::from_secs(20) };
 
 /// The state of a guided migration on all nodes and stores.
 #[derive(Default)]
-pub(super) struct Guides {
+pub(super) struct Coordinators {
     /// The decisions in the central store.
     pub(super) server: Chain,
     pub(super) members: Vec<Member>,
@@ -69,7 +69,7 @@ impl Member {
     }
 }
 
-pub(super) type Shared = Rc<RefCell<Guides>>;
+pub(super) type Shared = Rc<RefCell<Coordinators>>;
 
 fn name(n: usize) -> String {
     format!("node-{n}")
@@ -110,9 +110,9 @@ fn turn(world: &mut World, shared: Shared) {
     world.plan(world.at + PERIOD, move |world| turn(world, shared));
 }
 
-impl Guides {
+impl Coordinators {
     /// Schedules an operator who orders the fleet to `goal` and keeps retrying.
-    pub(super) fn wish(shared: &Shared, world: &mut World, at: Duration, goal: Stage, first: Vec<usize>) {
+    pub(super) fn schedule_order(shared: &Shared, world: &mut World, at: Duration, goal: Stage, first: Vec<usize>) {
         let shared = shared.clone();
         world.plan(at, move |_| {
             let mut guides = shared.borrow_mut();
@@ -130,11 +130,11 @@ impl Guides {
         }
         self.gossip(world, n);
         if world.nodes[n].go.is_some() {
-            return self.by_hand(world, n);
+            return self.edit_runtime_file(world, n);
         }
         let members = self.member_list(world, n);
         self.members[n].coordinator.observe(&members, world.now().mono);
-        self.look(world, n);
+        self.poll_decisions(world, n);
         self.apply(world, n);
         self.answer(world, n);
         if self.members[n].coordinator.leads() {
@@ -165,7 +165,7 @@ impl Guides {
     /// Returns the nodes that node `n` considers alive.
     fn seen(&self, world: &World, n: usize) -> Vec<usize> {
         let heard = &self.members[n].heard;
-        heard.iter().filter(|(_, at)| world.at - **at < SILENT).map(|(node, _)| *node).collect()
+        heard.iter().filter(|(_, at)| world.at - **at < DEAD_AFTER).map(|(node, _)| *node).collect()
     }
 
     /// Returns the live members as node `n` sees them, sorted by name.
@@ -188,16 +188,16 @@ impl Guides {
     }
 
     /// Delivers the decisions that have reached node `n`.
-    fn look(&mut self, world: &mut World, n: usize) {
+    fn poll_decisions(&mut self, world: &mut World, n: usize) {
         let member = &mut self.members[n];
         if world.at < member.deaf_until {
             return;
         }
-        if world.consul.up || world.at - member.begun > FIRST_LOOK {
+        if world.consul.up || world.at - member.begun > INITIAL_READ_TIMEOUT {
             member.coordinator.set_loaded();
         }
         for chain in world.consul.up.then_some(&self.server).into_iter().chain([&member.gossip]) {
-            if let Some(settings) = member.coordinator.see(chain, world.now()).and_then(|new| new.last_settings) {
+            if let Some(settings) = member.coordinator.adopt(chain, world.now()).and_then(|new| new.last_settings) {
                 configure(world, n, settings);
             }
         }
@@ -263,12 +263,12 @@ impl Guides {
 
     /// Orders the fleet to `goal` through node `n`.
     pub(super) fn order(&mut self, world: &mut World, n: usize, goal: Stage, first: &[usize]) -> Result<(), String> {
-        self.look(world, n);
+        self.poll_decisions(world, n);
         let fleet = self.fleet(world, n);
         let coordinator = &self.members[n].coordinator;
         let back = coordinator.chain().latest().is_some_and(|(_, latest)| goal < latest.stage);
         let canary = first.iter().copied().map(name).collect();
-        // The operator confirms that the Go nodes' files are updated manually. `by_hand` does that at each stage.
+        // The operator confirms that the Go nodes' files are updated manually. `edit_runtime_file` does that at each stage.
         let has_others = world.nodes.iter().any(|node| node.go.is_some());
         let overrides = has_others.then(|| ("others".to_owned(), "by hand".to_owned())).into_iter().collect();
         let order = Order { back, canary, soak_ms: 10_000, overrides, ..order(goal) };
@@ -285,7 +285,7 @@ impl Guides {
     pub(super) fn rests_at(&self, world: &World, stage: Stage) -> bool {
         let runtime = stage.runtime(STORES.0, STORES.1);
         let is_there = |(node, member): (&Node, &Member)| {
-            let latest = member.coordinator.follower().memory().map(|memory| &memory.epoch);
+            let latest = member.coordinator.follower().persisted().map(|persisted| &persisted.epoch);
             !node.alive
                 || node.go.is_some()
                 || (node.file == runtime
@@ -299,7 +299,7 @@ impl Guides {
     fn give_orders(&mut self, world: &mut World) {
         let Some((goal, first)) = self.wish.clone() else { return };
         let is_led = self.members.iter().any(|member| member.coordinator.leads());
-        if is_led || self.rests_at(world, goal) || (!self.ordered.is_zero() && world.at - self.ordered < AGAIN) {
+        if is_led || self.rests_at(world, goal) || (!self.ordered.is_zero() && world.at - self.ordered < ORDER_RETRY) {
             return;
         }
         self.ordered = world.at;
@@ -314,9 +314,9 @@ impl Guides {
     }
 
     /// Edits the runtime file of a node that does not follow decisions, as the command instructs the operator to.
-    fn by_hand(&self, world: &mut World, n: usize) {
-        let known = self.members.iter().filter_map(|member| member.coordinator.follower().memory());
-        let Some(latest) = known.max_by_key(|memory| memory.id.number) else { return };
+    fn edit_runtime_file(&self, world: &mut World, n: usize) {
+        let known = self.members.iter().filter_map(|member| member.coordinator.follower().persisted());
+        let Some(latest) = known.max_by_key(|persisted| persisted.id.number) else { return };
         let runtime = latest.epoch.stage.runtime(STORES.0, STORES.1);
         if latest.epoch.step == Step::Rest && world.nodes[n].file != runtime {
             world.runtime(n, runtime);
@@ -346,7 +346,7 @@ impl Guides {
 fn configure(world: &mut World, n: usize, settings: MirrorSettings) {
     let node = &mut world.nodes[n];
     node.core.set_guided(settings.guided);
-    node.core.set_given_up(settings.given_up);
+    node.core.set_retired(settings.retired);
     if node.view.waiting_for_runtime || node.file != settings.runtime {
         world.runtime(n, settings.runtime);
     }

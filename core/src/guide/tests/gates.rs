@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::gates::{Passage, closed};
+use super::super::gates::{Transition, closed};
 use super::*;
 use crate::clock::Now;
 use crate::migration::tests::world::{Fault, secs};
@@ -16,7 +16,7 @@ use crate::swim::{Member, Trailer};
 use crate::wire::message::{MemberState, VSN, WireIp};
 
 /// Node `a` of a ring of four, which has been steady for long.
-struct Scene {
+struct Fixture {
     gates: RingGates,
     now: Now,
     /// Instances, with the age of their heartbeats in seconds.
@@ -24,17 +24,17 @@ struct Scene {
     members: Vec<&'static str>,
     mismatches: u64,
     window: Duration,
-    goes_first: bool,
+    is_canary: bool,
 }
 
 const OPEN: [&str; 0] = [];
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let members = vec!["a", "b", "c", "d"];
         let (gates, ages) = (RingGates::new("ring", secs(15), secs(120)), members.iter().map(|id| (*id, 0)).collect());
         let mut scene =
-            Self { gates, now: Now::read(), ages, members, mismatches: 0, window: secs(1), goes_first: false };
+            Self { gates, now: Now::read(), ages, members, mismatches: 0, window: secs(1), is_canary: false };
         assert_eq!(scene.after(0), ["steady"], "the node has just started");
         assert_eq!(scene.after(120), OPEN);
         scene
@@ -53,9 +53,9 @@ impl Scene {
         let options = RingOptions { heartbeat_timeout: secs(60), ..RingOptions::default() };
         let ring = &Snapshot::build(&desc, &options, self.now.unix);
         let members: Vec<_> = self.members.iter().map(|name| self.member(name)).collect();
-        let Self { mismatches, window, goes_first, .. } = *self;
-        let sight = RingSight { own: "a", ring, members: &members, mismatches, window, goes_first };
-        self.gates.look(&sight, self.now).into_iter().map(|(gate, _)| gate).collect()
+        let Self { mismatches, window, is_canary, .. } = *self;
+        let sight = RingObservation { own: "a", ring, members: &members, mismatches, window, is_canary };
+        self.gates.evaluate(&sight, self.now).into_iter().map(|(gate, _)| gate).collect()
     }
 
     fn member(&self, name: &str) -> Arc<Member> {
@@ -76,7 +76,7 @@ impl Scene {
 
 #[test]
 fn live_instance_without_a_gossip_member_closes_the_islands_gate() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     scene.members = vec!["a", "b", "c", "querier"];
     assert_eq!(scene.after(1), ["islands"]);
     scene.members = vec!["a", "b", "c", "d-5f3a09bc"];
@@ -88,7 +88,7 @@ fn live_instance_without_a_gossip_member_closes_the_islands_gate() {
 
 #[test]
 fn steady_gate_opens_two_minutes_after_the_last_ring_change() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     scene.ages.remove("d");
     assert_eq!([scene.after(1), scene.after(119)], [["steady"]; 2]);
     assert_eq!(scene.after(1), OPEN);
@@ -96,7 +96,7 @@ fn steady_gate_opens_two_minutes_after_the_last_ring_change() {
 
 #[test]
 fn lookup_mismatch_closes_the_gate_for_two_heartbeats() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     scene.mismatches = 1;
     assert_eq!([scene.after(1), scene.after(31)], [["lookups"]; 2]);
     assert_eq!(scene.after(1), OPEN);
@@ -104,7 +104,7 @@ fn lookup_mismatch_closes_the_gate_for_two_heartbeats() {
 
 #[test]
 fn a_flip_must_fit_four_times_into_the_heartbeat_timeout() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     scene.window = secs(15);
     assert_eq!(scene.after(1), OPEN);
     scene.window = secs(16);
@@ -113,10 +113,10 @@ fn a_flip_must_fit_four_times_into_the_heartbeat_timeout() {
 
 #[test]
 fn canary_health_is_compared_with_its_pre_flip_baseline() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     scene.ages.insert("d", 100);
     assert_eq!(scene.after(1), OPEN);
-    scene.goes_first = true;
+    scene.is_canary = true;
     scene.ages.insert("c", 100);
     assert_eq!(scene.after(1), OPEN, "one more unhealthy instance is tolerated");
     scene.ages.insert("b", 40);
@@ -131,7 +131,7 @@ fn minor_version_mismatch_or_clock_skew_blocks_the_flip_but_not_rollback() {
         let next = Stage::Shadow.toward(goal).unwrap();
         let chain = Chain::from(vec![Epoch { step: Step::Prepare { next }, ..rest(Stage::Shadow, goal) }]);
         let ((id, epoch), mut follower) = (chain.latest().unwrap(), Follower::default());
-        follower.see(id, epoch);
+        follower.adopt(id, epoch);
         let answer = Ack { version: version.to_owned(), ..ack(&follower, Stage::Shadow) };
         let mut fleet = Fleet { nodes: [("a".to_owned(), Some(answer))].into(), ..Fleet::default() };
         compare_nodes(&mut fleet, Some(epoch), "0.2.0", &[("a".to_owned(), ahead)].into());
@@ -152,7 +152,7 @@ fn each_gate_blocks_only_its_own_transitions() {
     let status = crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0].core.status(Now::read());
     let steps =
         [(Wired, Dual), (Dual, Shadow), (Shadow, Flipped), (Flipped, Sealed), (Flipped, Shadow), (Shadow, Dual)];
-    let passages = steps.map(|(at, next)| Passage::between(at, next));
+    let transitions = steps.map(|(at, next)| Transition::between(at, next));
     for (gates, expected) in [
         // The steps above, and the soak.
         ("keys size", "xxx.x.x"),
@@ -164,11 +164,12 @@ fn each_gate_blocks_only_its_own_transitions() {
         ("primary health watch", "......x"),
     ] {
         for gate in gates.split(' ') {
-            let gates = vec![Gate::new(gate, Err(because("")))];
+            let gates = vec![Gate::new(gate, Err(blocker("")))];
             let status = MigrationStatus { gates, rollback: Rollback::Safe, ..status.clone() };
-            let holds = |passage: Option<Passage>| passage.is_some_and(|way| !closed(&status, &[], way).is_empty());
-            let all = passages.into_iter().chain([Some(Passage::Soak)]);
-            let held: String = all.map(|passage| if holds(passage) { 'x' } else { '.' }).collect();
+            let holds =
+                |transition: Option<Transition>| transition.is_some_and(|way| !closed(&status, &[], way).is_empty());
+            let all = transitions.into_iter().chain([Some(Transition::Soak)]);
+            let held: String = all.map(|transition| if holds(transition) { 'x' } else { '.' }).collect();
             assert_eq!(held, expected, "{gate}");
         }
     }
@@ -178,9 +179,9 @@ fn each_gate_blocks_only_its_own_transitions() {
 fn ack_at_the_goal_stage_reports_blockers_for_both_directions() {
     let status = crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0].core.status(Now::read());
     let (epoch, mut follower) = (rest(Stage::Flipped, Stage::Flipped), Follower::default());
-    follower.see(&epoch.id(), &epoch);
+    follower.adopt(&epoch.id(), &epoch);
     for (gate, expected) in [("members", (true, false)), ("lag", (false, true)), ("steady", (false, false))] {
-        let (gates, primary) = (vec![Gate::new(gate, Err(because("")))], epoch.to);
+        let (gates, primary) = (vec![Gate::new(gate, Err(blocker("")))], epoch.to);
         let status =
             MigrationStatus { gates, primary, mirror_enabled: true, rollback: Rollback::Safe, ..status.clone() };
         let ack = Ack::of(&follower, "a", &status, &[], (epoch.from, epoch.to));

@@ -48,7 +48,7 @@ fn status_at(stage: Stage) -> MigrationStatus {
 }
 
 /// Returns a blocker with this text.
-fn because(words: &str) -> Objection {
+fn blocker(words: &str) -> Objection {
     Objection::NotReady { problem: words.to_owned() }
 }
 
@@ -74,11 +74,11 @@ fn rest(stage: Stage, goal: Stage) -> Epoch {
 
 /// Returns the acknowledgement of a node with this follower that has reached `stage`.
 fn ack(follower: &Follower, stage: Stage) -> Ack {
-    let memory = follower.memory().unwrap();
+    let persisted = follower.persisted().unwrap();
     Ack {
-        epoch: memory.id.clone(),
+        epoch: persisted.id.clone(),
         stage,
-        fresh: memory.fresh,
+        fresh: persisted.fresh,
         closed: BTreeMap::new(),
         no_way_back: false,
         leads: false,

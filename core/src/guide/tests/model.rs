@@ -24,7 +24,7 @@ static NOW: LazyLock<Now> = LazyLock::new(|| Now { unix: Duration::ZERO, ..Now::
 static STATUS: LazyLock<[MigrationStatus; 6]> = LazyLock::new(|| Stage::ALL.map(status_at));
 
 /// The parameters of a model check.
-struct Fleets {
+struct ModelConfig {
     /// The starting stage. The goal is the next stage; in a flip, one node is the canary.
     from: Stage,
     nodes: usize,
@@ -70,8 +70,8 @@ struct Node {
 }
 
 impl Node {
-    fn memory(&self) -> Option<&Memory> {
-        self.coordinator.follower().memory()
+    fn persisted(&self) -> Option<&FollowerState> {
+        self.coordinator.follower().persisted()
     }
 
     /// Returns whether the node has applied and acknowledged the decision that it follows.
@@ -82,7 +82,7 @@ impl Node {
 
     /// Returns the part of the state that determines the node's behaviour.
     fn key(&self) -> (Option<(&EpochId, bool)>, Option<Stage>, Option<&Ack>) {
-        (self.memory().map(|memory| (&memory.id, memory.fresh)), self.at, self.said.as_ref())
+        (self.persisted().map(|persisted| (&persisted.id, persisted.fresh)), self.at, self.said.as_ref())
     }
 }
 
@@ -139,8 +139,8 @@ impl State {
         Fleet { nodes: live.map(|(at, node)| (at.to_string(), node.said.clone())).collect(), ..Fleet::default() }
     }
 
-    fn see(&mut self, node: usize, chain: &Chain) -> bool {
-        Arc::make_mut(&mut self.nodes[node].coordinator).see(chain, *NOW).is_some()
+    fn adopt(&mut self, node: usize, chain: &Chain) -> bool {
+        Arc::make_mut(&mut self.nodes[node].coordinator).adopt(chain, *NOW).is_some()
     }
 
     fn settle(&mut self, node: usize) {
@@ -156,7 +156,7 @@ impl State {
     fn start(&mut self, node: usize, has_disk: bool) {
         let saved = if has_disk { self.nodes[node].coordinator.follower().clone() } else { Follower::default() };
         let mut coordinator = started(node, saved);
-        coordinator.see(&self.latest().1, *NOW);
+        coordinator.adopt(&self.latest().1, *NOW);
         let it = &mut self.nodes[node];
         (it.at, it.coordinator) = (coordinator.target().map(|(stage, _)| stage), Arc::new(coordinator));
     }
@@ -194,7 +194,7 @@ impl State {
         for round in 0..40 {
             let (id, latest) = self.latest();
             for node in 0..self.nodes.len() {
-                self.see(node, &latest);
+                self.adopt(node, &latest);
                 self.settle(node);
             }
             self.leaders[0] = id;
@@ -208,7 +208,7 @@ impl State {
     }
 }
 
-impl Model for Fleets {
+impl Model for ModelConfig {
     type State = State;
     type Action = Action;
 
@@ -233,7 +233,7 @@ impl Model for Fleets {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (at, node) in state.nodes.iter().enumerate() {
-            let known = node.memory().map_or(0, |memory| memory.id.number);
+            let known = node.persisted().map_or(0, |persisted| persisted.id.number);
             if node.at.is_none() {
                 actions.extend([true, false].map(|has_disk| Action::Start { node: at, has_disk }));
                 continue;
@@ -267,9 +267,9 @@ impl Model for Fleets {
         match action {
             Action::See(node, id) => {
                 let chain = &last.chain[&id];
-                if !state.see(node, chain) && self.follows_the_greater && last.nodes[node].memory()?.id < id {
-                    let memory = Memory { id, epoch: chain.latest()?.1.clone(), fresh: false };
-                    state.nodes[node].coordinator = Arc::new(started(node, Follower::resume(Some(memory))));
+                if !state.adopt(node, chain) && self.follows_the_greater && last.nodes[node].persisted()?.id < id {
+                    let persisted = FollowerState { id, epoch: chain.latest()?.1.clone(), fresh: false };
+                    state.nodes[node].coordinator = Arc::new(started(node, Follower::resume(Some(persisted))));
                 }
             }
             Action::Settle(node) => state.settle(node),
@@ -307,7 +307,7 @@ impl Model for Fleets {
             }),
             Property::always("there is a way on", |model, state: &State| {
                 // Convergence depends only on this part of the state.
-                let followed = |node: &Node| node.memory().map(|memory| (memory.id.clone(), memory.fresh));
+                let followed = |node: &Node| node.persisted().map(|persisted| (persisted.id.clone(), persisted.fresh));
                 let nodes = state.nodes.iter().map(|node| (node.at.is_some(), followed(node))).collect();
                 let known: Known = (state.latest().0, nodes);
                 if model.come_to_rest.lock().contains(&known) {
@@ -326,14 +326,21 @@ impl Model for Fleets {
     }
 }
 
-fn check(model: Fleets) -> impl Checker<Fleets> {
+fn check(model: ModelConfig) -> impl Checker<ModelConfig> {
     model.checker().threads(2).spawn_bfs().join()
 }
 
 /// Explores all states of a fleet of `nodes` nodes and reports the number of states.
 fn holds(from: Stage, nodes: usize, server: bool, numbers: u64, crashes: u8) {
-    let model =
-        Fleets { from, nodes, server, numbers, crashes, follows_the_greater: false, come_to_rest: Mutex::default() };
+    let model = ModelConfig {
+        from,
+        nodes,
+        server,
+        numbers,
+        crashes,
+        follows_the_greater: false,
+        come_to_rest: Mutex::default(),
+    };
     let begun = std::time::Instant::now();
     let checked = check(model);
     let states = checked.unique_state_count();
@@ -368,7 +375,7 @@ fn model_invariants_hold_for_four_nodes_and_longer_migrations() {
 
 #[test]
 fn model_checker_catches_a_node_following_the_greater_of_two_decisions() {
-    let model = Fleets {
+    let model = ModelConfig {
         from: Stage::Dual,
         nodes: 2,
         server: false,

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::fleets::{Guides, Shared, guide, start};
+use super::fleets::{Coordinators, Shared, guide, start};
 use super::*;
 use crate::migration::tests::scenarios::{STATIC, config, fleet};
-use crate::migration::tests::world::{Fault, RING, Tally, Want, World, millis, secs};
+use crate::migration::tests::world::{Fault, RING, Stats, UserOp, World, millis, secs};
 use crate::migration::{MultiConfig, Side};
 
 static SEEDS: LazyLock<u64> = LazyLock::new(|| if std::env::var_os("ANNULUS_SOAK").is_some() { 200 } else { 40 });
@@ -26,7 +26,7 @@ const NODES: usize = 4;
 const ORDER: u64 = 8;
 
 /// Returns a random time during the migration.
-fn on_the_way(world: &mut World) -> Duration {
+fn random_time(world: &mut World) -> Duration {
     secs(ORDER - 1) + world.upto(25_000)
 }
 
@@ -35,24 +35,24 @@ fn any(world: &mut World) -> usize {
 }
 
 /// Migrates a fleet to `goal` while `harm` injects faults.
-fn led(seed: u64, goal: Stage, fault: Fault, harm: impl FnOnce(&mut World, &Shared)) -> World {
+fn run_guided(seed: u64, goal: Stage, fault: Fault, harm: impl FnOnce(&mut World, &Shared)) -> World {
     let mut world = fleet(seed, NODES, fault);
     let guides = guide(&mut world);
-    Guides::wish(&guides, &mut world, secs(ORDER), Stage::Flipped, Vec::new());
+    Coordinators::schedule_order(&guides, &mut world, secs(ORDER), Stage::Flipped, Vec::new());
     harm(&mut world, &guides);
     world.run_until(secs(50));
     if goal != Stage::Flipped {
         let now = world.at;
-        Guides::wish(&guides, &mut world, now, goal, Vec::new());
+        Coordinators::schedule_order(&guides, &mut world, now, goal, Vec::new());
         world.run_until(now + secs(1));
     }
-    Guides::arrive(&guides, &mut world, goal);
+    Coordinators::arrive(&guides, &mut world, goal);
     world.settle((Stage::Dual..=Stage::Flipped).contains(&goal));
     world
 }
 
-fn seeds(scenario: &str, run: impl Fn(u64) -> World) -> Tally {
-    let mut all = Tally::default();
+fn seeds(scenario: &str, run: impl Fn(u64) -> World) -> Stats {
+    let mut all = Stats::default();
     for seed in 0..*SEEDS {
         let world = run(seed);
         let shown: Vec<_> = world.violations.iter().take(4).collect();
@@ -65,8 +65,8 @@ fn seeds(scenario: &str, run: impl Fn(u64) -> World) -> Tally {
 }
 
 /// Injects the same fault into many fleets that are migrating to gossip.
-fn flips(scenario: &str, harm: impl Fn(u64, &mut World, &Shared)) -> Tally {
-    seeds(scenario, |seed| led(seed, Stage::Flipped, Fault::None, |world, guides| harm(seed, world, guides)))
+fn flips(scenario: &str, harm: impl Fn(u64, &mut World, &Shared)) -> Stats {
+    seeds(scenario, |seed| run_guided(seed, Stage::Flipped, Fault::None, |world, guides| harm(seed, world, guides)))
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn fleet_flips_despite_late_consul_responses() {
 #[test]
 fn a_node_is_cut_off_from_gossip() {
     let all = flips("node cut off from gossip", |_, world, _| {
-        let (n, at, lasts) = (any(world), on_the_way(world), world.upto(30_000));
+        let (n, at, lasts) = (any(world), random_time(world), world.upto(30_000));
         world.cut_off(n, at, lasts);
     });
     assert_eq!(all.count("node cut off from gossip"), *SEEDS);
@@ -108,7 +108,7 @@ fn a_node_is_cut_off_from_gossip() {
 #[test]
 fn either_or_both_stores_are_down() {
     let all = flips("stores down", |seed, world, _| {
-        let (at, lasts) = (on_the_way(world), millis(500) + world.upto(14_000));
+        let (at, lasts) = (random_time(world), millis(500) + world.upto(14_000));
         if seed % 3 != 0 {
             world.consul_down(at, lasts);
         }
@@ -123,7 +123,7 @@ fn either_or_both_stores_are_down() {
 #[test]
 fn gossip_is_split_in_half() {
     let all = flips("gossip split in half", |_, world, _| {
-        let (at, lasts) = (on_the_way(world), secs(1) + world.upto(25_000));
+        let (at, lasts) = (random_time(world), secs(1) + world.upto(25_000));
         world.split(at, lasts);
     });
     assert_eq!(all.count("gossip split in half"), *SEEDS);
@@ -149,7 +149,7 @@ fn a_clock_is_two_hours_off() {
     flips("clock two hours off", |seed, world, _| {
         let n = any(world);
         let off = if seed % 2 == 0 { (secs(7200), Duration::ZERO) } else { (Duration::ZERO, secs(7200)) };
-        let at = if seed % 4 < 2 { Duration::ZERO } else { on_the_way(world) };
+        let at = if seed % 4 < 2 { Duration::ZERO } else { random_time(world) };
         world.plan(at, move |world| world.nodes[n].clock = off);
         if seed % 3 == 0 {
             let back = at + world.upto(30_000);
@@ -161,13 +161,13 @@ fn a_clock_is_two_hours_off() {
 #[test]
 fn fleet_flips_while_one_node_joins_and_another_leaves() {
     flips("join and leave", |seed, world, _| {
-        let at = on_the_way(world);
+        let at = random_time(world);
         world.plan(at, |world| {
-            world.user(3, RING, Want::Remove("node-3".into()));
+            world.user(3, RING, UserOp::Remove("node-3".into()));
         });
         world.plan(at + secs(3), |world| world.input(3, crate::migration::Input::Shutdown { drain: secs(5) }));
         world.plan(at + secs(9), |world| world.leave(3));
-        let at = on_the_way(world);
+        let at = random_time(world);
         world.plan(at, move |world| {
             let new = world.join_fleet(MultiConfig { wait_for_runtime: true, seed, ..config() });
             world.watch(new, RING);
@@ -181,7 +181,7 @@ fn fleet_flips_while_one_node_joins_and_another_leaves() {
 fn fleet_flips_despite_conflicting_orders_from_a_second_leader() {
     let all = flips("two who lead", |_, world, guides| {
         for _ in 0..3 {
-            let (at, n, guides) = (on_the_way(world), any(world), guides.clone());
+            let (at, n, guides) = (random_time(world), any(world), guides.clone());
             let goal = Stage::ALL[world.rng.random_range(0..4)];
             world.plan(at, move |world| {
                 if guides.borrow_mut().order(world, n, goal, &[]).is_ok() {
@@ -197,9 +197,9 @@ fn fleet_flips_despite_conflicting_orders_from_a_second_leader() {
 fn fleet_rolls_back_mid_migration() {
     seeds("called back", |seed| {
         let goal = [Stage::Wired, Stage::Dual][(seed % 2) as usize];
-        led(seed, goal, Fault::None, |world, guides| {
-            let at = on_the_way(world);
-            Guides::wish(guides, world, at, goal, Vec::new());
+        run_guided(seed, goal, Fault::None, |world, guides| {
+            let at = random_time(world);
+            Coordinators::schedule_order(guides, world, at, goal, Vec::new());
         })
     });
 }
@@ -224,7 +224,7 @@ fn fleet_flips_despite_a_consul_snapshot_restore() {
 #[test]
 fn fleet_flips_despite_watches_losing_their_position() {
     let all = flips("watches that lost their place", |_, world, guides| {
-        let (n, at, lasts, guides) = (any(world), on_the_way(world), secs(1) + world.upto(8000), guides.clone());
+        let (n, at, lasts, guides) = (any(world), random_time(world), secs(1) + world.upto(8000), guides.clone());
         world.plan(at, move |world| {
             world.lose_watches(n, lasts);
             guides.borrow_mut().members[n].deaf_until = world.at + lasts;
@@ -256,7 +256,7 @@ fn fleet_flips_when_the_leader_is_killed_at_any_decision() {
 fn fleet_finishes_when_the_leader_is_killed_at_any_seal_or_finish_decision() {
     let all = seeds("leader killed after the flip", |seed| {
         // One decision for the order, and three for each of the two steps.
-        led(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 7))
+        run_guided(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 7))
     });
     assert_eq!(all.count("leader killed over a decision"), *SEEDS, "{all:?}");
 }
@@ -264,9 +264,9 @@ fn fleet_finishes_when_the_leader_is_killed_at_any_seal_or_finish_decision() {
 #[test]
 fn fleet_flips_despite_a_rolling_restart_during_the_canary_soak() {
     let all = seeds("rollout during the soak", |seed| {
-        led(seed, Stage::Flipped, Fault::None, |world, guides| {
+        run_guided(seed, Stage::Flipped, Fault::None, |world, guides| {
             let first = any(world);
-            Guides::wish(guides, world, secs(ORDER), Stage::Flipped, vec![first]);
+            Coordinators::schedule_order(guides, world, secs(ORDER), Stage::Flipped, vec![first]);
             let begins = secs(ORDER + 12) + world.upto(12_000);
             for n in 0..NODES {
                 let at = begins + secs(3 * n as u64);
@@ -284,9 +284,9 @@ fn fleet_flips_with_a_manually_reconfigured_go_node() {
         let mut world = fleet(seed, NODES, Fault::None);
         world.make_go(3, 50);
         let guides = guide(&mut world);
-        Guides::wish(&guides, &mut world, secs(ORDER), Stage::Flipped, Vec::new());
+        Coordinators::schedule_order(&guides, &mut world, secs(ORDER), Stage::Flipped, Vec::new());
         world.run_until(secs(50));
-        Guides::arrive(&guides, &mut world, Stage::Flipped);
+        Coordinators::arrive(&guides, &mut world, Stage::Flipped);
         world.settle(true);
         // An entry written only once, while nodes had different primaries, may stay marked as left. See `other_kind`.
         world.violations.retain(|what| !what.contains(STATIC) && !what.contains("once"));
@@ -305,13 +305,13 @@ fn fleet_flips_with_a_manually_reconfigured_go_node() {
 
 /// Runs a fleet that writes one-off entries throughout the migration. In every second run, Consul is down meanwhile.
 fn busy(seed: u64, fault: Fault) -> World {
-    led(seed, Stage::Flipped, fault, |world, _| {
+    run_guided(seed, Stage::Flipped, fault, |world, _| {
         for turn in 12..72 {
             let (n, key) = (any(world), if turn % 2 == 0 { STATIC } else { RING });
             world.plan(millis(500 * turn), move |world| _ = world.put(n, key, &format!("new-{turn}")));
         }
         if seed % 2 == 1 {
-            let at = on_the_way(world);
+            let at = random_time(world);
             world.consul_down(at, secs(25));
         }
     })
@@ -331,7 +331,7 @@ fn mirror_only_after_success_fault_is_detected_in_a_guided_fleet() {
     let oldest_heartbeat = |fault: Fault| {
         let mut world = fleet(7, NODES, fault);
         let guides = guide(&mut world);
-        Guides::wish(&guides, &mut world, secs(ORDER), Stage::Shadow, Vec::new());
+        Coordinators::schedule_order(&guides, &mut world, secs(ORDER), Stage::Shadow, Vec::new());
         world.consul_down(secs(60), secs(200));
         world.run_until(secs(180));
         let ring = world.raw(0, Side::B, RING).unwrap();

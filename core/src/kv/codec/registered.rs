@@ -6,12 +6,12 @@ use super::{Codec, CodecError};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
 use crate::kv::fault::{Label, Panicked, guarded};
-use crate::kv::roll::Roll;
+use crate::kv::roll::HeartbeatTracker;
 use crate::kv::value::{Joined, Value, ValueError};
 
 /// A registered codec and the keys that it covers.
 pub(super) struct Route {
-    pub(super) covers: Covers,
+    pub(super) covers: KeyScope,
     /// A whole key or a prefix.
     pub(super) name: String,
     /// Cached at registration, so that codec lookups run no application code.
@@ -46,7 +46,7 @@ impl KeyCodec {
         let Some(codec) = self.route.codec.as_deref() else {
             return Err(Panicked { operation, message: "the codec was already dropped".to_owned() });
         };
-        guarded(operation, || f(codec)).inspect_err(|fault| self.label.note(fault))
+        guarded(operation, || f(codec)).inspect_err(|fault| self.label.record(fault))
     }
 
     /// Like `run`, for fallible calls.
@@ -61,15 +61,15 @@ impl KeyCodec {
         })
     }
 
-    fn kept(&self, value: Value) -> Value {
-        value.keep_under(&self.label);
+    fn labelled(&self, value: Value) -> Value {
+        value.set_label(&self.label);
         value
     }
 
     /// Like [`Codec::admit`], but returns a panic as an error, so that it can be distinguished from a refusal.
     pub(in crate::kv) fn try_admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Result<Admitted, Panicked> {
         let admitted = self.run("admit", |codec| codec.admit(incoming, known, now))?;
-        admitted.value.keep_under(&self.label);
+        admitted.value.set_label(&self.label);
         Ok(admitted)
     }
 }
@@ -82,33 +82,33 @@ impl Codec for KeyCodec {
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
         // Every stored or sent value passes through here, so label it to attribute later faults to the key.
-        value.keep_under(&self.label);
+        value.set_label(&self.label);
         self.call("encode", |codec| codec.encode(value))
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
-        self.call("decode", |codec| codec.decode(bytes)).map(|value| self.kept(value))
+        self.call("decode", |codec| codec.decode(bytes)).map(|value| self.labelled(value))
     }
 
     fn decode_sharing(&self, bytes: &[u8], stored: &Value) -> Result<Value, CodecError> {
-        self.call("decode", |codec| codec.decode_sharing(bytes, stored)).map(|value| self.kept(value))
+        self.call("decode", |codec| codec.decode_sharing(bytes, stored)).map(|value| self.labelled(value))
     }
 
     fn empty(&self) -> Option<Value> {
-        self.run("empty", |codec| codec.empty()).ok().flatten().map(|value| self.kept(value))
+        self.run("empty", |codec| codec.empty()).ok().flatten().map(|value| self.labelled(value))
     }
 
     fn join(&self, stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
         let joined = self.run("join", |codec| codec.join(stored, update, now))??;
-        joined.value.keep_under(&self.label);
-        joined.change.iter().for_each(|change| change.keep_under(&self.label));
+        joined.value.set_label(&self.label);
+        joined.change.iter().for_each(|change| change.set_label(&self.label));
         Ok(joined)
     }
 
     fn delta(&self, new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value>, ValueError> {
-        new.keep_under(&self.label);
+        new.set_label(&self.label);
         let delta = self.run("delta", |codec| codec.delta(new, base, now))??;
-        delta.iter().for_each(|delta| delta.keep_under(&self.label));
+        delta.iter().for_each(|delta| delta.set_label(&self.label));
         Ok(delta)
     }
 
@@ -124,7 +124,7 @@ impl Codec for KeyCodec {
         self.run("is_all_of", |codec| codec.is_all_of(change, update)).unwrap_or(false)
     }
 
-    fn roll(&self, key: &str) -> Option<Box<dyn Roll>> {
+    fn roll(&self, key: &str) -> Option<Box<dyn HeartbeatTracker>> {
         self.run("roll", |codec| codec.roll(key)).ok().flatten()
     }
 
@@ -141,13 +141,13 @@ impl Codec for KeyCodec {
     }
 
     fn parse_json(&self, json: serde_json::Value) -> Result<Value, CodecError> {
-        self.call("parse_json", |codec| codec.parse_json(json)).map(|value| self.kept(value))
+        self.call("parse_json", |codec| codec.parse_json(json)).map(|value| self.labelled(value))
     }
 }
 
 /// The keys that a registration covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Covers {
+pub(super) enum KeyScope {
     /// Exactly this key. A key that only starts with the name may be a copy, a backup or another ring.
     Key,
     /// All keys with this prefix.
@@ -155,10 +155,10 @@ pub(super) enum Covers {
 }
 
 impl Route {
-    pub(super) fn takes(&self, key: &str) -> bool {
+    pub(super) fn matches(&self, key: &str) -> bool {
         match self.covers {
-            Covers::Key => key == self.name,
-            Covers::Prefix => key.starts_with(self.name.as_str()),
+            KeyScope::Key => key == self.name,
+            KeyScope::Prefix => key.starts_with(self.name.as_str()),
         }
     }
 }

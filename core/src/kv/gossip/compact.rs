@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
-use super::sketch::{FIRST_SYMBOLS, MOST_SYMBOLS};
+use super::sketch::{FIRST_SYMBOLS, MAX_SYMBOLS};
 use super::state::pair;
 use super::take::Update;
 use super::write::Origin;
@@ -22,87 +22,93 @@ use crate::kv::digest_map::digest_of;
 use crate::kv::pair::{KeyValuePair, append_state, read_state};
 use crate::kv::value::Value;
 use crate::wire::NodeName;
-use crate::wire::compact::{Beat, Compact, Said, Symbol};
+use crate::wire::compact::{Beat, Compact, CompactMessage, Symbol};
 
 /// Interval between comparisons after a change.
-const SOON: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL_AFTER_CHANGE: Duration = Duration::from_secs(1);
 
 /// Interval between comparisons when idle.
-const SELDOM: Duration = Duration::from_secs(16);
+const COMPARE_INTERVAL_IDLE: Duration = Duration::from_secs(16);
 
 /// Minimum time before the same entry is requested again.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const REQUEST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of requests for one entry after which repair falls back to push/pull.
-const IN_VAIN: u32 = 5;
+const MAX_REQUEST_ATTEMPTS: u32 = 5;
 
 /// Maximum entries requested in one message, and maximum requests remembered.
-const ASKED: (usize, usize) = (512, 4096);
+const MAX_REQUESTED_ENTRIES: (usize, usize) = (512, 4096);
 
 /// Maximum bytes of entries in one message. A peer that needs more sends another request.
-const TOLD: usize = 1 << 20;
+const MAX_REPAIR_BYTES: usize = 1 << 20;
 
 /// Maximum number of overdue heartbeats listed in one comparison.
-const STALE: usize = 8;
+const MAX_STALE_HEARTBEATS: usize = 8;
 
 /// Maximum bytes of values fingerprinted in one step. If more remain, the comparison is postponed.
-const PRINTED: usize = 4 << 20;
+const MAX_FINGERPRINT_BYTES: usize = 4 << 20;
 
 /// Entry names and timestamps, grouped by key.
-type DatesByKey = BTreeMap<Arc<str>, Vec<(Arc<str>, i64)>>;
+type TimestampsByKey = BTreeMap<Arc<str>, Vec<(Arc<str>, i64)>>;
 
 /// The state of periodic comparison.
 #[derive(Debug)]
-pub(super) struct Comparing {
+pub(super) struct ComparisonSchedule {
     /// When the next comparison is due, or `None` if there is nothing to compare.
     pub(super) at: Option<Instant>,
     pause: Duration,
     /// Random state for jitter, so that nodes started together compare at different times.
-    chance: u64,
+    jitter_state: u64,
     /// The time and count of requests, by fingerprint.
     asked: BTreeMap<u64, (Instant, u32)>,
 }
 
-impl Comparing {
+impl ComparisonSchedule {
     pub(super) fn new(node: &str) -> Self {
-        Self { at: None, pause: SOON, chance: digest_of([node.as_bytes()]) as u64 | 1, asked: BTreeMap::new() }
+        Self {
+            at: None,
+            pause: COMPARE_INTERVAL_AFTER_CHANGE,
+            jitter_state: digest_of([node.as_bytes()]) as u64 | 1,
+            asked: BTreeMap::new(),
+        }
     }
 
     /// Schedules an early comparison after a change other than a heartbeat, which peers may have missed.
-    pub(super) fn soon(&mut self, now: Instant) {
-        self.pause = SOON;
-        let at = now + self.with_chance(SOON);
+    pub(super) fn schedule_early(&mut self, now: Instant) {
+        self.pause = COMPARE_INTERVAL_AFTER_CHANGE;
+        let at = now + self.with_jitter(COMPARE_INTERVAL_AFTER_CHANGE);
         self.at = Some(self.at.map_or(at, |before| before.min(at)));
     }
 
-    fn later(&mut self, now: Instant) {
-        let pause = self.with_chance(self.pause);
+    fn schedule_next(&mut self, now: Instant) {
+        let pause = self.with_jitter(self.pause);
         self.at = Some(now + pause);
-        self.pause = (self.pause * 2).min(SELDOM);
+        self.pause = (self.pause * 2).min(COMPARE_INTERVAL_IDLE);
     }
 
     /// Returns `pause` with a jitter of ±25 %.
-    fn with_chance(&mut self, pause: Duration) -> Duration {
-        self.chance = self.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        pause * 3 / 4 + pause.mul_f64((self.chance >> 40) as f64 / f64::from(1 << 25))
+    fn with_jitter(&mut self, pause: Duration) -> Duration {
+        self.jitter_state =
+            self.jitter_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        pause * 3 / 4 + pause.mul_f64((self.jitter_state >> 40) as f64 / f64::from(1 << 25))
     }
 
     /// Returns the fingerprints that may be requested now, and whether any has been requested too often.
-    fn may_ask(&mut self, now: Instant, prints: Vec<u64>) -> (Vec<u64>, bool) {
-        if self.asked.len() > ASKED.1 {
-            self.asked.retain(|_, (at, _)| now.saturating_duration_since(*at) < ASK_AGAIN);
+    fn filter_requests(&mut self, now: Instant, prints: Vec<u64>) -> (Vec<u64>, bool) {
+        if self.asked.len() > MAX_REQUESTED_ENTRIES.1 {
+            self.asked.retain(|_, (at, _)| now.saturating_duration_since(*at) < REQUEST_RETRY_INTERVAL);
         }
         let (mut due, mut in_vain) = (Vec::new(), false);
         for print in prints {
-            if due.len() == ASKED.0 || self.asked.len() > ASKED.1 {
+            if due.len() == MAX_REQUESTED_ENTRIES.0 || self.asked.len() > MAX_REQUESTED_ENTRIES.1 {
                 break;
             }
             let (at, times) = self.asked.entry(print).or_insert((now, 0));
-            if *times > 0 && now.saturating_duration_since(*at) < ASK_AGAIN {
+            if *times > 0 && now.saturating_duration_since(*at) < REQUEST_RETRY_INTERVAL {
                 continue;
             }
             (*at, *times) = (now, *times + 1);
-            in_vain |= *times > IN_VAIN;
+            in_vain |= *times > MAX_REQUEST_ATTEMPTS;
             due.push(print);
         }
         (due, in_vain)
@@ -111,31 +117,33 @@ impl Comparing {
 
 impl GossipStore {
     /// Handles a compact message from another Annulus node.
-    pub(super) fn take_compact(&mut self, now: Now, message: Bytes) {
-        let Ok(Compact { from, said }) = Compact::decode(message) else {
+    pub(super) fn handle_compact(&mut self, now: Now, message: Bytes) {
+        let Ok(Compact { from, body: said }) = Compact::decode(message) else {
             self.stats.invalid_pair += 1;
             return;
         };
         match said {
-            Said::Beats(beats) => {
+            CompactMessage::Beats(beats) => {
                 self.stats.beats += beats.len() as u64;
-                let unknown = self.take_beats(now, beats);
-                self.ask(now, &from, unknown);
+                let unknown = self.apply_heartbeats(now, beats);
+                self.request_entries(now, &from, unknown);
             }
-            Said::Ask(prints) => self.tell(now, &from, &prints, false),
-            Said::Tell { is_answer, pairs } => self.take_told(now, &from, pairs, is_answer),
-            Said::Compare { sum, stale } => self.compare(now, &from, sum, stale),
-            Said::Sketch(symbols) => self.take_sketch(now, &from, &symbols),
-            Said::Larger(symbols) => {
-                let symbols = usize::try_from(symbols).unwrap_or(MOST_SYMBOLS).clamp(FIRST_SYMBOLS, MOST_SYMBOLS);
+            CompactMessage::Request(prints) => self.send_entries(now, &from, &prints, false),
+            CompactMessage::Entries { is_response: is_answer, pairs } => {
+                self.handle_entries(now, &from, pairs, is_answer)
+            }
+            CompactMessage::Compare { sum, stale } => self.compare(now, &from, sum, stale),
+            CompactMessage::Sketch(symbols) => self.handle_sketch(now, &from, &symbols),
+            CompactMessage::RequestSketch(symbols) => {
+                let symbols = usize::try_from(symbols).unwrap_or(MAX_SYMBOLS).clamp(FIRST_SYMBOLS, MAX_SYMBOLS);
                 self.send_sketch(&from, symbols);
             }
-            Said::Keep { id, pairs } => {
-                if read_state(pairs, self.config.max_keys).all(|pair| self.keep_pair(now, pair)) {
-                    self.say(&from, Said::Kept { id, unix_millis: now.unix_millis() });
+            CompactMessage::Store { id, pairs } => {
+                if read_state(pairs, self.config.max_keys).all(|pair| self.merge_acked_pair(now, pair)) {
+                    self.send_compact(&from, CompactMessage::Stored { id, unix_millis: now.unix_millis() });
                 }
             }
-            Said::Kept { id, unix_millis } => {
+            CompactMessage::Stored { id, unix_millis } => {
                 self.contents.lock().outputs.push_back(Output::Kept { id, by: from, unix_millis });
             }
         }
@@ -143,26 +151,26 @@ impl GossipStore {
 
     /// Starts a comparison with a random peer if one is due.
     pub(super) fn compare_if_due(&mut self, now: Now) {
-        if self.comparing.at.is_none_or(|at| at > now.mono) {
+        if self.comparison.at.is_none_or(|at| at > now.mono) {
             return;
         }
-        if !self.make_prints() {
-            self.comparing.at = Some(now.mono + Duration::from_millis(20));
+        if !self.update_fingerprints() {
+            self.comparison.at = Some(now.mono + Duration::from_millis(20));
             return;
         }
-        self.comparing.later(now.mono);
+        self.comparison.schedule_next(now.mono);
         let stale = {
             let state = self.contents.lock();
-            self.prints.stalest(|key| state.entries.get(key), now.unix_secs(), STALE)
+            self.prints.stalest(|key| state.entries.get(key), now.unix_secs(), MAX_STALE_HEARTBEATS)
         };
         let Some(from) = self.config.node.clone() else { return };
-        let message = Compact { from, said: Said::Compare { sum: self.prints.sum, stale } }.encode();
+        let message = Compact { from, body: CompactMessage::Compare { sum: self.prints.sum, stale } }.encode();
         self.contents.lock().outputs.push_back(Output::SendAnybody(message));
     }
 
     /// Fingerprints the values that changed. Returns `false` if the work exceeds the budget for one step.
-    fn make_prints(&mut self) -> bool {
-        let mut room = PRINTED;
+    fn update_fingerprints(&mut self) -> bool {
+        let mut room = MAX_FINGERPRINT_BYTES;
         while let Some(key) = self.prints.next_changed() {
             let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else {
                 self.prints.whole(&key, None);
@@ -188,62 +196,62 @@ impl GossipStore {
     }
 
     fn compare(&mut self, now: Now, from: &NodeName, sum: u64, stale: Vec<Beat>) {
-        let ours = self.fresher(&stale);
+        let ours = self.newer_heartbeats(&stale);
         if !ours.is_empty() {
-            self.say(from, Said::Beats(ours));
+            self.send_compact(from, CompactMessage::Beats(ours));
         }
-        self.take_beats(now, stale);
-        if !self.make_prints() {
+        self.apply_heartbeats(now, stale);
+        if !self.update_fingerprints() {
             return;
         }
         if sum == self.prints.sum {
             self.stats.compared_equal += 1;
-            self.comparing.asked.clear();
+            self.comparison.asked.clear();
         } else {
             self.stats.compared_different += 1;
-            self.comparing.soon(now.mono);
+            self.comparison.schedule_early(now.mono);
             self.send_sketch(from, FIRST_SYMBOLS);
         }
     }
 
     fn send_sketch(&mut self, to: &NodeName, symbols: usize) {
         let sketch = self.prints.sketch(symbols);
-        self.say(to, Said::Sketch(sketch.symbols().to_vec()));
+        self.send_compact(to, CompactMessage::Sketch(sketch.symbols().to_vec()));
     }
 
-    fn take_sketch(&mut self, now: Now, from: &NodeName, theirs: &[Symbol]) {
-        if theirs.len() < FIRST_SYMBOLS || theirs.len() > MOST_SYMBOLS || !self.make_prints() {
+    fn handle_sketch(&mut self, now: Now, from: &NodeName, theirs: &[Symbol]) {
+        if theirs.len() < FIRST_SYMBOLS || theirs.len() > MAX_SYMBOLS || !self.update_fingerprints() {
             return;
         }
         match self.prints.sketch(theirs.len()).differences(theirs) {
-            Some((only_ours, only_theirs)) => {
-                self.tell(now, from, &only_ours, false);
-                self.ask(now, from, only_theirs);
+            Some((annulus_only, only_theirs)) => {
+                self.send_entries(now, from, &annulus_only, false);
+                self.request_entries(now, from, only_theirs);
             }
             // A sketch with twice as many symbols as there are entries resolves every difference.
-            None if theirs.len() * 4 <= MOST_SYMBOLS && theirs.len() < 2 * self.prints.len().max(FIRST_SYMBOLS) => {
-                self.say(from, Said::Larger((theirs.len() * 4) as u32));
+            None if theirs.len() * 4 <= MAX_SYMBOLS && theirs.len() < 2 * self.prints.len().max(FIRST_SYMBOLS) => {
+                self.send_compact(from, CompactMessage::RequestSketch((theirs.len() * 4) as u32));
             }
-            None => self.exchange(),
+            None => self.request_push_pull(),
         }
     }
 
     /// Falls back to a full push/pull.
-    fn exchange(&mut self) {
-        self.comparing.asked.clear();
+    fn request_push_pull(&mut self) {
+        self.comparison.asked.clear();
         self.stats.exchanges += 1;
         self.contents.lock().outputs.push_back(Output::Exchange);
     }
 
     /// Returns the local heartbeats that are newer than the given ones.
-    fn fresher(&self, beats: &[Beat]) -> Vec<Beat> {
+    fn newer_heartbeats(&self, beats: &[Beat]) -> Vec<Beat> {
         let mut fresher = Vec::new();
         for (key, beats) in self.by_key(beats).0 {
             let Some((stored, roll)) = self.lookup(&key).zip(self.prints.roll(&key)) else { continue };
             let names: Vec<Arc<str>> = beats.iter().map(|(name, _)| name.clone()).collect();
             let Some(part) = roll.part(&stored.value, &names) else { continue };
-            fresher.extend(roll.dates(&part).into_iter().filter(|ours| {
-                beats.iter().any(|(name, date)| self.names(ours.print, &key, name) && *date < ours.date)
+            fresher.extend(roll.timestamps(&part).into_iter().filter(|ours| {
+                beats.iter().any(|(name, date)| self.names(ours.fingerprint, &key, name) && *date < ours.timestamp)
             }));
         }
         fresher
@@ -255,9 +263,9 @@ impl GossipStore {
     }
 
     /// Groups heartbeats by key and entry name. Also returns the unknown fingerprints.
-    fn by_key(&self, beats: &[Beat]) -> (DatesByKey, Vec<u64>) {
+    fn by_key(&self, beats: &[Beat]) -> (TimestampsByKey, Vec<u64>) {
         let (mut keys, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        for Beat { print, date } in beats {
+        for Beat { fingerprint: print, timestamp: date } in beats {
             match self.prints.source(*print) {
                 Some(source) => {
                     let Some(name) = &source.entry else { continue };
@@ -275,8 +283,8 @@ impl GossipStore {
     }
 
     /// Applies newer heartbeats and returns the unknown fingerprints.
-    fn take_beats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
-        beats.retain(|beat| !self.prints.repeats.has(beat));
+    fn apply_heartbeats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
+        beats.retain(|beat| !self.prints.duplicates.has(beat));
         let (keys, unknown) = self.by_key(&beats);
         for (key, beats) in keys {
             let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else { continue };
@@ -289,31 +297,31 @@ impl GossipStore {
             if self.merge_remote(now, &key, codec, update, Some(stored), Origin::Remote).is_err() {
                 self.stats.invalid_value += 1;
             }
-            self.note_beats(now, &key, version, &beats);
+            self.record_heartbeats(now, &key, version, &beats);
         }
         unknown
     }
 
-    fn ask(&mut self, now: Now, from: &NodeName, prints: Vec<u64>) {
-        let (prints, in_vain) = self.comparing.may_ask(now.mono, prints);
+    fn request_entries(&mut self, now: Now, from: &NodeName, prints: Vec<u64>) {
+        let (prints, in_vain) = self.comparison.filter_requests(now.mono, prints);
         if in_vain {
-            return self.exchange();
+            return self.request_push_pull();
         }
         if !prints.is_empty() {
             self.stats.asked += prints.len() as u64;
-            self.say(from, Said::Ask(prints));
+            self.send_compact(from, CompactMessage::Request(prints));
         }
     }
 
     /// Sends the current version of the entries with these fingerprints.
-    fn tell(&mut self, now: Now, to: &NodeName, prints: &[u64], is_answer: bool) {
+    fn send_entries(&mut self, now: Now, to: &NodeName, prints: &[u64], is_answer: bool) {
         let mut keys = BTreeMap::<Arc<str>, Vec<Arc<str>>>::new();
         for print in prints {
             let Some(source) = self.prints.source(*print).or_else(|| self.prints.former(*print)) else { continue };
             keys.entry(source.key.clone()).or_default().extend(source.entry.clone());
         }
         let parts = keys.into_iter().filter_map(|(key, names)| self.part(&key, &names)).collect();
-        self.tell_pairs(now, to, parts, is_answer);
+        self.send_pairs(now, to, parts, is_answer);
     }
 
     /// Encodes the named entries of a value, or the whole value if it has no per-entry fingerprints.
@@ -326,30 +334,30 @@ impl GossipStore {
         Some(pair(key, &*stored.codec, &value, stored.liveness).ok()?.to_bytes())
     }
 
-    fn tell_pairs(&mut self, now: Now, to: &NodeName, parts: Vec<Bytes>, is_answer: bool) {
+    fn send_pairs(&mut self, now: Now, to: &NodeName, parts: Vec<Bytes>, is_answer: bool) {
         let mut pairs = BytesMut::new();
         for part in parts {
-            if pairs.is_empty() || pairs.len() + part.len() <= TOLD {
+            if pairs.is_empty() || pairs.len() + part.len() <= MAX_REPAIR_BYTES {
                 append_state(&mut pairs, &part);
             }
         }
         if !pairs.is_empty() {
             let pairs = pairs.freeze();
-            self.note_sent_pairs(now, MessageWay::Repair, &pairs);
-            self.say(to, Said::Tell { is_answer, pairs });
+            self.record_sent_pairs(now, MessageWay::Repair, &pairs);
+            self.send_compact(to, CompactMessage::Entries { is_response: is_answer, pairs });
         }
     }
 
     /// Merges entries sent for repair. Unless they are themselves a reply, replies with any newer local versions.
-    fn take_told(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
+    fn handle_entries(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
         let mut newer = Vec::new();
         for pair in read_state(pairs, self.config.max_keys) {
             if !is_answer && let Ok(pair) = &pair {
                 newer.extend(self.newer_than(pair));
             }
-            self.take_pair(now, pair, Origin::Remote, MessageWay::Repair);
+            self.merge_pair(now, pair, Origin::Remote, MessageWay::Repair);
         }
-        self.tell_pairs(now, from, newer, true);
+        self.send_pairs(now, from, newer, true);
     }
 
     fn newer_than(&self, theirs: &KeyValuePair) -> Option<Bytes> {
@@ -362,18 +370,18 @@ impl GossipStore {
         if names.is_empty() { None } else { self.part(&theirs.key, &names) }
     }
 
-    fn say(&mut self, to: &NodeName, said: Said) {
+    fn send_compact(&mut self, to: &NodeName, said: CompactMessage) {
         let Some(from) = self.config.node.clone() else { return };
-        let bytes = Compact { from, said }.encode();
+        let bytes = Compact { from, body: said }.encode();
         self.contents.lock().outputs.push_back(Output::Send { to: to.clone(), bytes });
     }
 
     /// Builds a message that asks a peer to store a change to `key` and acknowledge it.
     #[must_use]
-    pub fn to_keep(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
+    pub fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
         let (stored, from) = (self.lookup(key)?, self.config.node.clone()?);
         let mut pairs = BytesMut::new();
         append_state(&mut pairs, &pair(key, &*stored.codec, change, stored.liveness).ok()?.to_bytes());
-        Some(Compact { from, said: Said::Keep { id, pairs: pairs.freeze() } }.encode())
+        Some(Compact { from, body: CompactMessage::Store { id, pairs: pairs.freeze() } }.encode())
     }
 }

@@ -13,7 +13,7 @@ use crate::clock::Now;
 use crate::kv::pair::KeyValuePair;
 use crate::kv::{CasAction, Codec, CodecError, Codecs, Joined, LwwMap, Value, ValueError};
 use crate::wire::NodeName;
-use crate::wire::compact::{Compact, Said, is_compact};
+use crate::wire::compact::{Compact, CompactMessage, is_compact};
 
 const FLAGS: &str = "flags";
 const SECOND: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ impl Cluster {
             codec(&codecs);
             let mut store =
                 GossipStore::new(GossipConfig { node: Some(name(number)), ..GossipConfig::default() }, codecs);
-            store.want_whole(false);
+            store.set_full_encoding_needed(false);
             store
         };
         let stores = (0..nodes).map(store).collect();
@@ -74,7 +74,7 @@ impl Cluster {
             Output::Broadcast(broadcast) => {
                 let bytes = match broadcast.beats.is_empty() {
                     true => broadcast.payload,
-                    false => Compact { from: name(from), said: Said::Beats(broadcast.beats) }.encode(),
+                    false => Compact { from: name(from), body: CompactMessage::Beats(broadcast.beats) }.encode(),
                 };
                 for to in (0..self.stores.len()).filter(|to| *to != from) {
                     self.send(to, bytes.clone());
@@ -214,8 +214,9 @@ fn converged_nodes_send_under_three_bytes_per_second() {
 /// Messages for Go nodes must decode as key-value pairs, and compact messages for Annulus nodes must not.
 #[test]
 fn compact_message_never_decodes_as_a_key_value_pair() {
-    for said in [Said::Ask(vec![1]), Said::Larger(64), Said::Beats(Vec::new())] {
-        let bytes = Compact { from: name(1), said }.encode();
+    for said in [CompactMessage::Request(vec![1]), CompactMessage::RequestSketch(64), CompactMessage::Beats(Vec::new())]
+    {
+        let bytes = Compact { from: name(1), body: said }.encode();
         assert!(KeyValuePair::from_bytes(bytes).is_err());
     }
 }

@@ -16,10 +16,10 @@ use crate::kv::pair::{KeyValuePair, read_state};
 use crate::kv::value::Value;
 
 /// Maximum number of entry names recorded per message.
-const NAMES: usize = 16;
+const MAX_NAMES: usize = 16;
 
 /// Approximate per-message overhead in bytes, excluding the payload and names.
-const FRAME: usize = 256;
+const MESSAGE_OVERHEAD: usize = 256;
 
 /// The mechanism by which a gossip message was sent or received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -37,7 +37,7 @@ pub enum MessageWay {
 
 /// One key of a message that was sent or received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PastMessage {
+pub struct RecordedMessage {
     /// A sequence number, shared by both directions.
     pub id: u64,
     /// The time of the message, in milliseconds since the Unix epoch.
@@ -54,7 +54,7 @@ pub struct PastMessage {
     pub version: u64,
 }
 
-impl PastMessage {
+impl RecordedMessage {
     /// Returns the size of the encoded value in bytes, or 0 for heartbeats.
     #[must_use]
     pub fn size(&self) -> usize {
@@ -63,17 +63,17 @@ impl PastMessage {
 
     fn cost(&self) -> usize {
         let names: usize = self.names.iter().map(String::len).sum();
-        FRAME + self.pair.key.len() + self.pair.codec.len() + self.pair.value.len() + names
+        MESSAGE_OVERHEAD + self.pair.key.len() + self.pair.codec.len() + self.pair.value.len() + names
     }
 }
 
 /// The recorded messages, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PastMessages {
+pub struct RecordedMessages {
     /// Messages that this node sent.
-    pub sent: Vec<PastMessage>,
+    pub sent: Vec<RecordedMessage>,
     /// Messages that this node received.
-    pub received: Vec<PastMessage>,
+    pub received: Vec<RecordedMessage>,
 }
 
 /// Whether a message was sent or received.
@@ -95,7 +95,7 @@ pub(super) struct History {
 
 #[derive(Debug, Default)]
 struct Messages {
-    list: VecDeque<Arc<PastMessage>>,
+    list: VecDeque<Arc<RecordedMessage>>,
     bytes: usize,
 }
 
@@ -105,7 +105,7 @@ impl History {
     }
 
     /// Returns the sent list and the received list.
-    pub(super) fn lists(&self) -> [&VecDeque<Arc<PastMessage>>; 2] {
+    pub(super) fn lists(&self) -> [&VecDeque<Arc<RecordedMessage>>; 2] {
         [&self.sent.list, &self.received.list]
     }
 
@@ -113,7 +113,7 @@ impl History {
         (self.sent, self.received) = Default::default();
     }
 
-    fn add(&mut self, direction: Direction, mut message: PastMessage) {
+    fn add(&mut self, direction: Direction, mut message: RecordedMessage) {
         self.last_id += 1;
         message.id = self.last_id;
         let messages = match direction {
@@ -135,49 +135,56 @@ impl History {
 
 impl GossipStore {
     /// Returns `true` if the history is enabled.
-    pub(super) const fn keeps_messages(&self) -> bool {
+    pub(super) const fn history_enabled(&self) -> bool {
         self.config.history_bytes > 0
     }
 
     /// Returns the key's version before a message is merged, or 0 if the history is disabled.
     pub(super) fn version_before(&self, key: &str) -> u64 {
-        if self.keeps_messages() { self.contents.current_version(key) } else { 0 }
+        if self.history_enabled() { self.contents.current_version(key) } else { 0 }
     }
 
     /// Records a received message. `before` is the key's version before the merge.
-    pub(super) fn note_received(&self, now: Now, way: MessageWay, pair: &KeyValuePair, names: &[String], before: u64) {
-        if !self.keeps_messages() {
+    pub(super) fn record_received(
+        &self,
+        now: Now,
+        way: MessageWay,
+        pair: &KeyValuePair,
+        names: &[String],
+        before: u64,
+    ) {
+        if !self.history_enabled() {
             return;
         }
         let after = self.contents.current_version(&pair.key);
         let version = if after == before { 0 } else { after };
-        self.note(now, Direction::Received, way, pair, names, version);
+        self.record(now, Direction::Received, way, pair, names, version);
     }
 
     /// Records received compact heartbeats.
-    pub(super) fn note_beats(&self, now: Now, key: &str, before: u64, beats: &[(Arc<str>, i64)]) {
-        if !self.keeps_messages() {
+    pub(super) fn record_heartbeats(&self, now: Now, key: &str, before: u64, beats: &[(Arc<str>, i64)]) {
+        if !self.history_enabled() {
             return;
         }
         let Some(codec) = self.codecs.of_key(key) else { return };
         let codec = codec.id().to_owned();
         let pair = KeyValuePair { key: key.to_owned(), codec, ..KeyValuePair::default() };
         let names: Vec<String> = beats.iter().map(|(name, _)| name.to_string()).collect();
-        self.note_received(now, MessageWay::Heartbeats, &pair, &names, before);
+        self.record_received(now, MessageWay::Heartbeats, &pair, &names, before);
     }
 
     /// Returns the entry names in a pair, or nothing if the history is disabled.
     pub(super) fn names_in(&self, pair: &KeyValuePair) -> Vec<String> {
-        if !self.keeps_messages() {
+        if !self.history_enabled() {
             return Vec::new();
         }
-        let codec = self.codecs.of_key_and_id(&pair.key, &pair.codec);
+        let codec = self.codecs.key_codec_with_id(&pair.key, &pair.codec);
         let value = codec.and_then(|codec| codec.decode(&pair.value).ok());
         value.as_ref().map(Value::content).unwrap_or_default()
     }
 
     /// Records a message if the history is enabled.
-    pub(super) fn note(
+    pub(super) fn record(
         &self,
         now: Now,
         direction: Direction,
@@ -186,13 +193,13 @@ impl GossipStore {
         names: &[String],
         version: u64,
     ) {
-        if !self.keeps_messages() {
+        if !self.history_enabled() {
             return;
         }
-        let (entries, names) = (names.len(), names.iter().take(NAMES).cloned().collect());
+        let (entries, names) = (names.len(), names.iter().take(MAX_NAMES).cloned().collect());
         // Copy the bytes, because a slice would keep the whole packet alive.
         let pair = KeyValuePair { value: Bytes::copy_from_slice(&pair.value), ..pair.clone() };
-        let message = PastMessage { id: 0, unix_millis: now.unix_millis(), way, pair, names, entries, version };
+        let message = RecordedMessage { id: 0, unix_millis: now.unix_millis(), way, pair, names, entries, version };
         self.contents.lock().history.add(direction, message);
     }
 
@@ -200,18 +207,18 @@ impl GossipStore {
     pub fn state_sent(&mut self, now: Now, state: &Bytes) {
         self.stats.states_sent += 1;
         self.stats.state_bytes_sent += state.len() as u64;
-        self.note_sent_pairs(now, MessageWay::PushPull, state);
+        self.record_sent_pairs(now, MessageWay::PushPull, state);
         self.contents.lock().stats = self.stats;
     }
 
     /// Records a sequence of sent pairs.
-    pub(super) fn note_sent_pairs(&self, now: Now, way: MessageWay, pairs: &Bytes) {
-        if !self.keeps_messages() {
+    pub(super) fn record_sent_pairs(&self, now: Now, way: MessageWay, pairs: &Bytes) {
+        if !self.history_enabled() {
             return;
         }
         for pair in read_state(pairs.clone(), self.config.max_keys).flatten() {
             let version = self.contents.current_version(&pair.key);
-            self.note(now, Direction::Sent, way, &pair, &self.names_in(&pair), version);
+            self.record(now, Direction::Sent, way, &pair, &self.names_in(&pair), version);
         }
     }
 }

@@ -45,7 +45,7 @@ fn history_records_sent_and_received_messages_with_their_versions() {
     assert_eq!((message.way, &message.names[..], message.entries), (MessageWay::Broadcast, &["a".to_owned()][..], 1));
     assert_eq!((message.pair.key.as_str(), message.version), ("app/one", 1));
 
-    let PastMessages { sent, received } = there.contents().past_messages();
+    let RecordedMessages { sent, received } = there.contents().past_messages();
     let versions: Vec<_> = received.iter().map(|message| message.version).collect();
     assert_eq!(versions, [1, 0], "the duplicate changed nothing");
     let ways: Vec<_> = sent.iter().map(|message| message.way).collect();
@@ -56,7 +56,7 @@ fn history_records_sent_and_received_messages_with_their_versions() {
     let found = there.contents().past_message(sent[1].id).unwrap();
     assert_eq!((&found, found.size()), (&sent[1], found.pair.value.len()));
     there.contents().forget_past_messages();
-    assert_eq!(there.contents().past_messages(), PastMessages::default());
+    assert_eq!(there.contents().past_messages(), RecordedMessages::default());
     assert_eq!(there.contents().past_message(found.id), None);
 }
 
@@ -67,7 +67,7 @@ fn history_evicts_the_oldest_messages_and_never_reuses_ids() {
         write(&mut store, now, &format!("entry-{number}"));
     }
     let sent = store.contents().past_messages().sent;
-    let bytes: usize = sent.iter().map(PastMessage::cost).sum();
+    let bytes: usize = sent.iter().map(RecordedMessage::cost).sum();
     assert!(bytes <= 4096 && bytes > 2048, "{bytes} bytes");
     assert_eq!(sent.last().map(|message| message.id), Some(200));
     assert!(sent.windows(2).all(|pair| pair[0].id + 1 == pair[1].id));
@@ -87,6 +87,6 @@ fn history_is_disabled_at_zero_capacity() {
     let (mut here, mut there, now) = (store(0), store(0), Now::read());
     there.handle(now, Input::UserMessage(write(&mut here, now, "a")));
     for store in [here, there] {
-        assert_eq!(store.contents().past_messages(), PastMessages::default());
+        assert_eq!(store.contents().past_messages(), RecordedMessages::default());
     }
 }

@@ -21,22 +21,22 @@ pub(super) struct Liveness {
     pub(super) deleted: bool,
 }
 
-/// An invalid timestamp on a delete: missing, or beyond [`LATEST`].
+/// An invalid timestamp on a delete: missing, or beyond [`MAX_TIMESTAMP_MILLIS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BadTime;
+pub(super) struct InvalidTimestamp;
 
 /// The year 2500. Later timestamps indicate corruption. The bound is a constant, so that all nodes treat a pair the
 /// same way regardless of their clocks.
-const LATEST: i64 = 16_725_225_600_000;
+const MAX_TIMESTAMP_MILLIS: i64 = 16_725_225_600_000;
 
 impl Liveness {
     /// Reads the liveness of a pair. A creation with an invalid timestamp counts as having none, so that its value is
     /// still accepted.
-    pub(super) fn of(pair: &KeyValuePair) -> Result<Self, BadTime> {
+    pub(super) fn of(pair: &KeyValuePair) -> Result<Self, InvalidTimestamp> {
         match (pair.update_time_millis, pair.deleted) {
-            (millis @ 1..LATEST, deleted) => Ok(Self { millis, deleted }),
+            (millis @ 1..MAX_TIMESTAMP_MILLIS, deleted) => Ok(Self { millis, deleted }),
             // No valid sender omits the time of a delete, and no peer would honour such a delete.
-            (_, true) => Err(BadTime),
+            (_, true) => Err(InvalidTimestamp),
             (_, false) => Ok(Self::default()),
         }
     }

@@ -72,7 +72,7 @@ impl Merged {
     pub(super) fn without_expired(self, stored: Option<&Value>, now: Now, timeout: Duration) -> Option<Self> {
         let Some(before) = expiry(now, timeout) else { return Some(self) };
         let (change, expired) = self.change.without_tombstones(Some(before));
-        if expired == 0 || stored.is_some_and(|stored| self.buries(stored, &change)) {
+        if expired == 0 || stored.is_some_and(|stored| self.removes_live_entry(stored, &change)) {
             return Some(self);
         }
         if change.is_empty() {
@@ -82,7 +82,7 @@ impl Merged {
     }
 
     /// Returns `true` if the change has a tombstone, not in `recent`, for an entry that is live in `stored`.
-    fn buries(&self, stored: &Value, recent: &Value) -> bool {
+    fn removes_live_entry(&self, stored: &Value, recent: &Value) -> bool {
         let [alive, recent] =
             [&stored.without_tombstones(None).0, recent].map(|value| BTreeSet::from_iter(value.content()));
         self.change.content().iter().any(|name| !recent.contains(name) && alive.contains(name))

@@ -92,7 +92,7 @@ pub enum Output {
     SendAnybody(Bytes),
     /// Start a full push/pull, because compact repair failed.
     Exchange,
-    /// A peer acknowledged a message built by [`GossipStore::to_keep`](super::GossipStore::to_keep).
+    /// A peer acknowledged a message built by [`GossipStore::store_request`](super::GossipStore::store_request).
     Kept {
         /// The id of the acknowledged message.
         id: u64,

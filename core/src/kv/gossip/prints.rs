@@ -7,16 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::repeats::Repeats;
+use super::repeats::DuplicateFilter;
 use super::sketch::{FIRST_SYMBOLS, Sketch};
 use super::state::Stored;
 use crate::kv::codec::{Codec as _, KeyCodec};
-use crate::kv::roll::{Followed, Roll};
+use crate::kv::roll::{FingerprintChanges, HeartbeatTracker};
 use crate::kv::value::Value;
 use crate::wire::compact::Beat;
 
 /// Maximum number of outdated fingerprints remembered. Peers may still send or request them.
-const FORMER: usize = 4096;
+const MAX_OUTDATED: usize = 4096;
 
 /// The key, or the entry of a key, that a fingerprint identifies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,26 +26,26 @@ pub(super) struct Source {
 }
 
 /// See the [module](self).
-pub(super) struct Prints {
+pub(super) struct Fingerprints {
     /// The sum of all fingerprints. Equal on nodes with equal state.
     pub(super) sum: u64,
-    pub(super) repeats: Repeats,
+    pub(super) duplicates: DuplicateFilter,
     sketch: Sketch,
     sources: BTreeMap<u64, Source>,
     former: BTreeMap<u64, Source>,
     former_in_order: VecDeque<u64>,
     /// By key: the tracker of per-entry fingerprints, if the value has them.
-    rolls: BTreeMap<Arc<str>, Option<Box<dyn Roll>>>,
+    rolls: BTreeMap<Arc<str>, Option<Box<dyn HeartbeatTracker>>>,
     wholes: BTreeMap<Arc<str>, u64>,
     /// Keys whose fingerprint is out of date.
     changed: BTreeSet<Arc<str>>,
 }
 
-impl Default for Prints {
+impl Default for Fingerprints {
     fn default() -> Self {
         Self {
             sum: 0,
-            repeats: Repeats::default(),
+            duplicates: DuplicateFilter::default(),
             sketch: Sketch::new(FIRST_SYMBOLS),
             sources: BTreeMap::new(),
             former: BTreeMap::new(),
@@ -57,18 +57,18 @@ impl Default for Prints {
     }
 }
 
-impl Prints {
+impl Fingerprints {
     /// Returns the change as heartbeats, if it contains nothing else.
     pub(super) fn beats(&self, key: &str, change: &Value) -> Option<Vec<Beat>> {
         self.roll(key)?.beats(change)
     }
 
-    pub(super) fn roll(&self, key: &str) -> Option<&dyn Roll> {
+    pub(super) fn roll(&self, key: &str) -> Option<&dyn HeartbeatTracker> {
         self.rolls.get(key)?.as_deref()
     }
 
     /// Records that a key was written or deleted. Returns the fingerprints that became obsolete.
-    pub(super) fn wrote(&mut self, key: &str, codec: &KeyCodec, value: &Value, deleted: bool) -> Vec<u64> {
+    pub(super) fn record_write(&mut self, key: &str, codec: &KeyCodec, value: &Value, deleted: bool) -> Vec<u64> {
         if !self.rolls.contains_key(key) {
             self.rolls.insert(key.into(), codec.roll(key));
         }
@@ -82,7 +82,7 @@ impl Prints {
             return Vec::new();
         };
         let empty = if deleted { codec.empty() } else { None };
-        let Followed { gone, new } = roll.follow(empty.as_ref().unwrap_or(value));
+        let FingerprintChanges { gone, new } = roll.update(empty.as_ref().unwrap_or(value));
         // The common case: a heartbeat changes no fingerprint.
         if gone.is_empty() && new.is_empty() {
             return Vec::new();
@@ -139,13 +139,13 @@ impl Prints {
         if self.sources.remove(&print).is_none() {
             return;
         }
-        self.repeats.forget(print);
+        self.duplicates.forget(print);
         self.sum = self.sum.wrapping_sub(print);
         self.sketch.toggle(print, false);
         if self.former.insert(print, source).is_none() {
             self.former_in_order.push_back(print);
         }
-        while self.former_in_order.len() > FORMER {
+        while self.former_in_order.len() > MAX_OUTDATED {
             if let Some(oldest) = self.former_in_order.pop_front() {
                 self.former.remove(&oldest);
             }
@@ -184,7 +184,7 @@ impl Prints {
         now_unix_secs: i64,
         count: usize,
     ) -> Vec<Beat> {
-        let of = |(key, roll): (&Arc<str>, &Option<Box<dyn Roll>>)| {
+        let of = |(key, roll): (&Arc<str>, &Option<Box<dyn HeartbeatTracker>>)| {
             Some(roll.as_deref()?.stalest(&values(key)?.value, now_unix_secs, count))
         };
         self.rolls.iter().filter_map(of).flatten().take(count).collect()

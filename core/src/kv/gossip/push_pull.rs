@@ -13,12 +13,12 @@ use crate::kv::pair::{STATE_FRAME, StatePairs, append_state, read_state};
 
 /// The unmerged remainder of a peer's state. See [`GossipStore::begin_state`].
 #[derive(Debug)]
-pub struct Arriving {
+pub struct IncomingState {
     pairs: StatePairs,
     origin: Origin,
 }
 
-impl Arriving {
+impl IncomingState {
     /// Returns `true` if the state was received as part of a join.
     #[must_use]
     pub fn is_join(&self) -> bool {
@@ -28,20 +28,20 @@ impl Arriving {
 
 impl GossipStore {
     /// Starts merging a peer's state. Unlike [`Input::RemoteState`](super::Input::RemoteState), this lets the caller
-    /// merge one pair at a time with [`GossipStore::take_next`], so that a large state does not block it.
-    pub fn begin_state(&mut self, bytes: Bytes, join: bool) -> Arriving {
+    /// merge one pair at a time with [`GossipStore::merge_next`], so that a large state does not block it.
+    pub fn begin_state(&mut self, bytes: Bytes, join: bool) -> IncomingState {
         self.stats.states += 1;
         self.stats.state_bytes += bytes.len() as u64;
         let origin = if join { Origin::RemoteQuiet } else { Origin::Remote };
-        Arriving { pairs: read_state(bytes, self.config.max_keys), origin }
+        IncomingState { pairs: read_state(bytes, self.config.max_keys), origin }
     }
 
     /// Merges the next pair, or returns `false` if none is left. The store may be used freely between calls.
-    pub fn take_next(&mut self, now: Now, state: &mut Arriving) -> bool {
+    pub fn merge_next(&mut self, now: Now, state: &mut IncomingState) -> bool {
         let pair = state.pairs.next();
         let some = pair.is_some();
         if let Some(pair) = pair {
-            self.take_pair(now, pair, state.origin, MessageWay::PushPull);
+            self.merge_pair(now, pair, state.origin, MessageWay::PushPull);
         }
         self.contents.lock().stats = self.stats;
         some
@@ -96,7 +96,7 @@ impl GossipStore {
     pub(super) fn encoded_entries(&self, ours: bool) -> Vec<(Arc<str>, Bytes)> {
         let entries: Vec<_> = {
             let state = self.contents.lock();
-            let wanted = state.entries.iter().filter(|(_, stored)| ours || !self.is_only_ours(&stored.codec));
+            let wanted = state.entries.iter().filter(|(_, stored)| ours || !self.is_annulus_only(&stored.codec));
             wanted.map(|(key, stored)| (key.clone(), stored.clone())).collect()
         };
         entries.into_iter().filter_map(|(key, stored)| Some((key.clone(), self.encoded(&key, &stored)?))).collect()

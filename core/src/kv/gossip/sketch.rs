@@ -13,7 +13,7 @@ use crate::wire::compact::Symbol;
 pub(super) const FIRST_SYMBOLS: usize = 64;
 
 /// Maximum sketch size that a peer may request.
-pub(super) const MOST_SYMBOLS: usize = 4096;
+pub(super) const MAX_SYMBOLS: usize = 4096;
 
 /// A sketch of a set of fingerprints.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ impl Sketch {
     /// Adds or removes a fingerprint.
     pub(super) fn toggle(&mut self, print: u64, is_added: bool) {
         let (check, one) = (check(print), if is_added { 1 } else { -1 });
-        for place in places(print, self.0.len()) {
+        for place in symbol_indices(print, self.0.len()) {
             let Some(symbol) = self.0.get_mut(place) else { continue };
             symbol.sum ^= print;
             symbol.check ^= check;
@@ -61,7 +61,7 @@ impl Sketch {
                 return None;
             }
             left.toggle(sum, count != 1);
-            to_look_at.extend(places(sum, left.0.len()));
+            to_look_at.extend(symbol_indices(sum, left.0.len()));
             if count == 1 { ours.push(sum) } else { theirs.push(sum) }
         }
         left.0.iter().all(|symbol| *symbol == Symbol::default()).then_some((ours, theirs))
@@ -70,12 +70,12 @@ impl Sketch {
 
 /// A checksum that distinguishes a single fingerprint from the XOR of several.
 fn check(print: u64) -> u32 {
-    (scramble(print ^ 0x6a09_e667_f3bc_c909) >> 32) as u32
+    (mix_bits(print ^ 0x6a09_e667_f3bc_c909) >> 32) as u32
 }
 
 /// Returns the symbols that contain a fingerprint: the first, then on average one in `1 + place / 2`.
-fn places(print: u64, symbols: usize) -> impl Iterator<Item = usize> {
-    let (mut state, mut place) = (scramble(print) | 1, 0_usize);
+fn symbol_indices(print: u64, symbols: usize) -> impl Iterator<Item = usize> {
+    let (mut state, mut place) = (mix_bits(print) | 1, 0_usize);
     std::iter::from_fn(move || {
         let now = place;
         state = state.wrapping_mul(0xda94_2042_e4dd_58b5);
@@ -87,7 +87,7 @@ fn places(print: u64, symbols: usize) -> impl Iterator<Item = usize> {
 }
 
 /// Mixes the bits so that each input bit affects every output bit (MurmurHash3's finaliser).
-const fn scramble(mut number: u64) -> u64 {
+const fn mix_bits(mut number: u64) -> u64 {
     number ^= number >> 33;
     number = number.wrapping_mul(0xff51_afd7_ed55_8ccd);
     number ^= number >> 33;
@@ -128,9 +128,9 @@ mod tests {
             for _ in 0..200 {
                 let [ours, theirs] = sets(&mut rng, common, alone);
                 let difference = of(&ours, FIRST_SYMBOLS).differences(of(&theirs, FIRST_SYMBOLS).symbols());
-                let Some((only_ours, only_theirs)) = difference else { continue };
+                let Some((annulus_only, only_theirs)) = difference else { continue };
                 let sorted = |prints: &[u64]| prints.iter().copied().collect::<BTreeSet<_>>();
-                assert_eq!(sorted(&only_ours), sorted(&ours[common..]));
+                assert_eq!(sorted(&annulus_only), sorted(&ours[common..]));
                 assert_eq!(sorted(&only_theirs), sorted(&theirs[common..]));
                 found += 1;
             }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::history::{History, PastMessage, PastMessages};
+use super::history::{History, RecordedMessage, RecordedMessages};
 use super::liveness::Liveness;
 use super::tombstones::{TombstoneCount, TombstoneCounts};
 use super::unknown::UnknownKeys;
@@ -68,16 +68,16 @@ impl Contents {
 
     /// Returns the recorded messages.
     #[must_use]
-    pub fn past_messages(&self) -> PastMessages {
+    pub fn past_messages(&self) -> RecordedMessages {
         // Copy the messages after releasing the lock: there may be many, and the store waits for it.
         let lists = self.lock().history.lists().map(VecDeque::clone);
         let [sent, received] = lists.map(|list| list.into_iter().map(Arc::unwrap_or_clone).collect());
-        PastMessages { sent, received }
+        RecordedMessages { sent, received }
     }
 
     /// Returns the recorded message with this id, unless it has been evicted.
     #[must_use]
-    pub fn past_message(&self, id: u64) -> Option<PastMessage> {
+    pub fn past_message(&self, id: u64) -> Option<RecordedMessage> {
         let state = self.lock();
         state.history.lists().into_iter().flatten().find(|message| message.id == id).map(|message| (**message).clone())
     }
@@ -117,11 +117,11 @@ pub(super) struct State {
     pub(super) stats: GossipStats,
     /// Refused entries not yet reported, and the time of the last report.
     pub(super) refused: Refused,
-    pub(super) refused_told: Option<Instant>,
+    pub(super) refused_reported_at: Option<Instant>,
     /// When a store limit was last reported.
-    pub(super) no_room_told: Option<Instant>,
+    pub(super) limit_reported_at: Option<Instant>,
     /// When a key with a future timestamp was last reported.
-    pub(super) ahead_told: Option<Instant>,
+    pub(super) future_reported_at: Option<Instant>,
     /// The latest timestamp among deleted keys that were purged before their timestamp expired.
     pub(super) purged_ahead: i64,
     /// Keys that peers gossip and this node rejects.
@@ -193,13 +193,13 @@ pub(super) struct OwnChange {
 pub(super) const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Minimum interval between reports of refused entries.
-pub(super) const TELL_REFUSED_EVERY: Duration = Duration::from_secs(60);
+pub(super) const REFUSED_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Minimum interval between reports of a store limit.
-pub(super) const TELL_NO_ROOM_EVERY: Duration = Duration::from_secs(10);
+pub(super) const LIMIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Minimum interval between reports of future timestamps.
-pub(super) const TELL_AHEAD_EVERY: Duration = Duration::from_secs(10);
+pub(super) const FUTURE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Stored {
     /// Returns a pair that carries `value`, which is all or part of the stored value.
@@ -208,7 +208,7 @@ impl Stored {
     }
 
     /// Returns `true` if the pair is byte-identical to the cached encoding, as most pairs in a push/pull are.
-    pub(super) fn is_the_same(&self, pair: &KeyValuePair, liveness: Liveness) -> bool {
+    pub(super) fn is_identical(&self, pair: &KeyValuePair, liveness: Liveness) -> bool {
         let encoded =
             self.encoded.as_ref().filter(|encoded| self.liveness == liveness && encoded.len() > pair.value.len());
         let known = encoded.and_then(|encoded| KeyValuePair::from_bytes(encoded.clone()).ok());

@@ -18,7 +18,7 @@ impl GossipConfig {
 }
 
 /// Maximum keys, and approximate maximum bytes of values, per sweep step.
-const STEP: (usize, usize) = (512, 4 << 20);
+const STEP_LIMITS: (usize, usize) = (512, 4 << 20);
 
 impl GossipStore {
     /// Runs one step of the sweep if it is due. Each call continues with the next batch of keys.
@@ -33,9 +33,9 @@ impl GossipStore {
             state.next_sweep = None;
             let from = state.sweep_after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             let behind = state.entries.range::<str, _>((from, Bound::Unbounded));
-            let mut room = STEP.1;
+            let mut room = STEP_LIMITS.1;
             for (key, stored) in behind.filter(|(_, stored)| stored.liveness.deleted || !stored.settled) {
-                if candidates.len() >= STEP.0 || (room < stored.size_bound && !candidates.is_empty()) {
+                if candidates.len() >= STEP_LIMITS.0 || (room < stored.size_bound && !candidates.is_empty()) {
                     more = true;
                     break;
                 }
@@ -45,7 +45,7 @@ impl GossipStore {
         }
         let last = candidates.last().map(|(key, _)| key.clone());
         for (key, stored) in candidates {
-            if self.purges(now, &stored) {
+            if self.can_purge(now, &stored) {
                 self.stats.keys_purged += 1;
                 self.stats.deleted_keys = self.stats.deleted_keys.saturating_sub(1);
                 let mut state = self.contents.lock();
@@ -74,7 +74,7 @@ impl GossipStore {
     /// Returns `true` if a deleted key can be purged. Both its timestamp and the time since it arrived must have
     /// expired, because either clock may be wrong. If the timestamp is far in the future, only the time since arrival
     /// counts.
-    fn purges(&self, now: Now, stored: &Stored) -> bool {
+    fn can_purge(&self, now: Now, stored: &Stored) -> bool {
         let timeout = self.config.obsolete_timeout;
         let heard = stored.deleted_since.map(|since| now.mono.saturating_duration_since(since));
         !timeout.is_zero()
@@ -105,7 +105,7 @@ impl GossipStore {
                 kept.encoded = None;
             }
         }
-        state.tombstones.counted(key, stored.tombstones, left, removed as u64);
+        state.tombstones.record_sweep(key, stored.tombstones, left, removed as u64);
         !settled
     }
 }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::history::Direction;
 use super::liveness::Liveness;
 use super::merge::{self, Merged};
-use super::repeats::mark_of;
-use super::state::{Stored, TELL_AHEAD_EVERY, TELL_NO_ROOM_EVERY, TELL_REFUSED_EVERY, pair};
+use super::repeats::message_marker;
+use super::state::{FUTURE_REPORT_INTERVAL, LIMIT_REPORT_INTERVAL, REFUSED_REPORT_INTERVAL, Stored, pair};
 use super::write::{CommitError, Origin, new_key};
 use super::{GossipStore, MessageWay, Output};
 use crate::clock::Now;
@@ -30,14 +30,14 @@ pub(super) struct Update<'a> {
 }
 
 /// The reason why a peer's pair was rejected.
-pub(super) enum NotTaken {
+pub(super) enum Rejection {
     /// The codec refused the value, or its type differs from the stored one.
     Value,
     /// Application code panicked.
     Panicked,
 }
 
-impl From<ValueError> for NotTaken {
+impl From<ValueError> for Rejection {
     fn from(error: ValueError) -> Self {
         match error {
             ValueError::Type(_) => Self::Value,
@@ -49,21 +49,21 @@ impl From<ValueError> for NotTaken {
 impl GossipStore {
     /// Merges a broadcast pair. Seven in eight duplicate a pair that was just merged, and are skipped without decoding
     /// unless the history is enabled.
-    pub(super) fn take_broadcast(&mut self, now: Now, message: Bytes) {
-        let mark = mark_of(&message, now);
-        if self.repeats.has(&mark) && !self.keeps_messages() {
+    pub(super) fn merge_broadcast(&mut self, now: Now, message: Bytes) {
+        let mark = message_marker(&message, now);
+        if self.duplicates.has(&mark) && !self.history_enabled() {
             return;
         }
         let (version, refused) = (self.contents.lock().last_version, self.stats.entries_refused);
-        self.take_pair(now, KeyValuePair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
+        self.merge_pair(now, KeyValuePair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
         // Do not mark a refused update as a duplicate, because it may be accepted next time.
         if self.contents.lock().last_version != version && self.stats.entries_refused == refused {
-            self.repeats.note(mark, self.prints.len());
+            self.duplicates.record(mark, self.prints.len());
         }
     }
 
     /// Merges a pair from a peer. If application code panics, drops the pair and quarantines its key.
-    pub(super) fn take_pair(
+    pub(super) fn merge_pair(
         &mut self,
         now: Now,
         pair: Result<KeyValuePair, PairError>,
@@ -81,9 +81,9 @@ impl GossipStore {
             return;
         }
         let (before, version) = (faults.of_key(&pair.key), self.version_before(&pair.key));
-        let taken = self.take_valid_pair(now, &pair, origin);
+        let taken = self.merge_valid_pair(now, &pair, origin);
         let names = if taken.is_ok() { self.names_in(&pair) } else { Vec::new() };
-        self.note_received(now, way, &pair, &names, version);
+        self.record_received(now, way, &pair, &names, version);
         // Include panics that did not affect this pair, such as in dropping the old value. They are likely to recur.
         if faults.of_key(&pair.key) != before {
             self.stats.panicked += 1;
@@ -94,9 +94,9 @@ impl GossipStore {
     }
 
     /// Merges a pair whose writer awaits an acknowledgement. Returns `true` if all of it is now stored.
-    pub(super) fn keep_pair(&mut self, now: Now, pair: Result<KeyValuePair, PairError>) -> bool {
+    pub(super) fn merge_acked_pair(&mut self, now: Now, pair: Result<KeyValuePair, PairError>) -> bool {
         let (sent, refused) = (pair.as_ref().ok().cloned(), self.stats.entries_refused);
-        self.take_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
+        self.merge_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
         self.stats.entries_refused == refused && sent.is_some_and(|sent| self.covers(now, &sent))
     }
 
@@ -111,11 +111,11 @@ impl GossipStore {
             && decode(&*stored.codec, &pair.value, Some(&stored.value)).is_ok_and(adds_nothing)
     }
 
-    fn take_valid_pair(&mut self, now: Now, pair: &KeyValuePair, origin: Origin) -> Result<(), NotTaken> {
-        let Some(codec) = self.codecs.of_key_and_id(&pair.key, &pair.codec) else {
+    fn merge_valid_pair(&mut self, now: Now, pair: &KeyValuePair, origin: Origin) -> Result<(), Rejection> {
+        let Some(codec) = self.codecs.key_codec_with_id(&pair.key, &pair.codec) else {
             self.stats.invalid_key += 1;
-            if !pair.deleted && self.codecs.knows_id(&pair.codec) {
-                self.contents.lock().unknown.heard(now.mono, &pair.key, &pair.codec);
+            if !pair.deleted && self.codecs.has_codec_id(&pair.codec) {
+                self.contents.lock().unknown.record(now.mono, &pair.key, &pair.codec);
             }
             return Ok(());
         };
@@ -123,11 +123,11 @@ impl GossipStore {
             self.stats.invalid_time += 1;
             return Ok(());
         };
-        if !self.timely(now, &pair.key, liveness) {
+        if !self.check_timestamp(now, &pair.key, liveness) {
             return Ok(());
         }
         let stored = self.lookup(&pair.key);
-        if stored.as_ref().is_some_and(|stored| stored.is_the_same(pair, liveness)) {
+        if stored.as_ref().is_some_and(|stored| stored.is_identical(pair, liveness)) {
             return Ok(());
         }
         let value = decode(&*codec, &pair.value, stored.as_ref().map(|stored| &stored.value))?;
@@ -138,7 +138,7 @@ impl GossipStore {
     }
 
     /// Checks the timestamp of a pair's creation or delete. Rejects only deletes that can have no effect here.
-    fn timely(&mut self, now: Now, key: &str, liveness: Liveness) -> bool {
+    fn check_timestamp(&mut self, now: Now, key: &str, liveness: Liveness) -> bool {
         let stored = self.contents.lock().entries.get(key).map(|stored| stored.liveness);
         if liveness.expired(now, self.config.obsolete_timeout) {
             // The delete has expired everywhere, and a peer that sends no timestamps may have recreated the key. Apply
@@ -149,8 +149,11 @@ impl GossipStore {
         let Some(ahead) = liveness.ahead(now, self.config.max_clock_skew) else { return true };
         self.stats.dated_ahead += u64::from(stored.is_none_or(|stored| stored < liveness));
         let mut state = self.contents.lock();
-        if state.ahead_told.is_none_or(|told| now.mono.saturating_duration_since(told) >= TELL_AHEAD_EVERY) {
-            state.ahead_told = Some(now.mono);
+        if state
+            .future_reported_at
+            .is_none_or(|told| now.mono.saturating_duration_since(told) >= FUTURE_REPORT_INTERVAL)
+        {
+            state.future_reported_at = Some(now.mono);
             state.outputs.push_back(Output::DatedAhead { key: key.into(), ahead });
         }
         // For an unknown key, such a delete would be retained for as long as the clock error.
@@ -166,12 +169,12 @@ impl GossipStore {
         value: Value,
         liveness: Liveness,
         stored: Option<&Stored>,
-    ) -> Result<Option<Value>, NotTaken> {
+    ) -> Result<Option<Value>, Rejection> {
         let known = stored.map_or_else(Known::default, |stored| Known {
             value: Some(&stored.value),
             forgotten: stored.forgotten.as_ref(),
         });
-        let admitted = codec.try_admit(value, known, now).map_err(|_| NotTaken::Panicked)?;
+        let admitted = codec.try_admit(value, known, now).map_err(|_| Rejection::Panicked)?;
         let Admitted { value, refused, ahead, reply } = admitted;
         if refused.is_empty() {
             return Ok(Some(value));
@@ -180,18 +183,18 @@ impl GossipStore {
         let reply = reply.and_then(|reply| Some((pair(key, codec, &reply, stored?.liveness).ok()?, reply.content())));
         if let Some((pair, content)) = &reply {
             let version = self.contents.current_version(key);
-            self.note(now, Direction::Sent, MessageWay::Broadcast, pair, content, version);
+            self.record(now, Direction::Sent, MessageWay::Broadcast, pair, content, version);
         }
         let mut state = self.contents.lock();
         let name: Arc<str> = key.into();
         if let Some((pair, content)) = reply {
-            let (version, payload, only_ours) = (state.last_version, pair.to_bytes(), self.is_only_ours(codec));
+            let (version, payload, annulus_only) = (state.last_version, pair.to_bytes(), self.is_annulus_only(codec));
             let broadcast = UserBroadcast {
                 key: name.clone(),
                 content,
                 version,
                 local: false,
-                only_ours,
+                annulus_only,
                 payload,
                 beats: Vec::new(),
                 retires: Vec::new(),
@@ -199,9 +202,9 @@ impl GossipStore {
             state.outputs.push_back(Output::Broadcast(broadcast));
         }
         state.refused.add(refused);
-        let told = state.refused_told.map(|told| now.mono.saturating_duration_since(told));
-        if told.is_none_or(|ago| ago >= TELL_REFUSED_EVERY) {
-            state.refused_told = Some(now.mono);
+        let told = state.refused_reported_at.map(|told| now.mono.saturating_duration_since(told));
+        if told.is_none_or(|ago| ago >= REFUSED_REPORT_INTERVAL) {
+            state.refused_reported_at = Some(now.mono);
             let refused = std::mem::take(&mut state.refused);
             state.outputs.push_back(Output::Refused { key: name, refused, ahead });
         }
@@ -216,7 +219,7 @@ impl GossipStore {
         update: Update<'_>,
         stored: Option<Stored>,
         origin: Origin,
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), Rejection> {
         let Update { value: incoming, bytes, liveness } = update;
         let left_timeout = self.config.left_timeout;
         let (next, merged, origin) = match stored {
@@ -248,26 +251,27 @@ impl GossipStore {
         let bytes = bytes.filter(|_| next.codec.is_all_of(&merged.change, incoming)).cloned();
         match self.commit(now, key, next, merged, bytes, origin) {
             Ok(_) => {}
-            Err(CommitError::Encode) => return Err(NotTaken::Value),
-            Err(CommitError::Panicked(_)) => return Err(NotTaken::Panicked),
+            Err(CommitError::Encode) => return Err(Rejection::Value),
+            Err(CommitError::Panicked(_)) => return Err(Rejection::Panicked),
             Err(CommitError::TooLarge(size)) => {
-                self.no_room(
+                self.report_limit(
                     now,
                     key,
                     format!("the merged value would have {size} bytes, more than the limit of {MAX_VALUE_LEN}"),
                 );
             }
-            Err(CommitError::NoRoom(reason)) => self.no_room(now, key, reason),
+            Err(CommitError::NoRoom(reason)) => self.report_limit(now, key, reason),
         }
         Ok(())
     }
 
     /// Counts and reports a valid update that was dropped because of a store limit.
-    fn no_room(&mut self, now: Now, key: &str, reason: String) {
+    fn report_limit(&mut self, now: Now, key: &str, reason: String) {
         self.stats.dropped += 1;
         let mut state = self.contents.lock();
-        if state.no_room_told.is_none_or(|told| now.mono.saturating_duration_since(told) >= TELL_NO_ROOM_EVERY) {
-            state.no_room_told = Some(now.mono);
+        if state.limit_reported_at.is_none_or(|told| now.mono.saturating_duration_since(told) >= LIMIT_REPORT_INTERVAL)
+        {
+            state.limit_reported_at = Some(now.mono);
             state.outputs.push_back(Output::NoRoom { key: key.into(), reason });
         }
     }
@@ -275,7 +279,7 @@ impl GossipStore {
 
 /// Decodes a value. dskit's protobuf codecs never emit zero bytes, but its receivers treat them as the Snappy block of
 /// an empty message, so this does too.
-fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, NotTaken> {
+fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, Rejection> {
     let decoded = match stored {
         Some(stored) => codec.decode_sharing(bytes, stored),
         None => codec.decode(bytes),
@@ -284,5 +288,5 @@ fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Val
         Err(error) if bytes.is_empty() && error.panicked().is_none() => codec.decode(&[0]),
         decoded => decoded,
     };
-    decoded.map_err(|error| if error.panicked().is_some() { NotTaken::Panicked } else { NotTaken::Value })
+    decoded.map_err(|error| if error.panicked().is_some() { Rejection::Panicked } else { Rejection::Value })
 }

@@ -347,7 +347,7 @@ fn annulus_only_types_go_only_to_annulus_peers_unless_own_types_to_all() {
         let mut store = GossipStore::new(config, codecs());
         insert(&mut store, start(), KEY, "a", 1);
         let (broadcasts, _) = outputs(&mut store);
-        assert_eq!(broadcasts[0].only_ours, !own_types_to_all);
+        assert_eq!(broadcasts[0].annulus_only, !own_types_to_all);
         assert_eq!(store.local_state_within(usize::MAX, false).bytes.is_empty(), !own_types_to_all);
         assert!(!store.local_state_within(usize::MAX, true).bytes.is_empty());
     }

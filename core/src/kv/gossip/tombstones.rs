@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of keys listed by name.
-const NAMED: usize = 64;
+const MAX_NAMED_KEYS: usize = 64;
 
 /// The name under which the remaining keys are summed.
 const OTHERS: &str = "(others)";
@@ -28,7 +28,7 @@ pub(super) struct TombstoneCounts(BTreeMap<Arc<str>, TombstoneCount>);
 impl TombstoneCounts {
     /// Lists a key by name if there is room. `present` is its count from the last sweep.
     pub(super) fn name(&mut self, key: &Arc<str>, present: u64) {
-        if self.0.len() >= NAMED || self.0.contains_key(key) {
+        if self.0.len() >= MAX_NAMED_KEYS || self.0.contains_key(key) {
             return;
         }
         // Until now they were counted under `OTHERS`.
@@ -37,7 +37,7 @@ impl TombstoneCounts {
     }
 
     /// Records a sweep's counts for a key. `before` is its count from the previous sweep.
-    pub(super) fn counted(&mut self, key: &Arc<str>, before: u64, present: u64, removed: u64) {
+    pub(super) fn record_sweep(&mut self, key: &Arc<str>, before: u64, present: u64, removed: u64) {
         if before + present + removed == 0 {
             return;
         }
@@ -77,21 +77,21 @@ mod tests {
     #[test]
     fn tombstones_are_counted_per_key_up_to_a_limit_and_then_aggregated() {
         let mut counts = TombstoneCounts::default();
-        let keys: Vec<Arc<str>> = (0..NAMED + 2).map(|number| format!("key-{number:03}").into()).collect();
+        let keys: Vec<Arc<str>> = (0..MAX_NAMED_KEYS + 2).map(|number| format!("key-{number:03}").into()).collect();
         for key in &keys {
-            counts.counted(key, 0, 3, 0);
+            counts.record_sweep(key, 0, 3, 0);
         }
         let of = |counts: &TombstoneCounts, name: &str| counts.0.get(name).copied();
-        assert_eq!(counts.0.len(), NAMED + 1);
+        assert_eq!(counts.0.len(), MAX_NAMED_KEYS + 1);
         assert_eq!(of(&counts, "key-000"), Some(TombstoneCount { present: 3, removed: 0 }));
         assert_eq!(of(&counts, OTHERS), Some(TombstoneCount { present: 6, removed: 0 }));
         // A new count replaces the previous one.
-        counts.counted(&keys[0], 3, 1, 2);
-        counts.counted(&keys[NAMED], 3, 0, 3);
+        counts.record_sweep(&keys[0], 3, 1, 2);
+        counts.record_sweep(&keys[MAX_NAMED_KEYS], 3, 0, 3);
         assert_eq!(of(&counts, "key-000"), Some(TombstoneCount { present: 1, removed: 2 }));
         assert_eq!(of(&counts, OTHERS), Some(TombstoneCount { present: 3, removed: 3 }));
         counts.purged(&keys[0], 1);
-        counts.purged(&keys[NAMED + 1], 3);
+        counts.purged(&keys[MAX_NAMED_KEYS + 1], 3);
         assert_eq!(of(&counts, "key-000"), None);
         assert_eq!(of(&counts, OTHERS), Some(TombstoneCount { present: 0, removed: 3 }));
     }
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn key_without_tombstones_has_no_counter() {
         let mut counts = TombstoneCounts::default();
-        counts.counted(&"plain".into(), 0, 0, 0);
+        counts.record_sweep(&"plain".into(), 0, 0, 0);
         assert!(counts.0.is_empty());
         counts.name(&"ring".into(), 0);
         assert_eq!(counts.0.len(), 1);

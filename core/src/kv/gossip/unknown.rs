@@ -6,24 +6,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of keys tracked. Peers control how many exist.
-const MOST: usize = 16;
+const MAX_KEYS: usize = 16;
 
 /// How long a key is listed after its last pair: five default push/pull intervals.
-const LASTS: Duration = Duration::from_secs(150);
+const RETENTION: Duration = Duration::from_secs(150);
 
 /// The keys of recent pairs that were rejected because of their key.
 #[derive(Debug, Default)]
-pub(super) struct UnknownKeys(BTreeMap<Arc<str>, Heard>);
+pub(super) struct UnknownKeys(BTreeMap<Arc<str>, LastSeen>);
 
 #[derive(Debug)]
-struct Heard {
+struct LastSeen {
     codec: String,
     at: Instant,
 }
 
 impl UnknownKeys {
     /// Records a rejected pair.
-    pub(super) fn heard(&mut self, at: Instant, key: &str, codec: &str) {
+    pub(super) fn record(&mut self, at: Instant, key: &str, codec: &str) {
         if let Some(known) = self.0.get_mut(key) {
             known.at = at;
             if known.codec != codec {
@@ -31,17 +31,18 @@ impl UnknownKeys {
             }
             return;
         }
-        if self.0.len() >= MOST {
-            self.0.retain(|_, known| at.saturating_duration_since(known.at) < LASTS);
+        if self.0.len() >= MAX_KEYS {
+            self.0.retain(|_, known| at.saturating_duration_since(known.at) < RETENTION);
         }
-        if self.0.len() < MOST {
-            self.0.insert(key.into(), Heard { codec: codec.to_owned(), at });
+        if self.0.len() < MAX_KEYS {
+            self.0.insert(key.into(), LastSeen { codec: codec.to_owned(), at });
         }
     }
 
     /// Returns the keys that peers still gossip with this codec.
     pub(super) fn of_codec(&self, now: Instant, codec: &str) -> Vec<Arc<str>> {
-        let is_gossiped = |known: &Heard| known.codec == codec && now.saturating_duration_since(known.at) < LASTS;
+        let is_gossiped =
+            |known: &LastSeen| known.codec == codec && now.saturating_duration_since(known.at) < RETENTION;
         self.0.iter().filter(|(_, known)| is_gossiped(known)).map(|(key, _)| key.clone()).collect()
     }
 }
@@ -55,10 +56,10 @@ mod tests {
     #[test]
     fn a_key_is_listed_under_its_codec_for_as_long_as_it_is_gossiped() {
         let (mut keys, start) = (UnknownKeys::default(), Instant::now());
-        keys.heard(start, "b/ring", "ringDesc");
-        keys.heard(start, "a/ring", "ringDesc");
-        keys.heard(start, "flags", "json");
-        keys.heard(start + SECOND * 100, "b/ring", "ringDesc");
+        keys.record(start, "b/ring", "ringDesc");
+        keys.record(start, "a/ring", "ringDesc");
+        keys.record(start, "flags", "json");
+        keys.record(start + SECOND * 100, "b/ring", "ringDesc");
         let expect = |at, codec, expected: &[&str]| {
             let names = keys.of_codec(start + SECOND * at, codec);
             assert_eq!(names.iter().map(|name| &**name).collect::<Vec<_>>(), expected, "{codec} after {at} s");
@@ -72,9 +73,9 @@ mod tests {
     #[test]
     fn unknown_keys_are_bounded_and_expired_ones_are_evicted() {
         let (mut keys, start) = (UnknownKeys::default(), Instant::now());
-        (0..1_000).for_each(|number| keys.heard(start, &number.to_string(), "ringDesc"));
-        assert_eq!(keys.of_codec(start, "ringDesc").len(), MOST);
-        keys.heard(start + LASTS, "new", "ringDesc");
-        assert_eq!(keys.of_codec(start + LASTS, "ringDesc"), [Arc::from("new")]);
+        (0..1_000).for_each(|number| keys.record(start, &number.to_string(), "ringDesc"));
+        assert_eq!(keys.of_codec(start, "ringDesc").len(), MAX_KEYS);
+        keys.record(start + RETENTION, "new", "ringDesc");
+        assert_eq!(keys.of_codec(start + RETENTION, "ringDesc"), [Arc::from("new")]);
     }
 }

@@ -110,7 +110,7 @@ impl GossipStore {
         let Merged { value, change } = merged;
         let beats = self.prints.beats(key, &change).filter(|_| !next.liveness.deleted);
         // Skip the full encoding if no member needs it.
-        let in_short = beats.is_some() && !self.whole_wanted;
+        let in_short = beats.is_some() && !self.full_encoding_needed;
         let encoded = match encoded {
             Some(encoded) => encoded,
             None if in_short => Bytes::new(),
@@ -120,7 +120,7 @@ impl GossipStore {
         if beats.is_none() {
             next.size_bound = next.size_bound.saturating_add(wire.value.len());
         }
-        let room = self.room(key, &next.codec)?;
+        let room = self.value_capacity(key, &next.codec)?;
         if next.size_bound > MAX_VALUE_LEN.min(room) {
             next.size_bound = next.codec.encode(&value)?.len();
             if next.size_bound > MAX_VALUE_LEN {
@@ -141,16 +141,16 @@ impl GossipStore {
         // Without its entry names, a broadcast could be replaced by one that does not cover it.
         let content = if in_short { Vec::new() } else { change.try_content().map_err(CommitError::Panicked)? };
         let payload = if in_short { Bytes::new() } else { wire.to_bytes() };
-        let to_note = (origin != Origin::RemoteQuiet && self.keeps_messages()).then(|| match in_short {
+        let to_note = (origin != Origin::RemoteQuiet && self.history_enabled()).then(|| match in_short {
             true => (MessageWay::Heartbeats, change.content()),
             false => (MessageWay::Broadcast, content.clone()),
         });
-        let retires = self.prints.wrote(key, &next.codec, &next.value, next.liveness.deleted);
+        let retires = self.prints.record_write(key, &next.codec, &next.value, next.liveness.deleted);
         if beats.is_none() && self.config.node.is_some() {
-            self.comparing.soon(now.mono);
+            self.comparison.schedule_early(now.mono);
         }
         let (beats, entries) = (beats.unwrap_or_default(), self.prints.len());
-        beats.iter().for_each(|beat| self.prints.repeats.note(*beat, entries));
+        beats.iter().for_each(|beat| self.prints.duplicates.record(*beat, entries));
 
         // Declared first, so that the old value's `Drop` (application code) runs after the lock is released.
         #[allow(clippy::needless_late_init, reason = "the place of a declaration decides when it is dropped")]
@@ -162,7 +162,7 @@ impl GossipStore {
         next.version = version;
         let name: Arc<str> = state.entries.get_key_value(key).map_or_else(|| key.into(), |(name, _)| name.clone());
         let (alive, visible) = (!next.liveness.deleted, entry(&next));
-        let only_ours = self.is_only_ours(&next.codec);
+        let annulus_only = self.is_annulus_only(&next.codec);
         if next.codec.goes_first() && !self.config.left_timeout.is_zero() {
             state.tombstones.name(&name, next.tombstones);
         }
@@ -170,7 +170,7 @@ impl GossipStore {
         if origin != Origin::RemoteQuiet {
             let local = origin == Origin::Local;
             let broadcast =
-                UserBroadcast { key: name.clone(), content, version, local, only_ours, payload, beats, retires };
+                UserBroadcast { key: name.clone(), content, version, local, annulus_only, payload, beats, retires };
             state.outputs.push_back(Output::Broadcast(broadcast));
         }
         if alive || before == Some(false) {
@@ -194,14 +194,14 @@ impl GossipStore {
         state.stats = self.stats;
         drop(state);
         if let Some((way, names)) = to_note {
-            self.note(now, Direction::Sent, way, &wire, &names, version);
+            self.record(now, Direction::Sent, way, &wire, &names, version);
         }
         Ok(version)
     }
 
     /// Returns the maximum size of this key's value under the store-wide limit. An existing value may keep its size,
     /// and rings are exempt.
-    fn room(&self, key: &str, codec: &KeyCodec) -> Result<usize, CommitError> {
+    fn value_capacity(&self, key: &str, codec: &KeyCodec) -> Result<usize, CommitError> {
         let state = self.contents.lock();
         let known = state.entries.get(key).map(|stored| stored.size_bound);
         if known.is_none() && state.entries.len() >= self.config.max_keys {
@@ -232,7 +232,7 @@ pub(super) fn new_key(codec: Arc<KeyCodec>, value: Value, liveness: Liveness) ->
 }
 
 /// Returns an empty entry for an unknown key, or `None` if the key is invalid or has no codec with an empty value.
-pub(super) fn unheard(codecs: &Codecs, key: &str) -> Option<Stored> {
+pub(super) fn empty_entry(codecs: &Codecs, key: &str) -> Option<Stored> {
     check_key(key).ok()?;
     let codec = codecs.of_key(key)?;
     let value = codec.empty()?;

@@ -11,7 +11,7 @@ use crate::kv::json::EncodedJson;
 
 /// A value of type `V`.
 #[derive(Clone)]
-pub(super) enum Held<V> {
+pub(super) enum SlotValue<V> {
     Plain(V),
     /// Exists only if `V` is [`serde_json::Value`].
     Encoded(Arc<Encoded<V>>),
@@ -30,7 +30,7 @@ impl<V> Encoded<V> {
     }
 }
 
-impl From<EncodedJson> for Held<Json> {
+impl From<EncodedJson> for SlotValue<Json> {
     fn from(json: EncodedJson) -> Self {
         match json.is_small() {
             true => Self::Plain(json.to_tree()),
@@ -39,7 +39,7 @@ impl From<EncodedJson> for Held<Json> {
     }
 }
 
-impl<V> Held<V> {
+impl<V> SlotValue<V> {
     /// Returns the value. An encoded value is decoded, and stays so for the life of the entry.
     pub(super) fn get(&self) -> &V {
         match self {
@@ -49,7 +49,7 @@ impl<V> Held<V> {
     }
 }
 
-impl<V: Serialize> Held<V> {
+impl<V: Serialize> SlotValue<V> {
     /// Returns the CBOR encoding. A value that does not encode cannot be sent either, so only one replica can hold it.
     pub(super) fn encoding(&self) -> Option<Cow<'_, [u8]>> {
         match self {
@@ -59,7 +59,7 @@ impl<V: Serialize> Held<V> {
     }
 }
 
-impl<V: PartialEq> PartialEq for Held<V> {
+impl<V: PartialEq> PartialEq for SlotValue<V> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Plain(one), Self::Plain(other)) => one == other,
@@ -71,7 +71,7 @@ impl<V: PartialEq> PartialEq for Held<V> {
     }
 }
 
-impl<V: fmt::Debug> fmt::Debug for Held<V> {
+impl<V: fmt::Debug> fmt::Debug for SlotValue<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Plain(value) => value.fmt(f),
@@ -80,7 +80,7 @@ impl<V: fmt::Debug> fmt::Debug for Held<V> {
     }
 }
 
-impl<V: Serialize> Serialize for Held<V> {
+impl<V: Serialize> Serialize for SlotValue<V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Plain(value) => value.serialize(serializer),
@@ -89,7 +89,7 @@ impl<V: Serialize> Serialize for Held<V> {
     }
 }
 
-impl<'de, V: Deserialize<'de>> Deserialize<'de> for Held<V> {
+impl<'de, V: Deserialize<'de>> Deserialize<'de> for SlotValue<V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         V::deserialize(deserializer).map(Self::Plain)
     }

@@ -7,7 +7,7 @@ use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 
-use super::held::Held;
+use super::held::SlotValue;
 use super::{LwwMap, Slot, present};
 use crate::clock::Now;
 use crate::kv::json::{EncodedJson, JsonError};
@@ -18,7 +18,7 @@ pub(in crate::kv) fn decode(bytes: &[u8]) -> serde_cbor::Result<LwwMap<Json>> {
     let mut entries = Vec::new();
     let mut deserializer = serde_cbor::Deserializer::from_slice(bytes);
     deserializer.deserialize_map(EachEntry::new(|key, slot: EncodedSlot| {
-        entries.push((key, Arc::new(Slot { value: slot.value.map(Held::from), stamp: slot.stamp })));
+        entries.push((key, Arc::new(Slot { value: slot.value.map(SlotValue::from), stamp: slot.stamp })));
         true
     }))?;
     deserializer.end()?;
@@ -35,7 +35,7 @@ struct EncodedSlot {
 
 /// Changes to the entries of a map of JSON values.
 #[derive(Debug)]
-pub struct JsonEdit(Vec<(Arc<str>, Held<Json>)>);
+pub struct JsonEdit(Vec<(Arc<str>, SlotValue<Json>)>);
 
 impl JsonEdit {
     /// Parses `{"entry": value}`, in which null removes an entry. Call [`check`](crate::kv::json::check) first.
@@ -57,7 +57,7 @@ impl JsonEdit {
             } else if value.is_too_deep() {
                 refused = Some(JsonError::TooDeep);
             } else {
-                entries.push((key, Held::from(value)));
+                entries.push((key, SlotValue::from(value)));
             }
             refused.is_none()
         }));
@@ -73,8 +73,8 @@ impl JsonEdit {
     pub fn apply(&self, map: &mut LwwMap<Json>, now: Now) {
         for (key, value) in &self.0 {
             match value {
-                Held::Plain(Json::Null) if map.held(key).is_none() => {}
-                Held::Plain(Json::Null) => map.write(now, key.clone(), None),
+                SlotValue::Plain(Json::Null) if map.held(key).is_none() => {}
+                SlotValue::Plain(Json::Null) => map.write(now, key.clone(), None),
                 value => map.write(now, key.clone(), Some(value.clone())),
             }
         }

@@ -6,7 +6,7 @@ use super::super::comparison::ParityReport;
 use super::super::objection::{Objection, ppm, would_move};
 use super::super::parity::Parity;
 use super::super::shared::Shared;
-use super::super::status::{Gate, NAMED, millis};
+use super::super::status::{Gate, MAX_LISTED_KEYS, millis};
 use crate::clock::Now;
 
 /// A comparison older than this many periods is stale.
@@ -15,7 +15,7 @@ const STALE_PERIODS: u32 = 4;
 impl Parity {
     /// Evaluates the gate from the latest comparison.
     pub(in super::super) fn gate(&self, shared: &Shared, now: Now) -> Gate {
-        Gate { warning: self.may_move(shared, now), ..Gate::new("parity", self.state(shared, now)) }
+        Gate { warning: self.ownership_warning(shared, now), ..Gate::new("parity", self.state(shared, now)) }
     }
 
     fn state(&self, shared: &Shared, now: Now) -> Result<String, Objection> {
@@ -50,18 +50,19 @@ impl Parity {
     fn would_move(&self, shared: &Shared, report: &ParityReport, now: Now) -> Result<String, Objection> {
         let (store, primary) = (report.secondary, report.primary);
         let moved_ppm = ppm(report.ownership_delta);
-        let keys = self.settled_only_there(now, shared.grace());
+        let keys = self.settled_secondary_only(now, shared.grace());
         if !keys.is_empty() {
-            let such_as = keys.iter().take(NAMED).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
+            let such_as =
+                keys.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
             return Err(Objection::ExtraKeys { store, primary, keys: keys.len(), such_as, moved_ppm });
         }
         let instances = || report.rings.values().flat_map(|ring| &ring.only_secondary.ids);
         let more: usize = report.rings.values().map(|ring| ring.only_secondary.count).sum();
         if more > 0 {
-            let such_as = instances().take(NAMED).map(|id| format!("{id:?}")).collect::<Vec<_>>().join(", ");
+            let such_as = instances().take(MAX_LISTED_KEYS).map(|id| format!("{id:?}")).collect::<Vec<_>>().join(", ");
             return Err(Objection::ExtraInstances { store, primary, instances: more, such_as, moved_ppm });
         }
-        match self.moving(now) {
+        match self.owners_differ_for(now) {
             Some(since) if since >= shared.grace() => {
                 Err(Objection::OwnersDiffer { store, primary, since_ms: millis(since), moved_ppm })
             }
@@ -70,14 +71,14 @@ impl Parity {
     }
 
     /// Returns how long the stores have disagreed on ownership.
-    fn moving(&self, now: Now) -> Option<Duration> {
-        self.moves.map(|since| now.mono.saturating_duration_since(since))
+    fn owners_differ_for(&self, now: Now) -> Option<Duration> {
+        self.owners_differ_since.map(|since| now.mono.saturating_duration_since(since))
     }
 
     /// Returns a warning about an ownership difference that in-flight writes may still explain.
-    fn may_move(&self, shared: &Shared, now: Now) -> Option<String> {
+    fn ownership_warning(&self, shared: &Shared, now: Now) -> Option<String> {
         let (_, report) = self.last.as_ref()?;
-        let since = self.moving(now).filter(|since| *since < shared.grace())?;
+        let since = self.owners_differ_for(now).filter(|since| *since < shared.grace())?;
         let moved = 100.0 * report.ownership_delta;
         Some(format!(
             "the stores have differed for {} s: if this persists, {moved:.2} % of the ring would move, and the gate \

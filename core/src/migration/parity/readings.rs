@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::super::comparison::ValueParity;
-use super::super::missing::{lives, missing};
+use super::super::missing::{has_live_entries, missing};
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::ring::Desc;
@@ -42,9 +42,13 @@ impl Readings {
         let secondary_always = self.secondary.is_some() && self.secondary_now.is_some();
         // A value without live entries counts as absent, because only some stores keep its key.
         if primary_always && secondary_never {
-            return if lives(self.last_now.as_ref()) { Difference::OnlyPrimary } else { Difference::None };
+            return if has_live_entries(self.last_now.as_ref()) { Difference::OnlyPrimary } else { Difference::None };
         } else if primary_never && secondary_always {
-            return if lives(self.secondary_now.as_ref()) { Difference::OnlySecondary } else { Difference::None };
+            return if has_live_entries(self.secondary_now.as_ref()) {
+                Difference::OnlySecondary
+            } else {
+                Difference::None
+            };
         } else if self.ring() {
             return Difference::None;
         }

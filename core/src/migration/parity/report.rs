@@ -14,17 +14,17 @@ use crate::kv::Value;
 use crate::ring::parity::{Ids, Sides};
 use crate::ring::{Desc, Differences, RingOptions, RingParity};
 
-/// Builds the report of a run. `dated` tracks since when each instance has differed, by ring key.
+/// Builds the report of a run. `differing_since` tracks since when each instance has differed, by ring key.
 pub(super) fn report(
     config: &MultiConfig,
     run: &Run,
     grace: Duration,
     now: Now,
-    dated: &mut BTreeMap<Arc<str>, Differences>,
+    differing_since: &mut BTreeMap<Arc<str>, Differences>,
     foreign: &IdsByRing,
 ) -> ParityReport {
     if run.thorough.is_some() {
-        dated.retain(|key, _| run.keys.contains_key(key));
+        differing_since.retain(|key, _| run.keys.contains_key(key));
     }
     let mut report = ParityReport {
         at_unix_ms: u64::try_from(now.unix.as_millis()).unwrap_or(u64::MAX),
@@ -55,8 +55,8 @@ pub(super) fn report(
             Difference::None => {}
         }
         if readings.ring() {
-            let dated = dated.entry(key.clone()).or_default();
-            let mut ring = compare_rings(config, key, readings, grace, now, dated);
+            let differing_since = differing_since.entry(key.clone()).or_default();
+            let mut ring = compare_rings(config, key, readings, grace, now, differing_since);
             // A truncated list cannot show which instances are already counted.
             if ring.only_secondary.count == ring.only_secondary.ids.len() {
                 for id in foreign.get(key).into_iter().flatten() {
@@ -68,12 +68,12 @@ pub(super) fn report(
             report.rings.insert(key.to_string(), ring);
         }
     }
-    add_up(&mut report);
+    summarize(&mut report);
     report
 }
 
 /// Computes the report's summary fields from the per-key results.
-fn add_up(report: &mut ParityReport) {
+fn summarize(report: &mut ParityReport) {
     let rings = report.rings.values();
     report.equal = report.only_primary.count == 0
         && report.unreadable.count == 0
@@ -96,7 +96,7 @@ fn compare_rings(
     readings: &Readings,
     grace: Duration,
     now: Now,
-    dated: &mut Differences,
+    differing_since: &mut Differences,
 ) -> RingParity {
     let empty = Desc::default();
     let ring = |value: &Option<Value>| value.as_ref().and_then(|value| value.downcast_ref::<Desc>()).cloned();
@@ -104,5 +104,5 @@ fn compare_rings(
         [&readings.first, &readings.last, &readings.secondary].map(|value| ring(value).unwrap_or(empty.clone()));
     let default = RingOptions::default();
     let options = config.rings.get(&**key).unwrap_or(&default);
-    RingParity::compare([&first, &last], &secondary, options, grace, now, dated)
+    RingParity::compare([&first, &last], &secondary, options, grace, now, differing_since)
 }

@@ -14,10 +14,10 @@ use crate::clock::Now;
 use crate::kv::Value;
 
 /// The delay before differing values are read again. It doubles for each further read.
-pub(super) const FIRST_LOOK: Duration = Duration::from_millis(250);
+pub(super) const FIRST_REREAD_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum number of previously unseen secondary-only keys read per continuous comparison.
-const MOST_ONLY_THERE: usize = 64;
+const MAX_SECONDARY_ONLY_READS: usize = 64;
 
 /// See the [module documentation](self).
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(super) struct Run {
     pub(super) primary: Side,
     pub(super) keys: BTreeMap<Arc<str>, Readings>,
     pub(super) unreadable: BTreeSet<Arc<str>>,
-    looks: Looks,
+    rereads: Rereads,
     /// The listings of both stores, if this continuous comparison includes them.
     survey: Option<Survey>,
 }
@@ -45,7 +45,7 @@ struct Survey {
 
 /// The schedule for rereading values that differ.
 #[derive(Debug, Default)]
-struct Looks {
+struct Rereads {
     /// When the first round of reads finished.
     since: Option<Instant>,
     /// When the next reread is due.
@@ -61,14 +61,14 @@ impl Run {
             primary,
             keys: BTreeMap::new(),
             unreadable: BTreeSet::new(),
-            looks: Looks::default(),
+            rereads: Rereads::default(),
             survey: None,
         }
     }
 
     /// Starts a thorough comparison, which lists and reads both stores.
-    pub(super) fn thorough(asked: Vec<u64>, shared: &mut Shared) -> Self {
-        let run = Self::new(shared.durable.primary, Some(asked));
+    pub(super) fn thorough(requested: Vec<u64>, shared: &mut Shared) -> Self {
+        let run = Self::new(shared.durable.primary, Some(requested));
         run.list(shared);
         run
     }
@@ -80,7 +80,7 @@ impl Run {
             if shared.config.prefixes.iter().any(|prefix| key.starts_with(prefix.as_str())) {
                 let [first, last, last_now] = [(); 3].map(|()| Some(value.clone()));
                 run.keys.insert(key.clone(), Readings { first, last, last_now, ..Readings::default() });
-                run.ask(&mut shared.requests, key, Reading::Secondary);
+                run.request_read(&mut shared.requests, key, Reading::Secondary);
             }
         }
         if survey {
@@ -94,15 +94,15 @@ impl Run {
         for prefix in &shared.config.prefixes {
             for side in [self.primary, self.primary.other()] {
                 let job = Job::Parity(ParityJob::List(side, prefix.clone()));
-                shared.requests.ask(job, side, Task::List { prefix: prefix.clone() });
+                shared.requests.submit(job, side, Task::List { prefix: prefix.clone() });
             }
         }
     }
 
-    fn ask(&self, requests: &mut Requests, key: &Arc<str>, reading: Reading) {
+    fn request_read(&self, requests: &mut Requests, key: &Arc<str>, reading: Reading) {
         let there = matches!(reading, Reading::Secondary | Reading::SecondaryAgain);
         let side = if there { self.primary.other() } else { self.primary };
-        requests.ask(Job::Parity(ParityJob::Read(reading, key.clone())), side, Task::Get { key: key.clone() });
+        requests.submit(Job::Parity(ParityJob::Read(reading, key.clone())), side, Task::Get { key: key.clone() });
     }
 
     /// Handles a store's listing. `keys` is `None` if the listing failed.
@@ -122,16 +122,16 @@ impl Run {
             if let Some(readings) = self.keys.get_mut(&key) {
                 // The primary has lost this key since this node saw it.
                 (readings.first, readings.last, readings.last_now) = (None, None, None);
-            } else if never_shown < MOST_ONLY_THERE {
+            } else if never_shown < MAX_SECONDARY_ONLY_READS {
                 never_shown += 1;
-                self.ask(requests, &key, Reading::Secondary);
+                self.request_read(requests, &key, Reading::Secondary);
                 self.keys.insert(key, Readings::default());
             }
         }
     }
 
     /// Returns whether the run checked for secondary-only keys.
-    pub(super) fn knows_only_there(&self) -> bool {
+    pub(super) fn checked_secondary_only(&self) -> bool {
         self.thorough.is_some() || self.survey.as_ref().is_some_and(|survey| survey.open == 0 && !survey.failed)
     }
 
@@ -139,7 +139,7 @@ impl Run {
         for key in keys {
             let key: Arc<str> = key.into();
             if !self.keys.contains_key(&key) {
-                self.ask(requests, &key, Reading::First);
+                self.request_read(requests, &key, Reading::First);
                 self.keys.insert(key, Readings::default());
             }
         }
@@ -175,26 +175,26 @@ impl Run {
         };
         // A continuous comparison uses the known value instead of reading the primary.
         if self.thorough.is_some() {
-            self.ask(requests, key, next);
+            self.request_read(requests, key, next);
         }
     }
 
     /// Called when all reads are complete. Rereads differences that an in-flight write may explain, and returns whether
     /// the run continues.
-    pub(super) fn look_again(&mut self, requests: &mut Requests, now: Now, grace: Duration) -> bool {
-        if self.looks.due.is_none() {
-            let since = *self.looks.since.get_or_insert(now.mono);
-            self.looks.pause = (self.looks.pause * 2).max(FIRST_LOOK);
-            if now.mono + self.looks.pause > since + grace || self.unsettled(now).next().is_none() {
+    pub(super) fn reread(&mut self, requests: &mut Requests, now: Now, grace: Duration) -> bool {
+        if self.rereads.due.is_none() {
+            let since = *self.rereads.since.get_or_insert(now.mono);
+            self.rereads.pause = (self.rereads.pause * 2).max(FIRST_REREAD_DELAY);
+            if now.mono + self.rereads.pause > since + grace || self.unsettled(now).next().is_none() {
                 return false;
             }
-            self.looks.due = Some(now.mono + self.looks.pause);
+            self.rereads.due = Some(now.mono + self.rereads.pause);
         }
-        if self.looks.due.is_some_and(|due| due <= now.mono) {
-            self.looks.due = None;
+        if self.rereads.due.is_some_and(|due| due <= now.mono) {
+            self.rereads.due = None;
             let again: Vec<_> = self.unsettled(now).cloned().collect();
             for key in &again {
-                self.ask(requests, key, Reading::SecondaryAgain);
+                self.request_read(requests, key, Reading::SecondaryAgain);
             }
             return !again.is_empty();
         }
@@ -203,7 +203,7 @@ impl Run {
 
     /// Returns when the next reread is due.
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
-        self.looks.due
+        self.rereads.due
     }
 
     /// Returns the keys whose difference an in-flight write may explain. A continuous comparison does not reread data

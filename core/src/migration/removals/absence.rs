@@ -13,7 +13,7 @@ pub(super) struct Timing {
     /// How long stores keep tombstones, and plain readers keep the entries that a restore lost. Zero means forever.
     pub(super) tombstone_ttl: Duration,
     /// How long to wait for an answer from a store.
-    pub(super) patience: Duration,
+    pub(super) request_timeout: Duration,
 }
 
 /// Why an entry is absent.
@@ -53,7 +53,7 @@ impl Absence {
     pub(super) fn new(side: Side, last: Entry, cause: Cause, mirror: bool, timing: Timing, now: Now) -> Self {
         let shown_for = match cause {
             Cause::Lost => Some(timing.tombstone_ttl.max(timing.heartbeat_timeout)),
-            Cause::Removed => (mirror && !last.is_leaving()).then_some(timing.patience),
+            Cause::Removed => (mirror && !last.is_leaving()).then_some(timing.request_timeout),
         };
         let shown_until = shown_for.and_then(|duration| now.mono.checked_add(duration));
         Self { side, last, shown_until, cause, other: OtherStore::Unknown, quiet_since: now.mono }

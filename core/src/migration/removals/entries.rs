@@ -8,7 +8,7 @@ use crate::ring::partition::{OwnerState, Partition, PartitionOwner, PartitionRin
 use crate::ring::{Desc, Instance, InstanceState};
 
 /// How far the timestamp of a LEAVING entry can be ahead of its writer's clock. Each state change adds a second.
-const LEAVING_AHEAD: u64 = 3;
+const MAX_LEAVING_SKEW_SECS: u64 = 3;
 
 /// The name of an entry within its ring.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,8 +72,9 @@ impl Entry {
     /// clock, so its timestamp can be lower than the last one of the previous run.
     pub(super) fn is_restart_of(&self, earlier: &Self) -> bool {
         let (Self::Instance(new), Self::Instance(old)) = (self, earlier) else { return false };
-        let just_left =
-            earlier.is_leaving() && !self.is_leaving() && old.timestamp.abs_diff(new.timestamp) <= LEAVING_AHEAD;
+        let just_left = earlier.is_leaving()
+            && !self.is_leaving()
+            && old.timestamp.abs_diff(new.timestamp) <= MAX_LEAVING_SKEW_SECS;
         new.registered_timestamp > old.registered_timestamp || just_left
     }
 
@@ -167,6 +168,9 @@ impl Ring {
             _ => Vec::new(),
         };
         let with_values = ids.into_iter().map(|id| (self.get(&id), other.get(&id), id));
-        with_values.filter(|(ours, theirs, _)| ours != theirs).map(|(ours, theirs, id)| (id, ours, theirs)).collect()
+        with_values
+            .filter(|(local, remote, _)| local != remote)
+            .map(|(local, remote, id)| (id, local, remote))
+            .collect()
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::super::*;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::Value;
@@ -20,7 +20,7 @@ pub(super) struct Stores(
 );
 
 /// A step limit that no terminating test reaches.
-const ENDLESS: usize = 2_000;
+const MAX_STEPS: usize = 2_000;
 
 impl Stores {
     pub(super) fn put(&mut self, side: Side, key: &str, value: &Value) {
@@ -60,13 +60,13 @@ impl Stores {
     }
 
     /// Completes tasks until none remain. Returns all outputs produced meanwhile.
-    pub(super) fn work(&mut self, bench: &mut Bench) -> Vec<Output> {
+    pub(super) fn work(&mut self, bench: &mut Harness) -> Vec<Output> {
         let mut said = std::mem::take(&mut bench.out);
         let mut tasks = said.iter().filter_map(task).collect::<Vec<_>>();
         let mut answered = 0;
         while let Some((id, side, task_of)) = tasks.pop() {
             answered += 1;
-            assert!(answered < ENDLESS, "too many tasks: {task_of:?}");
+            assert!(answered < MAX_STEPS, "too many tasks: {task_of:?}");
             let answer = self.answer(side, &task_of, bench.now);
             bench.task_done(id, Ok(answer));
             tasks.extend(bench.out.iter().filter_map(task));
@@ -106,13 +106,13 @@ pub(super) fn report(said: &[Output]) -> Arc<ParityReport> {
         .expect("a parity report")
 }
 
-pub(super) fn closed(bench: &Bench) -> Vec<Cow<'static, str>> {
+pub(super) fn closed(bench: &Harness) -> Vec<Cow<'static, str>> {
     bench.core.gates(bench.now).into_iter().filter(|gate| !gate.open).map(|gate| gate.name).collect()
 }
 
 /// Sets up mirroring with a three-instance ring in the primary that this node has seen and backfilled.
-pub(super) fn mirroring(require_parity: bool) -> (Bench, Stores) {
-    let mut bench = Bench::comparing(MultiConfig { require_parity, ..MultiConfig::default() }, Now::read());
+pub(super) fn mirroring(require_parity: bool) -> (Harness, Stores) {
+    let mut bench = Harness::comparing(MultiConfig { require_parity, ..MultiConfig::default() }, Now::read());
     let mut stores = Stores::default();
     let value = ring(&["a", "k", "x"], bench.now);
     stores.put(Side::A, "ring", &value);
@@ -124,7 +124,7 @@ pub(super) fn mirroring(require_parity: bool) -> (Bench, Stores) {
 }
 
 /// Runs a comparison, including the period in which differing values are rechecked.
-pub(super) fn compare_for_good(bench: &mut Bench, stores: &mut Stores) {
+pub(super) fn compare_until_settled(bench: &mut Harness, stores: &mut Stores) {
     for _ in 0..5 {
         bench.wait(secs(5));
         stores.work(bench);

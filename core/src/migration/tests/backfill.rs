@@ -2,9 +2,9 @@
 
 use super::super::missing::missing;
 use super::super::*;
-use super::answers::{Stores, closed, compare_for_good, mirroring, ring, task};
+use super::answers::{Stores, closed, compare_until_settled, mirroring, ring, task};
 use super::map::Map;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
@@ -20,13 +20,13 @@ fn with_tombstone(name: &str) -> Value {
     map.value()
 }
 
-fn verified(bench: &Bench) -> bool {
+fn verified(bench: &Harness) -> bool {
     bench.core.status(bench.now).backfill.verified
 }
 
 /// Turns the mirror on between these stores.
-fn backfilled(stores: &mut Stores) -> Bench {
-    let mut bench = Bench::comparing(MultiConfig::default(), Now::read());
+fn backfilled(stores: &mut Stores) -> Harness {
+    let mut bench = Harness::comparing(MultiConfig::default(), Now::read());
     for (key, value) in &stores.0[Side::A.index()] {
         bench.input(Input::Delivered { key: key.as_str().into(), side: Side::A, value: Some(value.clone()) });
     }
@@ -51,7 +51,7 @@ fn backfill_does_not_wait_for_tombstones_or_empty_values_the_secondary_drops() {
     assert!(report.equal && report.secondary_has_all, "{report:?}");
     assert_eq!(stores.0[Side::B.index()].keys().collect::<Vec<_>>(), ["ring", "some"]);
     // Later comparisons do not restart the backfill either.
-    compare_for_good(&mut bench, &mut stores);
+    compare_until_settled(&mut bench, &mut stores);
     assert!(closed(&bench).is_empty() && bench.core.outbox_len() == 0);
 }
 
@@ -74,7 +74,7 @@ fn backfill_copies_a_tombstone_for_an_entry_live_in_the_secondary() {
 
 #[test]
 fn write_acknowledged_but_not_stored_is_resent_with_backoff() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.runtime(mirror(true));
     let list = bench.tasks()[0].0;
     bench.task_done(list, Ok(TaskResult::Keys(vec!["map".into()])));
@@ -153,7 +153,7 @@ fn tombstone_counts_as_a_difference_only_when_it_hides_a_live_entry() {
 
 #[test]
 fn undecodable_key_is_reported_and_does_not_block_other_keys() {
-    let mut bench = Bench::with(MultiConfig::default());
+    let mut bench = Harness::with(MultiConfig::default());
     bench.runtime(mirror(true));
     let keys = ["a.bak", "b", "c"];
     let unreadable = || StoreError::Decode { key: "a.bak".into(), reason: "no ring".into() };
@@ -177,7 +177,7 @@ fn undecodable_key_is_reported_and_does_not_block_other_keys() {
             bench.task_done(id, answer);
             tasks.extend(bench.tasks());
             told += usize::from(
-                bench.said(|event| matches!(event, MigrationEvent::KeyNotCopied { key, .. } if key == "a.bak")),
+                bench.emitted(|event| matches!(event, MigrationEvent::KeyNotCopied { key, .. } if key == "a.bak")),
             );
             assert!(asked < 60, "retried without backoff");
         }
@@ -197,7 +197,7 @@ fn undecodable_key_is_reported_and_does_not_block_other_keys() {
 
 #[test]
 fn key_that_times_out_does_not_block_other_keys() {
-    let mut bench = Bench::with(MultiConfig::default());
+    let mut bench = Harness::with(MultiConfig::default());
     bench.runtime(mirror(true));
     let mut tasks = bench.tasks();
     for second in 0..300 {

@@ -9,7 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::*;
 use super::map::Map;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{millis, mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind};
@@ -21,33 +21,33 @@ const KEYS: usize = 12;
 
 type Contents = BTreeMap<Arc<str>, Map>;
 
-enum Ev {
+enum SimEvent {
     Input(usize, Input),
     Tick(usize),
     Task(usize, TaskId, Side, Task),
     Run(usize, OpId, Side),
-    Do(Box<dyn FnOnce(&mut Moves)>),
+    Do(Box<dyn FnOnce(&mut Simulation)>),
 }
 
 /// An operation requested on a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Want {
+enum UserOp {
     Put,
     Delete,
 }
 
 /// Nodes with two central stores, etcd and Consul, neither of which remembers deletions.
-struct Moves {
+struct Simulation {
     rng: SmallRng,
     start: Now,
     at: Duration,
-    queue: BTreeMap<(Duration, u64), Ev>,
+    queue: BTreeMap<(Duration, u64), SimEvent>,
     order: u64,
     cores: Vec<MultiCore>,
     ticks: Vec<Option<Duration>>,
     stores: [Contents; 2],
     up: [bool; 2],
-    ops: BTreeMap<OpId, (usize, Arc<str>, Want)>,
+    ops: BTreeMap<OpId, (usize, Arc<str>, UserOp)>,
     unanswered: BTreeSet<OpId>,
     /// Deletions that were applied but whose response was lost. Their callers do not retry.
     lost: BTreeSet<OpId>,
@@ -56,7 +56,7 @@ struct Moves {
     left: usize,
 }
 
-impl Moves {
+impl Simulation {
     fn new(seed: u64, creates: bool) -> Self {
         let start = Now::read();
         let config = |n| MultiConfig {
@@ -86,22 +86,22 @@ impl Moves {
         moves
     }
 
-    fn push(&mut self, after: Duration, event: Ev) {
+    fn push(&mut self, after: Duration, event: SimEvent) {
         self.order += 1;
         self.queue.insert((self.at + after, self.order), event);
     }
 
     fn plan(&mut self, at: Duration, action: impl FnOnce(&mut Self) + 'static) {
-        self.push(at.saturating_sub(self.at), Ev::Do(Box::new(action)));
+        self.push(at.saturating_sub(self.at), SimEvent::Do(Box::new(action)));
     }
 
     /// Starts an operation that the caller retries until it succeeds.
-    fn user(&mut self, n: usize, key: &str, want: Want) {
+    fn user(&mut self, n: usize, key: &str, want: UserOp) {
         self.order += 1;
         let (id, key): (_, Arc<str>) = (OpId(self.order), key.into());
         self.ops.insert(id, (n, key.clone(), want));
         self.unanswered.insert(id);
-        let kind = if want == Want::Put { OpKind::Cas } else { OpKind::Delete };
+        let kind = if want == UserOp::Put { OpKind::Cas } else { OpKind::Delete };
         self.input(n, Input::Op { id, key, kind });
     }
 
@@ -115,16 +115,16 @@ impl Moves {
         while let Some(output) = self.cores[n].poll_output() {
             let delay = millis(self.rng.random_range(1..40));
             match output {
-                Output::RunOp { id, side } => self.push(delay, Ev::Run(n, id, side)),
-                Output::RunOpOnLast { id, .. } => {
-                    self.push(delay, Ev::Input(n, Input::OpOnLastDone { id, delta: None }));
+                Output::RunOp { id, side } => self.push(delay, SimEvent::Run(n, id, side)),
+                Output::RunOpOnCached { id, .. } => {
+                    self.push(delay, SimEvent::Input(n, Input::OpOnCachedDone { id, delta: None }));
                 }
-                Output::Task { id, side, task } => self.push(delay, Ev::Task(n, id, side, task)),
+                Output::Task { id, side, task } => self.push(delay, SimEvent::Task(n, id, side, task)),
                 Output::Reply { id, verdict } => {
                     self.unanswered.remove(&id);
                     let (n, key, want) = self.ops[&id].clone();
                     if !matches!(verdict, Verdict::Done) && !self.lost.contains(&id) {
-                        self.push(secs(1), Ev::Do(Box::new(move |moves| moves.user(n, &key, want))));
+                        self.push(secs(1), SimEvent::Do(Box::new(move |moves| moves.user(n, &key, want))));
                     }
                 }
                 Output::Event(MigrationEvent::DeletedKeyLeft { .. }) => self.left += 1,
@@ -139,7 +139,7 @@ impl Moves {
             let at = at.saturating_duration_since(self.start.mono).max(self.at + millis(1));
             if self.ticks[n].is_none_or(|planned| at < planned) {
                 self.ticks[n] = Some(at);
-                self.push(at - self.at, Ev::Tick(n));
+                self.push(at - self.at, SimEvent::Tick(n));
             }
         }
     }
@@ -149,36 +149,36 @@ impl Moves {
             let ((at, _), event) = entry.remove_entry();
             self.at = at;
             match event {
-                Ev::Input(n, input) => self.input(n, input),
-                Ev::Tick(n) => {
+                SimEvent::Input(n, input) => self.input(n, input),
+                SimEvent::Tick(n) => {
                     self.ticks[n] = None;
                     self.input(n, Input::Tick);
                 }
-                Ev::Task(n, id, side, task) => {
+                SimEvent::Task(n, id, side, task) => {
                     let result = self.perform(side, task);
                     let delay = millis(self.rng.random_range(1..40));
-                    self.push(delay, Ev::Input(n, Input::TaskDone { id, result }));
+                    self.push(delay, SimEvent::Input(n, Input::TaskDone { id, result }));
                 }
-                Ev::Run(n, id, side) => {
+                SimEvent::Run(n, id, side) => {
                     let result = self.operate(id, side);
                     let delay = millis(self.rng.random_range(1..40));
-                    self.push(delay, Ev::Input(n, Input::OpDone { id, side, result }));
+                    self.push(delay, SimEvent::Input(n, Input::OpDone { id, side, result }));
                 }
-                Ev::Do(action) => action(self),
+                SimEvent::Do(action) => action(self),
             }
         }
         self.at = end;
     }
 
-    fn check_up(&self, side: Side) -> Result<(), StoreError> {
+    fn check_available(&self, side: Side) -> Result<(), StoreError> {
         let store = if side == Side::A { StoreKind::Consul } else { StoreKind::Etcd };
         if self.up[side.index()] { Ok(()) } else { Err(StoreError::Unavailable { store, reason: "down".into() }) }
     }
 
     fn operate(&mut self, id: OpId, side: Side) -> Result<OpEffect, StoreError> {
-        self.check_up(side)?;
+        self.check_available(side)?;
         let (n, key, want) = self.ops[&id].clone();
-        if want == Want::Delete {
+        if want == UserOp::Delete {
             self.stores[side.index()].remove(&key);
             if self.rng.random_bool(0.3) {
                 self.lost.insert(id);
@@ -193,7 +193,7 @@ impl Moves {
     }
 
     fn perform(&mut self, side: Side, task: Task) -> Result<TaskResult, StoreError> {
-        self.check_up(side)?;
+        self.check_available(side)?;
         let elsewhere = self.up[side.other().index()].then(|| self.stores[side.other().index()].clone());
         let store = &mut self.stores[side.index()];
         Ok(match task {
@@ -229,10 +229,10 @@ impl Moves {
             let (writer, deleter) = (self.rng.random_range(0..NODES), self.rng.random_range(0..NODES));
             let at = begin + millis(self.rng.random_range(0..50_000));
             let written = name.clone();
-            self.plan(at, move |moves| moves.user(writer, &written, Want::Put));
+            self.plan(at, move |moves| moves.user(writer, &written, UserOp::Put));
             if key % 2 == 0 {
                 let later = at + millis(self.rng.random_range(200..8_000));
-                self.plan(later, move |moves| moves.user(deleter, &name, Want::Delete));
+                self.plan(later, move |moves| moves.user(deleter, &name, UserOp::Delete));
             }
         }
         for outage in 0..4 {
@@ -254,13 +254,13 @@ impl Moves {
     }
 
     /// Returns the violations: deleted keys that reappeared, and keys that are missing from a store.
-    fn wrong(&self) -> Vec<String> {
+    fn violations(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         let wants: BTreeMap<_, _> = self.ops.values().map(|(_, key, want)| (key.clone(), *want)).collect();
         for (key, want) in wants {
             for (store, kind) in self.stores.iter().zip(["consul", "etcd"]) {
-                if store.contains_key(&key) != (want == Want::Put) {
-                    wrong.push(format!("{key} in {kind}: {}", if want == Want::Put { "lost" } else { "came back" }));
+                if store.contains_key(&key) != (want == UserOp::Put) {
+                    wrong.push(format!("{key} in {kind}: {}", if want == UserOp::Put { "lost" } else { "came back" }));
                 }
             }
         }
@@ -268,7 +268,7 @@ impl Moves {
     }
 
     /// Runs a full migration and its rollback.
-    fn there_and_back(seed: u64, creates: bool) -> Self {
+    fn migrate_and_roll_back(seed: u64, creates: bool) -> Self {
         let mut moves = Self::new(seed, creates);
         moves.life(0, Side::A);
         moves.flip(StoreKind::Etcd);
@@ -288,8 +288,8 @@ impl Moves {
 fn deleted_keys_stay_deleted_through_a_migration_and_other_keys_reach_both_stores() {
     let (mut left, mut lost) = (0, 0);
     for seed in 0..60 {
-        let moves = Moves::there_and_back(seed, false);
-        assert_eq!(moves.wrong(), Vec::<String>::new(), "seed {seed}");
+        let moves = Simulation::migrate_and_roll_back(seed, false);
+        assert_eq!(moves.violations(), Vec::<String>::new(), "seed {seed}");
         left += moves.left;
         lost += moves.lost.len();
     }
@@ -299,24 +299,24 @@ fn deleted_keys_stay_deleted_through_a_migration_and_other_keys_reach_both_store
 
 #[test]
 fn suite_detects_a_mirror_that_resurrects_deleted_keys() {
-    assert!((0..20).any(|seed| !Moves::there_and_back(seed, true).wrong().is_empty()));
+    assert!((0..20).any(|seed| !Simulation::migrate_and_roll_back(seed, true).violations().is_empty()));
 }
 
 #[test]
 fn mirror_write_for_a_key_absent_from_both_stores_is_dropped_and_reported() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(Map::one("a", 1, Some(1)).value())));
     let (id, _, _) = bench.tasks().pop().unwrap();
     bench.task_done(id, Err(StoreError::Absent { key: "ring".into() }));
-    assert!(bench.said(|event| matches!(event, MigrationEvent::DeletedKeyLeft { key, .. } if key == "ring")));
+    assert!(bench.emitted(|event| matches!(event, MigrationEvent::DeletedKeyLeft { key, .. } if key == "ring")));
     let status = bench.core.status(bench.now);
     assert_eq!((status.outbox_len, status.mirror_dropped_total, status.mirror_errors_total), (0, 1, 0));
 }
 
 #[test]
 fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.runtime(mirror(true));
     bench.runtime(to(StoreKind::Memberlist));
     assert_eq!(bench.view().primary, Side::B);
@@ -339,8 +339,8 @@ fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
 }
 
 /// Sets up a flip to gossip with a key that only the new primary has. The key has been read but not yet reconciled.
-fn settling() -> Bench {
-    let mut bench = Bench::new();
+fn settling() -> Harness {
+    let mut bench = Harness::new();
     bench.runtime(mirror(true));
     bench.runtime(to(StoreKind::Memberlist));
     answer(&mut bench);
@@ -348,7 +348,7 @@ fn settling() -> Bench {
 }
 
 /// Responds as two stores of which only side B has the key. Returns whether the core tried to create it on side A.
-fn answer(bench: &mut Bench) -> bool {
+fn answer(bench: &mut Harness) -> bool {
     let mut created = false;
     let mut tasks = bench.tasks();
     while let Some((id, side, task)) = tasks.pop() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::super::*;
 use super::answers::Stores;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::Value;
@@ -14,19 +14,19 @@ use crate::ring::{Desc, Instance, InstanceState, RingOptions};
 const RING: &str = "ring";
 
 /// A node called `own` that joined a ring and has read no runtime file with a section.
-fn joiner() -> (Bench, Stores) {
+fn joiner() -> (Harness, Stores) {
     let config = MultiConfig {
         own: "own".into(),
         rings: [(RING.to_owned(), RingOptions::default())].into(),
         ..MultiConfig::default()
     };
-    let mut node = (Bench::comparing(config, Now::read()), Stores::default());
+    let mut node = (Harness::comparing(config, Now::read()), Stores::default());
     node.1.work(&mut node.0);
     node
 }
 
 /// Gives the node a runtime file with the section.
-fn mirrors((bench, stores): &mut (Bench, Stores)) {
+fn mirrors((bench, stores): &mut (Harness, Stores)) {
     bench.runtime(mirror(true));
     stores.work(bench);
 }
@@ -43,7 +43,7 @@ fn ring(now: Now, ids: &[&str], age: i64) -> Value {
 /// Runs for two minutes, keeping both stores' rings current. Returns when the problem was reported, and whether it had
 /// cleared by the end.
 fn goes_on(
-    (bench, stores): &mut (Bench, Stores),
+    (bench, stores): &mut (Harness, Stores),
     here: impl Fn(Now) -> Value,
     there: impl Fn(Now) -> Value,
 ) -> Option<u64> {
@@ -56,7 +56,7 @@ fn goes_on(
         stores.work(bench);
         bench.wait(secs(1));
         stores.work(bench);
-        let away = bench.core.troubles(bench.now).iter().any(|one| one.code == "fleet_on_other_store");
+        let away = bench.core.problems(bench.now).iter().any(|one| one.code == "fleet_on_other_store");
         told = if away { told.or(Some(second)) } else { None };
     }
     told
@@ -68,7 +68,7 @@ fn non_mirroring_node_reports_live_instances_in_its_secondary() {
     // The other nodes mirror, so this node sees them, but they do not see it.
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "own"], 3), |now| ring(now, &["a", "b"], 2));
     assert!((60..90).contains(&told.unwrap()), "after a heartbeat timeout: {told:?}");
-    let trouble = node.0.core.troubles(node.0.now).pop().unwrap();
+    let trouble = node.0.core.problems(node.0.now).pop().unwrap();
     assert!(trouble.text.contains("2 instances (a, b)") && trouble.text.contains("cannot see it"), "{trouble:?}");
     mirrors(&mut node);
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "own"], 3), |now| ring(now, &["a", "b", "own"], 2));
@@ -81,7 +81,7 @@ fn mirroring_node_reports_heartbeats_stale_in_its_primary_but_fresh_in_its_secon
     mirrors(&mut node);
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "c"], 500), |now| ring(now, &["a", "b", "own"], 2));
     assert!(told.is_some());
-    let trouble = node.0.core.troubles(node.0.now).pop().unwrap();
+    let trouble = node.0.core.problems(node.0.now).pop().unwrap();
     assert!(trouble.text.contains("treats live instances as dead"), "{trouble:?}");
 }
 

@@ -2,7 +2,7 @@
 
 use super::super::*;
 use super::answers::{Stores, report};
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::{StoreKind, Value};
@@ -18,7 +18,7 @@ pub(crate) fn mirroring_peers(names: impl IntoIterator<Item = impl Into<String>>
 
 /// One node that watches a ring of the instances `a`, `b` and `c`, which write a heartbeat every five seconds.
 struct Scenario {
-    bench: Bench,
+    bench: Harness,
     stores: Stores,
     /// The instances that write to the primary, and those that write to the secondary.
     writers: [Vec<&'static str>; 2],
@@ -27,7 +27,7 @@ struct Scenario {
 
 impl Scenario {
     fn new(config: MultiConfig) -> Self {
-        let bench = Bench::comparing(config, Now::read());
+        let bench = Harness::comparing(config, Now::read());
         let all = vec!["a", "b", "c"];
         let mut scenario = Self { bench, stores: Stores::default(), writers: [all.clone(), Vec::new()], second: 0 };
         scenario.set_kind_of_c(Some(ON));
@@ -211,15 +211,15 @@ fn a_foreign_instance_blocks_steadily_although_it_is_usually_marked_as_left() {
         scenario.run(5);
         assert_ne!(scenario.blocking(), "", "round {round}");
         if round >= 3 {
-            scenario.bench.input(Input::ParityAsked { id: round });
+            scenario.bench.input(Input::ParityRequested { id: round });
             let report = report(&scenario.stores.work(&mut scenario.bench));
             assert!(!report.equal && report.rings["ring"].only_secondary.ids == ["z"], "{report:?}");
         }
     }
-    let troubles = scenario.bench.core.troubles(scenario.bench.now);
+    let troubles = scenario.bench.core.problems(scenario.bench.now);
     assert!(matches!(&troubles[..], [one] if one.code == "foreign_instances" && one.text.contains("(z)")));
     scenario.run(65);
-    assert_eq!((scenario.blocking(), scenario.bench.core.troubles(scenario.bench.now)), (String::new(), Vec::new()));
+    assert_eq!((scenario.blocking(), scenario.bench.core.problems(scenario.bench.now)), (String::new(), Vec::new()));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use rand::RngExt as _;
 use super::super::*;
 use super::map::Map;
 use super::scenarios::{STATIC, fleet};
-use super::world::{Fault, RING, Want, World, millis, mirror, secs, to};
+use super::world::{Fault, RING, UserOp, World, millis, mirror, secs, to};
 use crate::kv::StoreKind::{Consul, Memberlist};
 
 /// Fails with the seed and the first violations.
@@ -58,7 +58,7 @@ pub(super) fn migration(seed: u64, fault: Fault) -> World {
         world.put(1, RING, "leaver");
     });
     world.plan(at, |world| {
-        world.user(1, RING, Want::Remove("leaver".into()));
+        world.user(1, RING, UserOp::Remove("leaver".into()));
     });
     if seed.is_multiple_of(5) {
         let half = secs(flip_from) + secs(skew) / 2 + secs(1);
@@ -217,7 +217,7 @@ fn a_deletion_is_mirrored() {
         for node in &mut world.nodes {
             node.replica.down = true;
         }
-        world.user(1, "collectors/old", Want::Delete);
+        world.user(1, "collectors/old", UserOp::Delete);
         world.run_until(secs(40));
         assert!(world.raw(3, Side::B, "collectors/old").is_some(), "seed {seed}: the outbox did not wait");
         for node in &mut world.nodes {

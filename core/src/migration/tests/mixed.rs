@@ -33,7 +33,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use self::process::{Kind, Node, Process, Spec};
 use self::stores::Central;
-use super::world::{RING, Tally, millis, secs};
+use super::world::{RING, Stats, millis, secs};
 use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::migration::{RuntimeMulti, Side};
@@ -63,7 +63,7 @@ struct Fleet {
     keep_tombstones: bool,
     /// Whether planned faults, scaling and restarts are cancelled.
     frozen: bool,
-    tally: Tally,
+    tally: Stats,
     /// If the run is traced, the last printed content of each store and reader.
     trace: Option<BTreeMap<String, String>>,
 }
@@ -81,8 +81,8 @@ fn seeds(short: u64) -> Range<u64> {
 }
 
 /// Checks a property on each seed, prints the totals and returns them. Fails if any seed has a violation.
-fn check(name: &str, seeds: Range<u64>, property: impl Fn(u64, &mut Tally) -> Result<(), String>) -> Tally {
-    let (mut tally, count) = (Tally::default(), seeds.end - seeds.start);
+fn check(name: &str, seeds: Range<u64>, property: impl Fn(u64, &mut Stats) -> Result<(), String>) -> Stats {
+    let (mut tally, count) = (Stats::default(), seeds.end - seeds.start);
     let failed: Vec<_> =
         seeds.filter_map(|seed| property(seed, &mut tally).err().map(|why| format!("seed {seed}: {why}"))).collect();
     println!("{name}: {} of {count} seeds failed; {:#?}", failed.len(), tally.faults);
@@ -120,7 +120,7 @@ impl Fleet {
             central: Central::new(kind),
             file: RuntimeMulti::default(),
             frozen: false,
-            tally: Tally::default(),
+            tally: Stats::default(),
             trace: std::env::var("ANNULUS_SEED").is_ok_and(|seeds| !seeds.contains("..")).then(BTreeMap::new),
         }
     }

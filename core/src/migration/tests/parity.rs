@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use super::super::*;
-use super::answers::{Stores, closed, compare_for_good, mirroring, report, ring, task};
+use super::answers::{Stores, closed, compare_until_settled, mirroring, report, ring, task};
 use super::map::Map;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::ring::{Desc, Instance};
 
 #[test]
 fn the_stores_are_read_primary_secondary_primary_and_compared() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let mut stores = Stores::default();
     stores.put(Side::A, "ring", &ring(&["a", "k", "x"], bench.now));
     stores.put(Side::B, "ring", &ring(&["a", "k"], bench.now));
@@ -20,7 +20,7 @@ fn the_stores_are_read_primary_secondary_primary_and_compared() {
     stores.put(Side::B, "only-there", &Map::one("n", 1, Some(1)).value());
     stores.put(Side::A, "map", &Map::one("n", 2, Some(2)).value());
     stores.put(Side::B, "map", &Map::one("n", 1, Some(1)).value());
-    bench.input(Input::ParityAsked { id: 7 });
+    bench.input(Input::ParityRequested { id: 7 });
     let said = stores.work(&mut bench);
     let report = report(&said);
     assert!(said.iter().any(|output| matches!(output, Output::Parity { ids, .. } if *ids == [7])));
@@ -52,7 +52,7 @@ fn instance_with_a_future_timestamp_is_reported_closes_the_gate_and_is_not_copie
     let with = Value::new(with);
     stores.put(Side::A, "ring", &with);
     bench.input(Input::Delivered { key: "ring".into(), side: Side::A, value: Some(with) });
-    bench.input(Input::ParityAsked { id: 3 });
+    bench.input(Input::ParityRequested { id: 3 });
     let report = report(&stores.work(&mut bench));
     assert_eq!(report.rings["ring"].dated_ahead.ids, ["fast"]);
     assert!(!report.equal && !report.secondary_has_all);
@@ -68,11 +68,11 @@ fn instance_with_a_future_timestamp_is_reported_closes_the_gate_and_is_not_copie
 
 #[test]
 fn undecodable_value_is_reported_and_other_keys_are_still_compared() {
-    let (mut bench, mut stores) = (Bench::new(), Stores::default());
+    let (mut bench, mut stores) = (Harness::new(), Stores::default());
     for key in ["bad", "good"] {
         stores.put(Side::A, key, &Map::one("n", 1, Some(1)).value());
     }
-    bench.input(Input::ParityAsked { id: 1 });
+    bench.input(Input::ParityRequested { id: 1 });
     let (mut said, mut tasks) = (Vec::new(), bench.tasks());
     while let Some((id, side, task)) = tasks.pop() {
         let result = match &task {
@@ -92,14 +92,14 @@ fn undecodable_value_is_reported_and_other_keys_are_still_compared() {
 
 #[test]
 fn store_read_error_is_returned_to_the_parity_requester() {
-    let mut bench = Bench::new();
-    bench.input(Input::ParityAsked { id: 1 });
+    let mut bench = Harness::new();
+    bench.input(Input::ParityRequested { id: 1 });
     let (id, _, _) = bench.tasks()[0].clone();
     let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
     bench.task_done(id, Err(down));
     assert!(bench.out.iter().any(|output| matches!(output, Output::Parity { ids, result: Err(_) } if *ids == [1])));
     // Late responses to the same comparison are ignored, and the next request is served.
-    bench.input(Input::ParityAsked { id: 2 });
+    bench.input(Input::ParityRequested { id: 2 });
     let said = Stores::default().work(&mut bench);
     assert!(report(&said).equal);
 }
@@ -131,18 +131,18 @@ fn stores_are_not_equal_while_a_write_in_flight_would_change_owners() {
     let (mut bench, mut stores) = mirroring(false);
     stores.put(Side::A, "ring", &ring(&["a", "k", "n", "x"], bench.now + secs(60)));
     stores.put(Side::B, "ring", &ring(&["a", "k", "x"], bench.now));
-    bench.input(Input::ParityAsked { id: 7 });
+    bench.input(Input::ParityRequested { id: 7 });
     let report = report(&stores.work(&mut bench));
     assert_eq!(report.rings["ring"].in_flight, 1);
     assert!(report.ownership_delta > 0.0 && report.secondary_has_all && !report.equal, "{report:?}");
 }
 
 /// Sets up mirroring and a pending parity request. Each store's map has an entry that the other lacks.
-fn asked_about_maps() -> (Bench, Stores) {
+fn with_parity_request() -> (Harness, Stores) {
     let (mut bench, mut stores) = mirroring(false);
     stores.put(Side::A, "map", &Map::one("n", 2, Some(2)).value());
     stores.put(Side::B, "map", &Map::one("m", 1, Some(1)).value());
-    bench.input(Input::ParityAsked { id: 7 });
+    bench.input(Input::ParityRequested { id: 7 });
     let said = stores.work(&mut bench);
     assert!(!said.iter().any(|output| matches!(output, Output::Parity { .. })), "the writes may still be in flight");
     (bench, stores)
@@ -150,7 +150,7 @@ fn asked_about_maps() -> (Bench, Stores) {
 
 #[test]
 fn in_flight_writes_do_not_count_as_differences() {
-    let (mut bench, mut stores) = asked_about_maps();
+    let (mut bench, mut stores) = with_parity_request();
     // Both entries arrive, and another write happens during the recheck.
     let both = Map::one("n", 2, Some(2)).value().join(&Map::one("m", 1, Some(1)).value(), bench.now).unwrap().value;
     let newer = both.join(&Map::one("o", 3, Some(3)).value(), bench.now).unwrap().value;
@@ -164,7 +164,7 @@ fn in_flight_writes_do_not_count_as_differences() {
 
 #[test]
 fn values_that_do_not_arrive_are_reported_after_a_while() {
-    let (mut bench, mut stores) = asked_about_maps();
+    let (mut bench, mut stores) = with_parity_request();
     let mut said = Vec::new();
     for _ in 0..5 {
         bench.wait(secs(4));
@@ -192,14 +192,14 @@ fn data_lost_by_the_secondary_is_recopied_from_the_primary() {
                 stores.put(Side::B, key, &there);
             }
         }
-        compare_for_good(&mut bench, &mut stores);
+        compare_until_settled(&mut bench, &mut stores);
         let there = &stores.0[Side::B.index()];
         assert_eq!(there["ring"].downcast_ref::<Desc>().unwrap().live().count(), 3);
         assert_eq!(Map::of(&there["map"]), Map::of(&once));
     }
     // Keys that the primary no longer has are not restored from memory.
     stores.0.iter_mut().for_each(|store| drop(store.remove("map")));
-    compare_for_good(&mut bench, &mut stores);
+    compare_until_settled(&mut bench, &mut stores);
     assert!(!stores.0[Side::B.index()].contains_key("map"));
 }
 
@@ -212,10 +212,10 @@ fn key_deleted_by_another_node_blocks_neither_gates_nor_the_flip() {
     stores.put(Side::A, "map", &written);
     bench.input(Input::OpDone { id: OpId(9), side: Side::A, result: Ok(OpEffect::Written(written.clone())) });
     stores.work(&mut bench);
-    compare_for_good(&mut bench, &mut stores);
+    compare_until_settled(&mut bench, &mut stores);
     assert!(closed(&bench).is_empty());
     stores.0.iter_mut().for_each(|store| drop(store.remove("map")));
-    compare_for_good(&mut bench, &mut stores);
+    compare_until_settled(&mut bench, &mut stores);
     assert!(closed(&bench).is_empty(), "{:?}", bench.core.gates(bench.now));
     bench.runtime(to(StoreKind::Memberlist));
     stores.work(&mut bench);
@@ -224,7 +224,7 @@ fn key_deleted_by_another_node_blocks_neither_gates_nor_the_flip() {
 }
 
 /// Runs until this key is requested from the primary, and leaves that request pending.
-fn asked_for(bench: &mut Bench, stores: &mut Stores, wanted: &str) -> TaskId {
+fn run_until_requested(bench: &mut Harness, stores: &mut Stores, wanted: &str) -> TaskId {
     for _ in 0..20 {
         bench.wait(secs(1));
         let mut tasks = bench.tasks();
@@ -247,7 +247,7 @@ fn key_delivered_during_a_pending_primary_read_stays_known() {
         let value = Map::one("n", 1, Some(1)).value();
         let shown = Input::Delivered { key: "map".into(), side: Side::A, value: Some(value.clone()) };
         bench.input(shown.clone());
-        let id = asked_for(&mut bench, &mut stores, "map");
+        let id = run_until_requested(&mut bench, &mut stores, "map");
         if again {
             // Another node has recreated the key with its old value, and this node sees that first.
             bench.input(shown);
@@ -284,7 +284,7 @@ fn every_gate_closes_for_its_reason() {
 #[test]
 fn instances_only_in_the_secondary_close_the_gate_unless_newly_joined() {
     let (mut bench, mut stores) = mirroring(true);
-    let gate = |bench: &Bench| bench.core.gates(bench.now).into_iter().find(|gate| gate.name == "parity").unwrap();
+    let gate = |bench: &Harness| bench.core.gates(bench.now).into_iter().find(|gate| gate.name == "parity").unwrap();
     assert_eq!(gate(&bench).warning, None);
     // An instance that has just joined through the secondary is still propagating to the primary.
     let mut new = ring(&["a", "c", "k", "x"], bench.now).downcast_ref::<Desc>().unwrap().clone();
@@ -354,15 +354,15 @@ fn keys_only_in_the_secondary_close_the_gate_and_are_restored_on_request() {
         seconds += 5;
         assert!(seconds <= 45, "the gate never closed");
     }
-    let troubles = |bench: &Bench| bench.core.troubles(bench.now);
-    let reason = |bench: &Bench| bench.core.gates(bench.now).iter().find(|gate| !gate.open).unwrap().reason.clone();
+    let problems = |bench: &Harness| bench.core.problems(bench.now);
+    let reason = |bench: &Harness| bench.core.gates(bench.now).iter().find(|gate| !gate.open).unwrap().reason.clone();
     assert!(reason(&bench).starts_with("memberlist has 1 keys that consul lacks (\"lost\")"), "{}", reason(&bench));
-    assert_eq!(troubles(&bench).iter().map(|one| one.code).collect::<Vec<_>>(), ["only_in_other_store"]);
+    assert_eq!(problems(&bench).iter().map(|one| one.code).collect::<Vec<_>>(), ["only_in_other_store"]);
     assert!(!stores.0[Side::A.index()].contains_key("lost"), "nothing is restored automatically");
-    bench.input(Input::RestoreAsked);
+    bench.input(Input::RestoreRequested);
     stores.work(&mut bench);
     assert!(stores.0[Side::A.index()].contains_key("lost") && bench.core.status(bench.now).restore.is_none());
     bench.wait(secs(5));
     stores.work(&mut bench);
-    assert!(closed(&bench).is_empty() && troubles(&bench).is_empty(), "{:?} {:?}", closed(&bench), troubles(&bench));
+    assert!(closed(&bench).is_empty() && problems(&bench).is_empty(), "{:?} {:?}", closed(&bench), problems(&bench));
 }

@@ -3,7 +3,7 @@
 use super::super::*;
 use super::answers::{Stores, ring, task};
 use super::map::Map;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::secs;
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
@@ -12,9 +12,9 @@ use crate::ring::{Desc, RingOptions};
 const FLIPPED: RuntimeMulti = RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(true) };
 
 /// A node that has started and waits for its runtime file, and a Consul with a key that is written once.
-fn started() -> (Bench, Stores) {
+fn started() -> (Harness, Stores) {
     let config = MultiConfig { wait_for_runtime: true, ..MultiConfig::default() };
-    let (bench, mut stores) = (Bench::comparing(config, Now::read()), Stores::default());
+    let (bench, mut stores) = (Harness::comparing(config, Now::read()), Stores::default());
     stores.put(Side::A, "once", &Map::one("n", 1, Some(1)).value());
     (bench, stores)
 }
@@ -24,7 +24,7 @@ fn runs(said: &[Output]) -> Option<usize> {
 }
 
 /// Completes tasks while side A is unresponsive.
-fn work_without_consul(bench: &mut Bench, stores: &mut Stores) -> Vec<Output> {
+fn work_without_consul(bench: &mut Harness, stores: &mut Stores) -> Vec<Output> {
     let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
     let mut said = std::mem::take(&mut bench.out);
     let mut tasks: Vec<_> = said.iter().filter_map(task).collect();
@@ -64,7 +64,7 @@ fn node_joining_a_cluster_with_state_skips_restore_and_reports_secondary_only_ke
         stores.work(&mut bench);
     }
     assert!(!stores.0[Side::B.index()].contains_key("once"), "the cluster may have deleted the key");
-    let codes: Vec<_> = bench.core.troubles(bench.now).iter().map(|one| one.code).collect();
+    let codes: Vec<_> = bench.core.problems(bench.now).iter().map(|one| one.code).collect();
     assert_eq!(codes, ["only_in_other_store"]);
     assert!(matches!(bench.core.rollback(bench.now), Rollback::Stale { .. }), "a rollback would resurrect the key");
 }
@@ -81,7 +81,7 @@ fn restore_waits_briefly_for_an_unavailable_store_and_completes_later() {
     bench.wait(secs(2));
     said.extend(work_without_consul(&mut bench, &mut stores));
     assert!(runs(&said).is_some(), "the wait is bounded");
-    assert_eq!(bench.core.troubles(bench.now)[0].code, "restore_waits");
+    assert_eq!(bench.core.problems(bench.now)[0].code, "restore_waits");
     // It has written something by now, and its actor dies.
     stores.put(Side::B, "new", &Map::one("n", 2, Some(2)).value());
     let config = bench.core.shared.config.clone();
@@ -92,7 +92,7 @@ fn restore_waits_briefly_for_an_unavailable_store_and_completes_later() {
     bench.wait(secs(60));
     stores.work(&mut bench);
     assert!(stores.0[Side::B.index()].contains_key("once"), "{:?}", bench.core.status(bench.now).restore);
-    assert!(bench.core.troubles(bench.now).is_empty());
+    assert!(bench.core.problems(bench.now).is_empty());
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn no_restore_without_mirroring_or_from_gossip() {
 
 /// Starts a flipped node with the instance `own` in two rings, and holds one operation. Consul has both rings and two
 /// other keys.
-fn with_rings(own: &str) -> (Bench, Stores) {
+fn with_rings(own: &str) -> (Harness, Stores) {
     let keys = ["ring", "ring2"].map(str::to_owned);
     let config = MultiConfig {
         wait_for_runtime: true,
@@ -126,7 +126,7 @@ fn with_rings(own: &str) -> (Bench, Stores) {
         own: own.to_owned(),
         ..MultiConfig::default()
     };
-    let (mut bench, mut stores) = (Bench::comparing(config, Now::read()), Stores::default());
+    let (mut bench, mut stores) = (Harness::comparing(config, Now::read()), Stores::default());
     for key in keys {
         stores.put(Side::A, &key, &ring(&["a", "b", "c"], bench.now));
     }

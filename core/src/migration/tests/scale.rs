@@ -6,14 +6,14 @@ use std::sync::Arc;
 use super::super::*;
 use super::growth::assert_near_linear;
 use super::map::Map;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::mirror;
 use crate::kv::Value;
 
 /// Delivers, reads, compares and sends all keys, deferring sends until no other work remains. Saves the durable state
 /// after every input, as the actor does.
 fn copied(size: usize) {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let value = Map::one("name", 1, Some(1)).value();
     let stored: BTreeMap<Arc<str>, Value> =
         (0..size).map(|number| (format!("key/{number}").into(), value.clone())).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::super::*;
 use super::map::Map;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{mirror, secs};
 use crate::kv::{StoreError, StoreKind, Value, ValueSize};
 
@@ -28,7 +28,7 @@ fn entries(count: u64) -> Value {
 }
 
 /// Completes every task as two stores with these values would. Returns the keys merged into the secondary.
-fn serve(bench: &mut Bench, primary: &[(&str, u64)], secondary: &[(&str, u64)]) -> Vec<Arc<str>> {
+fn serve(bench: &mut Harness, primary: &[(&str, u64)], secondary: &[(&str, u64)]) -> Vec<Arc<str>> {
     let mut joined: Vec<Arc<str>> = Vec::new();
     let mut secondary = secondary.to_vec();
     let mut tasks = bench.tasks();
@@ -61,18 +61,18 @@ fn serve(bench: &mut Bench, primary: &[(&str, u64)], secondary: &[(&str, u64)]) 
     joined
 }
 
-fn gate(bench: &Bench, name: &str) -> Gate {
+fn gate(bench: &Harness, name: &str) -> Gate {
     bench.core.gates(bench.now).into_iter().find(|gate| gate.name == name).unwrap()
 }
 
-fn too_large(bench: &Bench) -> usize {
+fn too_large(bench: &Harness) -> usize {
     let large = |output: &&Output| matches!(output, Output::Event(MigrationEvent::ValueTooLarge { .. }));
     bench.out.iter().filter(large).count()
 }
 
 #[test]
 fn oversized_value_closes_the_size_gate_before_mirroring_starts() {
-    let mut bench = Bench::with(sized());
+    let mut bench = Harness::with(sized());
     assert!(!gate(&bench, "size").open && gate(&bench, "size").reason.contains("not known yet"));
     serve(&mut bench, &[("ring", 12), ("near", 9), ("small", 1)], &[]);
     let size = gate(&bench, "size");
@@ -88,20 +88,20 @@ fn oversized_value_closes_the_size_gate_before_mirroring_starts() {
     assert_eq!(too_large(&bench), 0);
     bench.wait(secs(301));
     serve(&mut bench, &[("ring", 3)], &[]);
-    assert!(bench.said(|event| matches!(event, MigrationEvent::ValueFits { key, .. } if key == "ring")));
+    assert!(bench.emitted(|event| matches!(event, MigrationEvent::ValueFits { key, .. } if key == "ring")));
     let size = gate(&bench, "size");
     assert!(size.open && size.warning.is_none(), "{size:?}");
 }
 
 #[test]
 fn no_size_limit_means_no_size_reads_and_no_size_gate() {
-    let bench = Bench::with(MultiConfig::default());
+    let bench = Harness::with(MultiConfig::default());
     assert!(bench.tasks().is_empty() && bench.core.gates(bench.now).iter().all(|gate| gate.name != "size"));
 }
 
 #[test]
 fn backfill_skips_and_reports_an_oversized_value_and_verifies_once_it_fits() {
-    let mut bench = Bench::with(sized());
+    let mut bench = Harness::with(sized());
     serve(&mut bench, &[("ring", 12), ("small", 1)], &[]);
     bench.runtime(mirror(true));
     let copied = serve(&mut bench, &[("ring", 12), ("small", 1)], &[("small", 1)]);
@@ -109,20 +109,20 @@ fn backfill_skips_and_reports_an_oversized_value_and_verifies_once_it_fits() {
     let status = bench.core.status(bench.now);
     assert_eq!((status.backfill.verified, status.backfill.done, status.backfill.too_large), (false, 1, 1));
     assert!(gate(&bench, "backfill").reason.contains("1 keys are too large for consul"));
-    assert!(bench.said(
+    assert!(bench.emitted(
         |event| matches!(event, MigrationEvent::BackfillIncomplete { too_large, .. } if too_large.contains("ring"))
     ));
 
     // The limit applies to the merged value: each half fits, but both together do not.
     bench.wait(secs(301));
-    let half = |bench: &mut Bench| serve(bench, &[("ring", 3), ("small", 1)], &[("ring", 3), ("small", 1)]);
+    let half = |bench: &mut Harness| serve(bench, &[("ring", 3), ("small", 1)], &[("ring", 3), ("small", 1)]);
     half(&mut bench);
     assert!(bench.core.status(bench.now).backfill.verified, "{:?}", bench.core.status(bench.now));
 }
 
 #[test]
 fn backfill_verifies_when_an_oversized_key_is_deleted_mid_run() {
-    let mut bench = Bench::with(sized());
+    let mut bench = Harness::with(sized());
     let held = [("ring", 12), ("small", 1)];
     serve(&mut bench, &held, &[]);
     bench.runtime(mirror(true));
@@ -153,13 +153,13 @@ fn backfill_verifies_when_an_oversized_key_is_deleted_mid_run() {
 
 #[test]
 fn write_rejected_as_too_large_stays_queued_and_is_reported_once() {
-    let mut bench = Bench::with(sized());
+    let mut bench = Harness::with(sized());
     serve(&mut bench, &[], &[]);
     bench.runtime(mirror(true));
     serve(&mut bench, &[], &[]);
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(entries(7))));
-    let refuse = |bench: &mut Bench| {
+    let refuse = |bench: &mut Harness| {
         let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Join { .. })).unwrap();
         // The server is configured with a lower limit than the default.
         let error = StoreError::TooLarge { store: StoreKind::Consul, key: "ring".into(), size: 700, limit: 600 };
@@ -186,18 +186,18 @@ fn write_rejected_as_too_large_stays_queued_and_is_reported_once() {
 
 #[test]
 fn learned_size_limit_resets_after_a_larger_write_or_a_mirror_restart() {
-    let mut bench = Bench::with(sized());
+    let mut bench = Harness::with(sized());
     serve(&mut bench, &[], &[]);
     bench.runtime(mirror(true));
     serve(&mut bench, &[], &[]);
-    let refused = |bench: &mut Bench| {
+    let refused = |bench: &mut Harness| {
         bench.op(OpKind::Cas);
         bench.done(Side::A, Ok(OpEffect::Written(entries(7))));
         let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Join { .. })).unwrap();
         let error = StoreError::TooLarge { store: StoreKind::Consul, key: "ring".into(), size: 700, limit: 600 };
         bench.task_done(id, Err(error));
     };
-    let other_is_large = |bench: &mut Bench| {
+    let other_is_large = |bench: &mut Harness| {
         bench.wait(secs(301));
         serve(bench, &[("ring", 7), ("other", 7)], &[("ring", 7), ("other", 7)]);
         bench.core.status(bench.now).large_values.iter().any(|value| value.key == "other")
@@ -218,7 +218,7 @@ fn learned_size_limit_resets_after_a_larger_write_or_a_mirror_restart() {
 #[test]
 fn prefix_added_later_is_backfilled_and_compared() {
     let config = MultiConfig { prefixes: vec!["collectors/".into()], parity_period: Duration::from_secs(5), ..sized() };
-    let mut bench = Bench::with(config);
+    let mut bench = Harness::with(config);
     let held = [("collectors/ring", 1), ("late/flags", 1)];
     serve(&mut bench, &held, &held[..1]);
     bench.runtime(mirror(true));
@@ -231,7 +231,7 @@ fn prefix_added_later_is_backfilled_and_compared() {
     assert_eq!(copied.iter().map(|key| &**key).collect::<Vec<_>>(), ["late/flags"]);
     assert_eq!(bench.core.status(bench.now).backfill.keys, 2);
     let id = 1;
-    bench.input(Input::ParityAsked { id });
+    bench.input(Input::ParityRequested { id });
     let compared = (0..10).find_map(|_| {
         serve(&mut bench, &held, &held[..1]);
         let compared = bench.out.iter().find_map(|output| match output {
@@ -245,17 +245,17 @@ fn prefix_added_later_is_backfilled_and_compared() {
     assert_eq!(compared.unwrap().only_primary.count, 1, "the new prefix is compared too");
     // Setting the same prefixes again changes nothing.
     bench.input(Input::Prefixes(vec!["late/".into(), "collectors/".into()]));
-    assert!(!bench.said(|event| matches!(event, MigrationEvent::BackfillStarted)));
+    assert!(!bench.emitted(|event| matches!(event, MigrationEvent::BackfillStarted)));
 }
 
 #[test]
 fn phase_and_gate_events_are_emitted_only_on_change() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.runtime(mirror(true));
     let phase = |from, to| move |event: &MigrationEvent| *event == MigrationEvent::Phase { from, to };
-    assert!(bench.said(phase(Phase::Wired, Phase::Dual)));
+    assert!(bench.emitted(phase(Phase::Wired, Phase::Dual)));
     // Both stores are empty.
-    let changes = |bench: &mut Bench| {
+    let changes = |bench: &mut Harness| {
         let mut changes = Vec::new();
         let mut tasks = bench.tasks();
         loop {
@@ -293,7 +293,7 @@ fn phase_and_gate_events_are_emitted_only_on_change() {
 
 #[test]
 fn outbox_high_water_mark_is_reported_each_time_it_doubles() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     let mut told = Vec::new();
     for n in 0..70_u64 {
         let (id, key): (_, Arc<str>) = (OpId(n), format!("key-{n}").into());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::map::Map;
 
 /// Older values of a key that are kept for stale answers.
-const KEPT: usize = 5;
+const MAX_HISTORY: usize = 5;
 
 /// A central store: Consul or etcd.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Consul {
         self.next += 1;
         self.index.insert(key.clone(), self.next);
         let history = self.history.entry(key.clone()).or_default();
-        if history.len() == KEPT {
+        if history.len() == MAX_HISTORY {
             history.remove(0);
         }
         history.push(value.clone());

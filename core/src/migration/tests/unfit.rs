@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::super::*;
 use super::map::Map;
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::kv::{StoreError, StoreKind};
 
@@ -23,11 +23,11 @@ fn value() -> crate::kv::Value {
     Map::one("a", 1, Some(1)).value()
 }
 
-fn op(bench: &mut Bench, key: &str, kind: OpKind) {
+fn op(bench: &mut Harness, key: &str, kind: OpKind) {
     bench.input(Input::Op { id: OpId(7), key: key.into(), kind });
 }
 
-fn answer(bench: &Bench) -> Option<Result<(), StoreError>> {
+fn answer(bench: &Harness) -> Option<Result<(), StoreError>> {
     bench.out.iter().find_map(|output| match output {
         Output::Reply { verdict: Verdict::Done, .. } => Some(Ok(())),
         Output::Reply { verdict: Verdict::Failed(error), .. } => Some(Err(error.clone())),
@@ -35,16 +35,16 @@ fn answer(bench: &Bench) -> Option<Result<(), StoreError>> {
     })
 }
 
-fn gate(bench: &Bench, name: &str) -> Option<Gate> {
+fn gate(bench: &Harness, name: &str) -> Option<Gate> {
     bench.core.gates(bench.now).into_iter().find(|gate| gate.name == name)
 }
 
-fn waiting(bench: &Bench) -> usize {
+fn waiting(bench: &Harness) -> usize {
     bench.core.status(bench.now).outbox_len
 }
 
 /// Completes all tasks as two stores would, of which the first holds both keys. Returns the keys that were merged.
-fn serve(bench: &mut Bench) -> Vec<Arc<str>> {
+fn serve(bench: &mut Harness) -> Vec<Arc<str>> {
     let (mut joined, mut tasks) = (Vec::new(), bench.tasks());
     while let Some((id, side, task)) = tasks.pop() {
         let result = match task {
@@ -69,7 +69,7 @@ fn a_key_that_one_store_cannot_hold_is_refused_before_anything_is_written() {
     for configuration in
         [config(), MultiConfig { primary: StoreKind::Consul, secondary: StoreKind::Memberlist, ..config() }]
     {
-        let mut bench = Bench::with(configuration);
+        let mut bench = Harness::with(configuration);
         for kind in [OpKind::Cas, OpKind::Join(value())] {
             op(&mut bench, BAD, kind);
             let refused = answer(&bench).unwrap().unwrap_err();
@@ -86,7 +86,7 @@ fn a_key_that_one_store_cannot_hold_is_refused_before_anything_is_written() {
 
 #[test]
 fn existing_unstorable_key_is_not_queued_and_blocks_the_flip_until_deleted() {
-    let mut bench = Bench::with(config());
+    let mut bench = Harness::with(config());
     bench.input(Input::Delivered { key: BAD.into(), side: Side::A, value: Some(value()) });
     bench.runtime(mirror(true));
     assert_eq!(serve(&mut bench), [Arc::<str>::from(GOOD)]);
@@ -100,7 +100,7 @@ fn existing_unstorable_key_is_not_queued_and_blocks_the_flip_until_deleted() {
 
     // A flip would hide the key from callers that have read it, so the flip reports a blocker until the key is gone.
     bench.runtime(to(StoreKind::Consul));
-    assert!(bench.said(|event| matches!(event, MigrationEvent::FlipHeld { reason, .. } if reason.contains(BAD))));
+    assert!(bench.emitted(|event| matches!(event, MigrationEvent::FlipHeld { reason, .. } if reason.contains(BAD))));
     op(&mut bench, BAD, OpKind::Delete);
     bench.input(Input::OpDone { id: OpId(7), side: Side::A, result: Ok(OpEffect::Deleted) });
     assert!(matches!(answer(&bench), Some(Ok(()))));
@@ -126,7 +126,7 @@ fn write_definitely_rejected_by_the_primary_is_not_mirrored_except_for_rings() {
         (GOOD, StoreError::Unavailable { store: StoreKind::Consul, reason: "down".to_owned() }, true),
     ] {
         let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
-        let mut bench = Bench::with(MultiConfig { rings, ..MultiConfig::default() });
+        let mut bench = Harness::with(MultiConfig { rings, ..MultiConfig::default() });
         bench.runtime(mirror(true));
         op(&mut bench, key, OpKind::Cas);
         bench.input(Input::Intent { id: OpId(7), delta: value() });

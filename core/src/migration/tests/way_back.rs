@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::*;
 use super::answers::{mirroring, ring};
-use super::rules::Bench;
+use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::kv::{StoreError, StoreKind};
 
@@ -16,7 +16,7 @@ fn gated_flip_is_held_with_a_reason_and_proceeds_when_the_gates_open() {
     stores.work(&mut bench);
     bench.runtime(to(StoreKind::Memberlist));
     assert_eq!(bench.view().primary, Side::A);
-    assert!(bench.said(|event| matches!(event, MigrationEvent::FlipHeld { .. })));
+    assert!(bench.emitted(|event| matches!(event, MigrationEvent::FlipHeld { .. })));
     let reason = bench.core.status(bench.now).pending_flip.unwrap().reason;
     assert!(reason.contains("is missing 0 keys, 2 instances"), "{reason}");
     // Reported once per set of reasons, not once per comparison.
@@ -85,19 +85,19 @@ fn rollback_is_safe_while_the_old_store_is_mirrored_and_stale_otherwise() {
 
 #[test]
 fn rollback_is_impossible_once_the_old_store_is_decommissioned() {
-    let mut bench = Bench::with(MultiConfig::default());
+    let mut bench = Harness::with(MultiConfig::default());
     assert_eq!(bench.core.rollback(bench.now), Rollback::Safe);
-    bench.core.set_given_up(true);
+    bench.core.set_retired(true);
     assert_eq!(bench.core.status(bench.now).rollback, Rollback::Impossible);
-    bench.core.set_given_up(false);
+    bench.core.set_retired(false);
     assert_eq!(bench.core.rollback(bench.now), Rollback::Safe);
 }
 
 #[test]
 fn rollback_is_impossible_during_teardown() {
-    let bench = Bench::with(MultiConfig { teardown: true, ..MultiConfig::default() });
+    let bench = Harness::with(MultiConfig { teardown: true, ..MultiConfig::default() });
     assert_eq!(bench.core.rollback(bench.now), Rollback::Impossible);
-    let other = Bench::with(MultiConfig::default());
+    let other = Harness::with(MultiConfig::default());
     let with = MigrationStatus { rollback: Rollback::Safe, ..bench.core.status(bench.now) };
     assert_eq!(with, other.core.status(other.now), "teardown changes no other status field");
     assert_eq!(

@@ -290,7 +290,7 @@ fn local_join_rejects_future_entries_but_not_old_ones() {
 fn leave_from_a_node_with_a_known_fast_clock_is_accepted_by_peers() {
     let (mut here, clock) = (Node::new(), ClockOffset::default());
     let codecs = Arc::new(Codecs::default());
-    codecs.register("ring", Arc::new(RingRules::default().codec_by(clock.clone())));
+    codecs.register("ring", Arc::new(RingRules::default().codec_with_clock(clock.clone())));
     let mut fast = Node { store: GossipStore::new(GossipConfig::default(), codecs), told: Vec::new() };
     here.write(now(), |desc| *desc = ring([("b", NOW, Active), ("fast", NOW - 60, Active)]));
     fast.pull(now(), &here);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{MAX_TEXT, MAX_TOKENS, MAX_UNKNOWN, MAX_VERSIONS, bad, put_bytes};
+use super::{MAX_TEXT, MAX_TOKENS, MAX_UNKNOWN, MAX_VERSIONS, codec_error, put_bytes};
 use crate::kv::CodecError;
 use crate::ring::desc::{Instance, InstanceState, are_normal};
 use crate::ring::fields::{Field, Payload, UnknownFields, put_varint, size_of_varint, take_varint};
@@ -160,14 +160,14 @@ pub(super) fn read(
     buffers: &mut Buffers,
 ) -> Result<Arc<Instance>, CodecError> {
     if id.is_empty() {
-        return Err(bad("an instance has no id"));
+        return Err(codec_error("an instance has no id"));
     }
     let tokens = &mut buffers.tokens;
     tokens.clear();
     let fields = Fields::read(bytes, tokens)?;
     // Old writers omit the inner id. A different inner id would make readers disagree about the ring.
     if !fields.id.is_empty() && fields.id != id {
-        return Err(bad(format!(
+        return Err(codec_error(format!(
             "instance {} has a different id inside its ring entry: {}",
             id.escape_default(),
             fields.id.escape_default()
@@ -175,11 +175,11 @@ pub(super) fn read(
     }
     for (what, text) in [("id", id), ("address", fields.addr), ("zone", fields.zone)] {
         if text.len() > MAX_TEXT {
-            return Err(bad(format!("an instance's {what} has {} bytes, more than {MAX_TEXT}", text.len())));
+            return Err(codec_error(format!("an instance's {what} has {} bytes, more than {MAX_TEXT}", text.len())));
         }
     }
     if tokens.len() > MAX_TOKENS || fields.versions.len() > MAX_VERSIONS {
-        return Err(bad(format!(
+        return Err(codec_error(format!(
             "an instance has {} tokens and {} versions; at most {MAX_TOKENS} and {MAX_VERSIONS} are allowed",
             tokens.len(),
             fields.versions.len()
@@ -219,12 +219,12 @@ impl<'a> Fields<'a> {
     /// numbers are truncated.
     fn read(mut bytes: &'a [u8], tokens: &mut Vec<u32>) -> Result<Self, CodecError> {
         let mut fields = Self::default();
-        while let Some(field) = Field::next(&mut bytes).map_err(bad)? {
+        while let Some(field) = Field::next(&mut bytes).map_err(codec_error)? {
             match (field.tag, &field.payload) {
                 (tag::ADDR, Payload::Bytes(text)) => fields.addr = utf8(text)?,
                 (tag::TIMESTAMP, Payload::Varint(number)) => fields.timestamp = *number as i64,
                 (tag::STATE, Payload::Varint(number)) => fields.state = *number as i32,
-                (tag::TOKENS, Payload::Bytes(packed)) => take_tokens(packed, tokens).map_err(bad)?,
+                (tag::TOKENS, Payload::Bytes(packed)) => take_tokens(packed, tokens).map_err(codec_error)?,
                 (tag::TOKENS, Payload::Varint(number)) => tokens.push(*number as u32),
                 (tag::ZONE, Payload::Bytes(text)) => fields.zone = utf8(text)?,
                 (tag::REGISTERED_TIMESTAMP, Payload::Varint(number)) => fields.registered_timestamp = *number as i64,
@@ -238,9 +238,12 @@ impl<'a> Fields<'a> {
                     fields.versions.insert(feature, version);
                 }
                 (tag::ADDR..=tag::STATE | tag::TOKENS..=tag::VERSIONS, _) => {
-                    return Err(bad(format!("field {} of an instance has the wrong wire type (protobuf)", field.tag)));
+                    return Err(codec_error(format!(
+                        "field {} of an instance has the wrong wire type (protobuf)",
+                        field.tag
+                    )));
                 }
-                _ => fields.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
+                _ => fields.unknown.keep(&field, MAX_UNKNOWN).map_err(codec_error)?,
             }
         }
         Ok(fields)
@@ -248,18 +251,20 @@ impl<'a> Fields<'a> {
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, CodecError> {
-    std::str::from_utf8(bytes).map_err(|_| bad("a string field of an instance is not UTF-8"))
+    std::str::from_utf8(bytes).map_err(|_| codec_error("a string field of an instance is not UTF-8"))
 }
 
 /// Decodes an entry of the feature version map.
 fn version(mut entry: &[u8]) -> Result<(u64, u64), CodecError> {
     let (mut feature, mut version) = (0, 0);
-    while let Some(field) = Field::next(&mut entry).map_err(bad)? {
+    while let Some(field) = Field::next(&mut entry).map_err(codec_error)? {
         match field {
             Field { tag: 1, payload: Payload::Varint(number) } => feature = number,
             Field { tag: 2, payload: Payload::Varint(number) } => version = number,
             Field { tag: 1 | 2, .. } => {
-                return Err(bad("an entry in an instance's `versions` field has the wrong wire type (protobuf)"));
+                return Err(codec_error(
+                    "an entry in an instance's `versions` field has the wrong wire type (protobuf)",
+                ));
             }
             _ => {}
         }

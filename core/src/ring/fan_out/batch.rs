@@ -14,7 +14,7 @@ use super::CallError;
 use super::group::Groups;
 use super::tally::{Fault, KeyVerdict, Tally};
 use crate::ring::operation::Operation;
-use crate::ring::replication::{Chosen, RingError};
+use crate::ring::replication::{RingError, SelectedReplicas};
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::snapshot::{Shard, Snapshot};
 
@@ -34,7 +34,7 @@ pub struct Batch<F, E> {
     /// Instance ids, indexed by call.
     ids: Vec<Arc<str>>,
     errors: Vec<Option<E>>,
-    is_callers: fn(&E) -> bool,
+    is_client_error: fn(&E) -> bool,
     refused: Option<RingError>,
 }
 
@@ -109,8 +109,11 @@ impl Snapshot {
     where
         F: Future<Output = Result<(), E>>,
     {
-        let chosen =
-            |owner| Chosen { members: std::iter::once(owner).collect(), max_errors: 0, max_unavailable_zones: 0 };
+        let chosen = |owner| SelectedReplicas {
+            members: std::iter::once(owner).collect(),
+            max_errors: 0,
+            max_unavailable_zones: 0,
+        };
         let choose = |key| self.owner_number(key, op).map(chosen).ok_or(RingError::NoActivePartition);
         Batch::new(self, self.prefetching(keys), choose, call)
     }
@@ -135,7 +138,7 @@ impl<F: Future<Output = Result<(), E>>, E> Batch<F, E> {
     fn new(
         ring: &Snapshot,
         keys: impl ExactSizeIterator<Item = u32>,
-        choose: impl Fn(u32) -> Result<Chosen, RingError>,
+        choose: impl Fn(u32) -> Result<SelectedReplicas, RingError>,
         mut call: impl FnMut(&RingInstance, &[usize]) -> F,
     ) -> Self {
         let (groups, refused) = match Groups::of(keys, ring.numbers(), choose) {
@@ -150,14 +153,14 @@ impl<F: Future<Output = Result<(), E>>, E> Batch<F, E> {
             ids.push(instance.id.clone());
         }
         let errors = ids.iter().map(|_| None).collect();
-        Self { calls, tally: Tally::new(&groups.replicas), groups, ids, errors, is_callers: |_| false, refused }
+        Self { calls, tally: Tally::new(&groups.replicas), groups, ids, errors, is_client_error: |_| false, refused }
     }
 
     /// Sets the predicate for client errors, such as HTTP 4xx, which every replica would return alike. They are counted
     /// separately from other errors, so that a key that fails because of client errors reports one of them. By default
     /// no error is a client error.
     pub fn client_errors(mut self, are: fn(&E) -> bool) -> Self {
-        self.is_callers = are;
+        self.is_client_error = are;
         self
     }
 
@@ -179,12 +182,12 @@ impl<F: Future<Output = Result<(), E>>, E> Future for Batch<F, E> {
         }
         while !this.tally.is_done() {
             let Some((call, result)) = ready!(this.calls.poll_next_unpin(cx)) else { break };
-            let fault = result.as_ref().err().map(|error| match (this.is_callers)(error) {
+            let fault = result.as_ref().err().map(|error| match (this.is_client_error)(error) {
                 true => Fault::Caller,
                 false => Fault::Instance,
             });
             this.errors[call] = result.err();
-            if let KeyVerdict::Failed { call } = this.tally.note(call, this.groups.keys(call), fault)
+            if let KeyVerdict::Failed { call } = this.tally.record(call, this.groups.keys(call), fault)
                 && let Some(error) = this.errors[call].take()
             {
                 let failed = CallError::Instance { id: this.ids[call].clone(), error };

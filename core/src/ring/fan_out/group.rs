@@ -1,6 +1,6 @@
 //! Groups the keys of a batch by instance.
 
-use crate::ring::replication::{Chosen, RingError};
+use crate::ring::replication::{RingError, SelectedReplicas};
 
 /// The keys of a batch grouped by instance, and each key's quorum.
 #[derive(Debug, Default)]
@@ -17,13 +17,13 @@ impl Groups {
     pub(super) fn of(
         keys: impl ExactSizeIterator<Item = u32>,
         instances: usize,
-        choose: impl Fn(u32) -> Result<Chosen, RingError>,
+        choose: impl Fn(u32) -> Result<SelectedReplicas, RingError>,
     ) -> Result<Self, RingError> {
         // Count first, so that each index is written once, in its final position.
         let mut counts = vec![0; instances];
         let (mut owners, mut replicas) = (Vec::with_capacity(keys.len() * 3), Vec::with_capacity(keys.len()));
         for key in keys {
-            let Chosen { members, max_errors, .. } = choose(key)?;
+            let SelectedReplicas { members, max_errors, .. } = choose(key)?;
             members.iter().for_each(|number| counts[*number as usize] += 1);
             owners.extend_from_slice(&members);
             replicas.push((members.len() as u16, max_errors as u16));

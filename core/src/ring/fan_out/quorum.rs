@@ -12,7 +12,7 @@ use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use futures_util::stream::FuturesUnordered;
 
 use super::CallError;
-use super::turn::{Step, Turns};
+use super::turn::{QuorumTracker, Step};
 use crate::ring::replication::RingError;
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::snapshot::ReplicationSet;
@@ -38,7 +38,7 @@ struct Hedge {
 }
 
 struct Running<F, T> {
-    turns: Turns,
+    turns: QuorumTracker,
     /// By unit: the indices of its instances in the set.
     units: Vec<Vec<usize>>,
     calls: FuturesUnordered<Abortable<Call<F>>>,
@@ -161,7 +161,7 @@ where
             units.sort_by_key(|unit| self.nearest.as_deref() != zone(unit));
         }
         let mut running = Running {
-            turns: Turns::new(units.iter().map(Vec::len), spare),
+            turns: QuorumTracker::new(units.iter().map(Vec::len), spare),
             ends: units.iter().map(|_| Vec::new()).collect(),
             units,
             calls: FuturesUnordered::new(),
@@ -185,9 +185,9 @@ impl<F: Future, T> Running<F, T> {
     }
 
     /// Returns the responses of the units in which every instance responded.
-    fn into_answers(mut self) -> Vec<T> {
+    fn into_responses(mut self) -> Vec<T> {
         for (unit, places) in self.units.iter().enumerate() {
-            if !self.turns.has_answered(unit) {
+            if !self.turns.has_responded(unit) {
                 places.iter().for_each(|place| drop(self.answers[*place].take()));
             }
         }
@@ -218,7 +218,7 @@ where
                 let step = match result {
                     Ok(answer) => {
                         running.answers[place] = Some(answer);
-                        running.turns.answered(unit)
+                        running.turns.record_success(unit)
                     }
                     Err(error) => {
                         running.ends[unit].iter().for_each(AbortHandle::abort);
@@ -232,7 +232,7 @@ where
                 };
                 match step {
                     Step::Ask(unit) => running.start(unit, &this.set, &mut this.ask),
-                    Step::Done => return Poll::Ready(Ok(running.into_answers())),
+                    Step::Done => return Poll::Ready(Ok(running.into_responses())),
                     Step::Wait | Step::Failed => {}
                 }
             }
@@ -240,7 +240,7 @@ where
             let has_more = running.turns.has_more();
             match this.hedge.as_mut().filter(|_| has_more).map(|hedge| hedge.poll(cx)) {
                 Some(Poll::Ready(())) => {
-                    if let Some(unit) = running.turns.ask_another() {
+                    if let Some(unit) = running.turns.next_unit() {
                         running.start(unit, &this.set, &mut this.ask);
                     }
                 }

@@ -61,7 +61,7 @@ impl Tally {
     }
 
     /// Records the result of a call for these keys.
-    pub(super) fn note(&mut self, call: usize, keys: &[usize], fault: Option<Fault>) -> KeyVerdict {
+    pub(super) fn record(&mut self, call: usize, keys: &[usize], fault: Option<Fault>) -> KeyVerdict {
         for place in keys {
             let key = &mut self.keys[*place];
             if key.missing == 0 {

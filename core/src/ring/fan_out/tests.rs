@@ -71,7 +71,7 @@ fn key_outcome_matches_dskit_and_is_decided_no_later() {
         let answers: Vec<Option<Fault>> = (0..count).map(|_| fault(rng.random_range(0..4))).collect();
         let (theirs, expected) = dskit(count, spare, &answers);
         let mut tally = Tally::new(&[(count, spare)]);
-        let decided = answers.iter().enumerate().find_map(|(call, answer)| match tally.note(call, &[0], *answer) {
+        let decided = answers.iter().enumerate().find_map(|(call, answer)| match tally.record(call, &[0], *answer) {
             KeyVerdict::Open => None,
             KeyVerdict::Done => Some((call + 1, None)),
             KeyVerdict::Failed { call: error } => Some((call + 1, answers[error])),
@@ -242,12 +242,12 @@ fn quorum_outcome_is_independent_of_response_order() {
         let (units, spare) = (rng.random_range(1..8_usize), rng.random_range(0..3_usize));
         let spare = spare.min(units - 1);
         let failing: Vec<bool> = (0..units).map(|_| rng.random_range(0..4) == 0).collect();
-        let mut turns = turn::Turns::new((0..units).map(|_| 2), spare);
+        let mut turns = turn::QuorumTracker::new((0..units).map(|_| 2), spare);
         let mut waiting: Vec<usize> = turns.begin(round % 2 == 0).flat_map(|unit| [unit, unit]).collect();
         let outcome = loop {
             waiting.shuffle(rng);
             let unit = waiting.pop().unwrap();
-            let step = if failing[unit] { turns.failed(unit) } else { turns.answered(unit) };
+            let step = if failing[unit] { turns.failed(unit) } else { turns.record_success(unit) };
             match step {
                 turn::Step::Wait => {}
                 turn::Step::Ask(unit) => waiting.extend([unit, unit]),

@@ -17,7 +17,7 @@ pub(super) enum Step {
 
 /// See the module documentation. Units are called in index order.
 #[derive(Debug)]
-pub(super) struct Turns {
+pub(super) struct QuorumTracker {
     /// By unit: the number of pending calls, or `None` if one failed.
     waiting: Vec<Option<usize>>,
     asked: usize,
@@ -26,7 +26,7 @@ pub(super) struct Turns {
     spare: usize,
 }
 
-impl Turns {
+impl QuorumTracker {
     /// `units` yields the size of each unit. `spare` units may fail.
     pub(super) fn new(units: impl Iterator<Item = usize>, spare: usize) -> Self {
         let waiting: Vec<_> = units.map(Some).collect();
@@ -40,7 +40,7 @@ impl Turns {
     }
 
     /// Returns the next uncalled unit and marks it as called.
-    pub(super) fn ask_another(&mut self) -> Option<usize> {
+    pub(super) fn next_unit(&mut self) -> Option<usize> {
         let next = (self.asked < self.waiting.len()).then_some(self.asked)?;
         self.asked += 1;
         Some(next)
@@ -52,11 +52,11 @@ impl Turns {
     }
 
     /// Returns `true` if all instances of the unit have responded.
-    pub(super) fn has_answered(&self, unit: usize) -> bool {
+    pub(super) fn has_responded(&self, unit: usize) -> bool {
         self.waiting[unit] == Some(0)
     }
 
-    pub(super) fn answered(&mut self, unit: usize) -> Step {
+    pub(super) fn record_success(&mut self, unit: usize) -> Step {
         if let Some(waiting) = &mut self.waiting[unit] {
             *waiting -= 1;
             self.missing -= usize::from(*waiting == 0);
@@ -72,7 +72,7 @@ impl Turns {
             None => Step::Failed,
             Some(spare) => {
                 self.spare = spare;
-                self.ask_another().map_or(Step::Wait, Step::Ask)
+                self.next_unit().map_or(Step::Wait, Step::Ask)
             }
         }
     }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::kv::digest_map::Named;
+use crate::kv::digest_map::NamedEntry;
 use crate::ring::desc::Instance;
 
 /// Like `==`, but skips shared data and compares the heartbeat first, because it differs most often.
-pub(super) fn is_equal((id, one): &Named<Instance>, (its, other): &Named<Instance>) -> bool {
+pub(super) fn is_equal((id, one): &NamedEntry<Instance>, (its, other): &NamedEntry<Instance>) -> bool {
     (Arc::ptr_eq(one, other) || one.timestamp == other.timestamp && one.same_content(other))
         && (Arc::ptr_eq(id, its) || id == its)
 }

@@ -17,7 +17,7 @@ use crate::ring::tokens::{TokenGenerator, spread_tokens};
 use crate::shared_map::Change;
 
 /// Maximum number of claimant ids recorded.
-const NAMES: usize = 8;
+const MAX_LISTED_IDS: usize = 8;
 
 /// The instances to yield contested tokens to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) enum Yield {
     /// Every live instance that is not LEAVING.
     ToAll,
     /// Only live instances to which readers assign the token.
-    ByRight,
+    ToOwners,
 }
 
 /// Local tokens that a group of other instances also claims.
@@ -39,7 +39,7 @@ pub(super) struct Claim {
 impl Claim {
     fn add(&mut self, id: &Arc<str>, tokens: &[u32]) {
         self.tokens.extend(tokens);
-        if self.by.len() < NAMES {
+        if self.by.len() < MAX_LISTED_IDS {
             self.by.push(id.clone());
         }
     }
@@ -50,9 +50,9 @@ impl Claim {
 pub(super) struct Claims {
     all: Claim,
     living: Claim,
-    living_by_right: Claim,
+    live_owners: Claim,
     /// Tokens that readers assign to other instances, including dead ones.
-    pub(super) by_right: Claim,
+    pub(super) by_owners: Claim,
 }
 
 impl Claims {
@@ -77,17 +77,17 @@ impl Claims {
                 continue;
             }
             let stays = entry.state != InstanceState::Leaving;
-            let by_right = (!stays, &**other) < (leaving, id);
+            let by_owners = (!stays, &**other) < (leaving, id);
             let living = stays && Self::alive(entry, heartbeat_timeout, now);
             claims.all.add(other, &shared);
-            if by_right {
-                claims.by_right.add(other, &shared);
+            if by_owners {
+                claims.by_owners.add(other, &shared);
             }
             if living {
                 claims.living.add(other, &shared);
             }
-            if living && by_right {
-                claims.living_by_right.add(other, &shared);
+            if living && by_owners {
+                claims.live_owners.add(other, &shared);
             }
         }
         claims
@@ -97,7 +97,7 @@ impl Claims {
     pub(super) fn to_living(&self, to: Yield) -> &Claim {
         match to {
             Yield::ToAll => &self.living,
-            Yield::ByRight => &self.living_by_right,
+            Yield::ToOwners => &self.live_owners,
         }
     }
 
@@ -111,14 +111,14 @@ impl Claims {
 
 /// Tracks which instances share tokens with this one, so that tokens are compared only when they change.
 #[derive(Debug, Default)]
-pub(super) struct Sharers {
+pub(super) struct ConflictTracker {
     /// The local tokens and the ring at the last check.
     tokens: Arc<[u32]>,
     seen: Desc,
     ids: BTreeSet<Arc<str>>,
 }
 
-impl Sharers {
+impl ConflictTracker {
     /// Returns other instances' claims on the local tokens in this ring.
     pub(super) fn claims(&mut self, desc: &Desc, id: &str, own: &Instance, timeout: Duration, now: Now) -> Claims {
         if *self.tokens != *own.tokens {
@@ -141,13 +141,13 @@ impl Sharers {
 /// Tracks the spread-minimizing tokens that this instance lacks. They follow from its number, so it cannot generate
 /// others while another instance holds them.
 #[derive(Debug, Default)]
-pub(super) struct Awaited {
+pub(super) struct MissingTokens {
     /// An entry with all of the instance's tokens, cached because they are slow to compute.
     complete: Option<Instance>,
-    holders: Sharers,
+    holders: ConflictTracker,
 }
 
-impl Awaited {
+impl MissingTokens {
     /// Returns whether any missing token is free, and some of the instances that hold the others.
     pub(super) fn check(
         &mut self,
@@ -217,8 +217,8 @@ mod tests {
         let claims = Claims::of(&desc, "me", &own, Duration::from_secs(60), now);
         let all = claims.to_living(Yield::ToAll);
         assert_eq!((all.tokens.iter().copied().collect::<Vec<_>>(), all.by.len()), (vec![1, 5], 2));
-        let by_right = claims.to_living(Yield::ByRight);
-        assert_eq!((by_right.tokens.iter().copied().collect::<Vec<_>>(), &*by_right.by[0]), (vec![1], "a"));
-        assert_eq!(claims.by_right.tokens.iter().copied().collect::<Vec<_>>(), [1, 2, 4]);
+        let by_owners = claims.to_living(Yield::ToOwners);
+        assert_eq!((by_owners.tokens.iter().copied().collect::<Vec<_>>(), &*by_owners.by[0]), (vec![1], "a"));
+        assert_eq!(claims.by_owners.tokens.iter().copied().collect::<Vec<_>>(), [1, 2, 4]);
     }
 }

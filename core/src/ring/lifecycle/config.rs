@@ -27,7 +27,7 @@ pub struct LifecycleConfig {
     /// How long remote writes may take to arrive, if that exceeds the heartbeat timeout plus period. With gossip this
     /// is a few push/pull intervals, because nodes with the same name see each other's writes only by push/pull.
     /// Default zero.
-    pub news_delay: Duration,
+    pub propagation_delay: Duration,
     /// How long the instance stays JOINING to detect token conflicts. Default zero, which skips the check.
     pub observe_period: Duration,
     /// How long the instance stays PENDING before it takes tokens. Default zero.
@@ -73,7 +73,7 @@ impl LifecycleConfig {
             versions: BTreeMap::new(),
             heartbeat_period: Duration::from_secs(5),
             heartbeat_timeout: Duration::from_secs(60),
-            news_delay: Duration::ZERO,
+            propagation_delay: Duration::ZERO,
             observe_period: Duration::ZERO,
             join_after: Duration::ZERO,
             join_behind: None,
@@ -93,7 +93,7 @@ impl LifecycleConfig {
     /// writes again within this time.
     #[must_use]
     pub fn rival_window(&self) -> Duration {
-        (self.heartbeat_timeout + self.heartbeat_period).max(self.news_delay)
+        (self.heartbeat_timeout + self.heartbeat_period).max(self.propagation_delay)
     }
 
     /// Returns the time within which another process with this instance's id writes the entry again, if it is running.

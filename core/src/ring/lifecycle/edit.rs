@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
 use super::claims::{Claims, Yield};
-use super::forget::{Forget, HeldBack};
+use super::forget::{DeferredRemovals, Forget};
 use crate::clock::Now;
 use crate::ring::ahead::{Horizon, MAX_CLOCK_SKEW};
 use crate::ring::desc::{Desc, Instance, InstanceState};
@@ -56,11 +56,11 @@ pub struct Findings {
     /// An entry with this instance's id and a different address, which the edit overwrites.
     pub foreign: Option<Foreign>,
     /// Tokens that were given up because other instances claim them.
-    pub given_up: Option<GivenUp>,
+    pub given_up: Option<SurrenderedTokens>,
     /// Dead instances that were removed.
     pub forgotten: Vec<Arc<str>>,
     /// Dead instances that were not removed, and the reason.
-    pub held_back: Option<HeldBack>,
+    pub held_back: Option<DeferredRemovals>,
 }
 
 /// An entry with this instance's id that another process wrote.
@@ -89,7 +89,7 @@ impl Foreign {
 
 /// Tokens that an instance gave up because of a conflict.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GivenUp {
+pub struct SurrenderedTokens {
     /// The number of tokens.
     pub tokens: usize,
     /// Some of the live instances that claim them.
@@ -109,7 +109,7 @@ pub enum Action {
     /// Become ACTIVE if the instance owns all its tokens. Otherwise replace the lost ones and stay JOINING.
     Verify,
     /// Keep the state, replace the tokens that readers assign to other live instances, and add any missing ones.
-    Redraw,
+    RegenerateTokens,
     /// Write the local copy of the entry: as a heartbeat, a state change or a repair.
     Publish {
         /// If set, also remove long-dead instances.
@@ -152,9 +152,9 @@ impl Edit {
                 entry
             }
             Action::Verify => self.verified(current, live),
-            Action::Redraw => {
+            Action::RegenerateTokens => {
                 let mut entry = self.entry.clone();
-                self.give_up(&mut entry, current, now, Yield::ByRight, &mut findings);
+                self.give_up(&mut entry, current, now, Yield::ToOwners, &mut findings);
                 self.top_up(&mut entry, current);
                 entry
             }
@@ -198,7 +198,7 @@ impl Edit {
             return;
         }
         entry.tokens = entry.tokens.iter().copied().filter(|token| !lost.tokens.contains(token)).collect();
-        findings.given_up = Some(GivenUp { tokens: lost.tokens.len(), to: lost.by.clone() });
+        findings.given_up = Some(SurrenderedTokens { tokens: lost.tokens.len(), to: lost.by.clone() });
     }
 
     /// Returns the entry to register, based on any entry left by the previous run.
@@ -313,7 +313,7 @@ impl Edit {
         let is_ahead = |stored: &Instance| horizon(current, now, stored.timestamp).is_ahead(stored.timestamp);
         let stored = stored.filter(|stored| !is_ahead(stored));
         let clock = now.unix_secs();
-        let now = clock.max(self.reached(current, now));
+        let now = clock.max(self.min_timestamp(current, now));
         entry.timestamp = match stored {
             None => now,
             // While the stored timestamp is in the future, only a new one shows liveness (`ring/sightings.rs`).
@@ -328,7 +328,7 @@ impl Edit {
     /// If the clock has gone back, it was either wrong before or is wrong now. Other instances' heartbeats decide: the
     /// local heartbeat follows real elapsed time up to the newest of them, or peers would consider this instance dead.
     /// If it is ahead of them all, it stays unchanged until the clock catches up.
-    fn reached(&self, current: Option<&Desc>, now: Now) -> i64 {
+    fn min_timestamp(&self, current: Option<&Desc>, now: Now) -> i64 {
         let written = self.entry.timestamp;
         if now.unix_secs() >= written {
             return written;
@@ -346,7 +346,7 @@ impl Edit {
 
 /// Returns the horizon for checking timestamps up to `latest`. Scans the ring only if `latest` is in the future.
 pub(super) fn horizon(desc: Option<&Desc>, now: Now, latest: i64) -> Horizon {
-    let plain = Horizon::of_dates(std::iter::empty(), now.unix_secs(), MAX_CLOCK_SKEW);
+    let plain = Horizon::from_timestamps(std::iter::empty(), now.unix_secs(), MAX_CLOCK_SKEW);
     match desc.filter(|_| plain.is_ahead(latest)) {
         Some(desc) => Horizon::of(desc.live().map(|(_, entry)| entry), now.unix_secs(), MAX_CLOCK_SKEW),
         None => plain,

@@ -17,8 +17,8 @@ use crate::ring::ahead::{Horizon, MAX_CLOCK_SKEW};
 use crate::ring::desc::Desc;
 use crate::shared_map::Change;
 
-/// Maximum number of ids listed in [`HeldBack`].
-const NAMES: usize = 8;
+/// Maximum number of ids listed in [`DeferredRemovals`].
+const MAX_LISTED_IDS: usize = 8;
 
 /// The criteria by which an [`Edit`](super::Edit) removes dead instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct Forget {
 
 /// Long-dead instances that were not removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldBack {
+pub struct DeferredRemovals {
     /// The ids of some of them.
     pub dead: Vec<Arc<str>>,
     /// The total number.
@@ -53,7 +53,7 @@ pub struct HeldBack {
 
 impl Forget {
     /// Removes the instances that qualify. Returns their ids and those held back. `clock` is in Unix seconds.
-    pub(super) fn apply(&self, desc: &mut Desc, own: &str, clock: i64) -> (Vec<Arc<str>>, Option<HeldBack>) {
+    pub(super) fn apply(&self, desc: &mut Desc, own: &str, clock: i64) -> (Vec<Arc<str>>, Option<DeferredRemovals>) {
         // A future timestamp does not show liveness, but one that stops changing shows that the instance is dead.
         let horizon = Horizon::of(desc.live().map(|(_, entry)| entry), clock, MAX_CLOCK_SKEW);
         let secs = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
@@ -75,9 +75,9 @@ impl Forget {
         for id in &forgotten {
             desc.instances.remove(id);
         }
-        let held_back = (!held.is_empty()).then(|| HeldBack {
+        let held_back = (!held.is_empty()).then(|| DeferredRemovals {
             count: held.len(),
-            dead: held.into_iter().take(NAMES).map(|(id, _)| id).collect(),
+            dead: held.into_iter().take(MAX_LISTED_IDS).map(|(id, _)| id).collect(),
             fresh,
             all,
             waits: self.wait,

@@ -26,13 +26,13 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 pub use config::LifecycleConfig;
-pub use edit::{Action, Edit, Findings, Foreign, GivenUp, Outcome};
-pub use forget::{Forget, HeldBack};
+pub use edit::{Action, Edit, Findings, Foreign, Outcome, SurrenderedTokens};
+pub use forget::{DeferredRemovals, Forget};
 
-use self::claims::{Awaited, Sharers};
+use self::claims::{ConflictTracker, MissingTokens};
 use self::forget::Evidence;
-use self::repair::Repairs;
-use self::rival::Rivals;
+use self::repair::RepairSchedule;
+use self::rival::DuplicateIdDetector;
 use super::desc::{Desc, Instance, InstanceState};
 use crate::backoff::Backoff;
 use crate::clock::Now;
@@ -42,9 +42,9 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum backoff when heartbeats are disabled.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The maximum wait for the instance named in `join_behind`.
-const LONGEST_QUEUE: Duration = Duration::from_secs(300);
+const MAX_JOIN_BEHIND_WAIT: Duration = Duration::from_secs(300);
 /// The minimum time for which a shutdown retries a write before giving up.
-const MIN_PATIENCE: Duration = Duration::from_secs(1);
+const MIN_SHUTDOWN_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An event for the lifecycle to process.
 #[derive(Clone, Debug)]
@@ -102,7 +102,7 @@ pub enum Output {
     /// Persist these tokens for the next run.
     SaveTokens(Vec<u32>),
     /// Tokens were regenerated because they conflicted with those of live instances.
-    Redrawn(GivenUp),
+    Redrawn(SurrenderedTokens),
     /// Another process is writing this instance's entry. Emitted for each such write that is detected.
     Rival {
         /// The other process's address.
@@ -164,7 +164,7 @@ pub struct LifecycleDurable {
     /// The last ring delivered by the watch.
     seen: Option<Desc>,
     /// If this instance owns none of its tokens, the instances that own them.
-    robbed_by: Vec<Arc<str>>,
+    tokens_lost_to: Vec<Arc<str>>,
     ready_since: Option<Instant>,
     /// The address of an earlier process with this id that may still be running, and until when it delays readiness.
     predecessor: Option<(Arc<str>, Instant)>,
@@ -197,13 +197,13 @@ pub struct Lifecycle {
     /// When the next heartbeat is due.
     heartbeat_at: Option<Instant>,
     /// Schedules repairs of the entry after foreign changes.
-    repairs: Repairs,
+    repairs: RepairSchedule,
     /// Schedules the regeneration of contested tokens, and the claiming of tokens that have become free.
-    redraws: Repairs,
-    redraw: bool,
-    rivals: Rivals,
-    sharers: Sharers,
-    awaited: Awaited,
+    regenerations: RepairSchedule,
+    regenerate: bool,
+    rivals: DuplicateIdDetector,
+    conflicts: ConflictTracker,
+    awaited: MissingTokens,
     /// Evidence for removing dead instances.
     evidence: Evidence,
     /// Whether this state machine has written the entry, and so knows its expected content.
@@ -240,7 +240,7 @@ impl Lifecycle {
             clock: now,
             confirmed: None,
             seen: None,
-            robbed_by: Vec::new(),
+            tokens_lost_to: Vec::new(),
             ready_since: None,
             predecessor: None,
             ready: false,
@@ -255,9 +255,9 @@ impl Lifecycle {
     #[must_use]
     pub fn resume(config: LifecycleConfig, rng: SmallRng, now: Now, durable: LifecycleDurable) -> Self {
         let registered = durable.phase != Phase::Registering;
-        let repairs = || Repairs::new(config.heartbeat_period);
-        let (repairs, redraws) = (repairs(), repairs());
-        let rivals = Rivals::new(config.rival_window());
+        let repairs = || RepairSchedule::new(config.heartbeat_period);
+        let (repairs, regenerations) = (repairs(), repairs());
+        let rivals = DuplicateIdDetector::new(config.rival_window());
         let evidence = Evidence::new(config.heartbeat_period, config.heartbeat_timeout);
         // Request the hand-over again, because its task may have died with the actor.
         let leaving = durable.own.state == InstanceState::Leaving;
@@ -271,11 +271,11 @@ impl Lifecycle {
             life: durable,
             in_flight: None,
             repairs,
-            redraws,
-            redraw: false,
+            regenerations,
+            regenerate: false,
             rivals,
-            sharers: Sharers::default(),
-            awaited: Awaited::default(),
+            conflicts: ConflictTracker::default(),
+            awaited: MissingTokens::default(),
             evidence,
             wrote: false,
             failures: 0,
@@ -369,7 +369,7 @@ impl Lifecycle {
     }
 
     /// Returns the time until the next heartbeat, with ±10 % jitter to spread out instances that started together.
-    fn heartbeat_pause(&mut self) -> Option<Duration> {
+    fn next_heartbeat_delay(&mut self) -> Option<Duration> {
         let period = self.config.heartbeat_period;
         (!period.is_zero()).then(|| period.mul_f64(self.rng.random_range(0.9..=1.1)))
     }
@@ -381,15 +381,15 @@ impl Lifecycle {
             .unwrap_or(MAX_BACKOFF)
             .max(MIN_BACKOFF);
         self.failures = self.failures.saturating_add(1);
-        let bound = Backoff::new(MIN_BACKOFF, most).pause_after(self.failures);
+        let bound = Backoff::new(MIN_BACKOFF, most).delay_after(self.failures);
         self.rng.random_range(MIN_BACKOFF..=bound)
     }
 
     /// Returns how long a shutdown retries one write. There are two, LEAVING and the removal. They share the leave
     /// timeout, less a second in which the node can report the write that failed.
-    fn patience(&self) -> Duration {
+    fn shutdown_write_timeout(&self) -> Duration {
         let share = self.config.leave_timeout.saturating_sub(Duration::from_secs(1)) / 2;
-        self.config.heartbeat_period.max(MIN_PATIENCE).max(share)
+        self.config.heartbeat_period.max(MIN_SHUTDOWN_WRITE_TIMEOUT).max(share)
     }
 }
 

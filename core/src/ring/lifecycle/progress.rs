@@ -6,8 +6,8 @@ use rand::RngExt;
 
 use super::claims::Yield;
 use super::edit::horizon;
-use super::rival::Sign;
-use super::{Action, Edit, Findings, Foreign, LONGEST_QUEUE, Lifecycle, Output, Phase};
+use super::rival::DuplicateVerdict;
+use super::{Action, Edit, Findings, Foreign, Lifecycle, MAX_JOIN_BEHIND_WAIT, Output, Phase};
 use crate::clock::Now;
 use crate::ring::desc::{Desc, Instance, InstanceState};
 
@@ -21,25 +21,25 @@ impl Lifecycle {
             Phase::Registering | Phase::Leaving { .. } | Phase::Unregistering { .. } => Some(self.last),
             _ if self.dirty => Some(self.last),
             Phase::Waiting { until } | Phase::Observing { until } => {
-                let until = self.over_at(until);
+                let until = self.phase_end(until);
                 Some(self.heartbeat_at.map_or(until, |at| at.min(until)))
             }
             Phase::Active | Phase::Sleeping { .. } => self.heartbeat_at,
         };
-        let write = write.into_iter().chain(self.repairs.due()).chain(self.redraws.due()).min();
+        let write = write.into_iter().chain(self.repairs.due()).chain(self.regenerations.due()).min();
         let write =
             write.filter(|_| self.in_flight.is_none()).map(|at| self.retry_at.map_or(at, |retry| retry.max(at)));
         // These deadlines do not depend on the store.
         let end = match self.life.phase {
             Phase::Leaving { give_up } | Phase::Unregistering { give_up } => Some(give_up),
-            Phase::Sleeping { until } => Some(self.over_at(until)),
+            Phase::Sleeping { until } => Some(self.phase_end(until)),
             _ => None,
         };
         [write, end, self.ready_deadline()].into_iter().flatten().min()
     }
 
     /// Returns when a phase ends: at `until`, or later while waiting for a hand-over or for `join_behind`.
-    fn over_at(&self, until: Instant) -> Instant {
+    fn phase_end(&self, until: Instant) -> Instant {
         if let Some((_, give_up)) = self.life.hand_over {
             return until.max(give_up);
         }
@@ -48,7 +48,7 @@ impl Lifecycle {
             let entry = self.life.seen.as_ref().and_then(|desc| desc.instances.get(id));
             entry.is_some_and(|entry| !entry.tokens.is_empty())
         };
-        if behind.is_some_and(|id| !has_joined(id)) { until + LONGEST_QUEUE } else { until }
+        if behind.is_some_and(|id| !has_joined(id)) { until + MAX_JOIN_BEHIND_WAIT } else { until }
     }
 
     /// Asks the application to fetch or transfer its data, if hand-over is enabled.
@@ -83,7 +83,7 @@ impl Lifecycle {
             }
             _ => {}
         }
-        if matches!(self.life.phase, Phase::Sleeping { until } if now.mono >= self.over_at(until)) {
+        if matches!(self.life.phase, Phase::Sleeping { until } if now.mono >= self.phase_end(until)) {
             self.end_hand_over();
             if self.config.unregister_on_shutdown {
                 self.unregister(now);
@@ -95,13 +95,13 @@ impl Lifecycle {
             return;
         }
         self.dirty |= self.repairs.begin(now.mono);
-        self.redraw |= self.redraws.begin(now.mono);
+        self.regenerate |= self.regenerations.begin(now.mono);
         let Some(action) = self.next_action(now) else { return };
         if action == Action::Verify {
             self.end_hand_over();
         }
         self.dirty = false;
-        self.redraw = false;
+        self.regenerate = false;
         self.retry_at = None;
         let edit = Edit {
             id: self.id.clone(),
@@ -129,16 +129,16 @@ impl Lifecycle {
         let observes = !self.config.observe_period.is_zero() || self.config.hand_over.is_some();
         match self.life.phase {
             Phase::Registering => Some(Action::Register),
-            Phase::Waiting { until } if now.mono >= self.over_at(until) => {
+            Phase::Waiting { until } if now.mono >= self.phase_end(until) => {
                 let to = if observes { InstanceState::Joining } else { InstanceState::Active };
                 Some(Action::Join { to })
             }
-            Phase::Observing { until } if now.mono >= self.over_at(until) => Some(Action::Verify),
+            Phase::Observing { until } if now.mono >= self.phase_end(until) => Some(Action::Verify),
             // An instance without tokens has no data, so it joins again.
-            Phase::Active if self.redraw && observes && self.life.own.tokens.is_empty() => {
+            Phase::Active if self.regenerate && observes && self.life.own.tokens.is_empty() => {
                 Some(Action::Join { to: InstanceState::Joining })
             }
-            Phase::Active if self.redraw => Some(Action::Redraw),
+            Phase::Active if self.regenerate => Some(Action::RegenerateTokens),
             Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active | Phase::Sleeping { .. } => heartbeat(),
             Phase::Leaving { .. } => Some(Action::Publish { forget: None }),
             Phase::Unregistering { .. } => Some(Action::Unregister),
@@ -149,7 +149,7 @@ impl Lifecycle {
     pub(super) fn cas_done(&mut self, now: Now, id: u64, result: Result<Option<Instance>, String>, findings: Findings) {
         let Some((_, edit)) = self.in_flight.take_if(|(running, _)| *running == id) else { return };
         let Ok(stored) = result else {
-            self.redraw |= matches!(edit.action, Action::Redraw | Action::Join { .. });
+            self.regenerate |= matches!(edit.action, Action::RegenerateTokens | Action::Join { .. });
             return self.cas_failed(now);
         };
         if edit.action == Action::Unregister {
@@ -184,7 +184,7 @@ impl Lifecycle {
         self.evidence.confirmed(now.mono);
         self.life.confirmed = Some(now.mono);
         self.life.own.timestamp = stored.timestamp;
-        self.heartbeat_at = self.heartbeat_pause().map(|pause| now.mono + pause);
+        self.heartbeat_at = self.next_heartbeat_delay().map(|pause| now.mono + pause);
         self.adopt(&edit, &stored);
         if edit.entry.state == InstanceState::Leaving {
             self.life.unwritten = None;
@@ -202,7 +202,7 @@ impl Lifecycle {
         }
         if !matches!(edit.action, Action::Publish { .. }) {
             // The watch may have delivered the new ring before this result.
-            self.look_for_claims(now);
+            self.check_token_conflicts(now);
         }
     }
 
@@ -254,30 +254,30 @@ impl Lifecycle {
         if self.config.forget_after().is_some() {
             self.evidence.observed(now.mono, &desc, &self.id);
         }
-        self.look_for_damage(now, &desc);
+        self.check_own_entry(now, &desc);
         self.life.seen = Some(desc);
-        self.look_for_claims(now);
+        self.check_token_conflicts(now);
     }
 
     /// Checks whether this instance owns any token, whether a live instance owns one that it claims, and whether one
     /// that it lacks has become free.
-    fn look_for_claims(&mut self, now: Now) {
+    fn check_token_conflicts(&mut self, now: Now) {
         let (own, Some(desc)) = (&self.life.own, &self.life.seen) else { return };
-        let claims = self.sharers.claims(desc, &self.id, own, self.config.heartbeat_timeout, now);
-        let robbed = !own.tokens.is_empty() && claims.by_right.tokens.len() == own.tokens.len();
-        let contested = !claims.to_living(Yield::ByRight).tokens.is_empty();
+        let claims = self.conflicts.claims(desc, &self.id, own, self.config.heartbeat_timeout, now);
+        let robbed = !own.tokens.is_empty() && claims.by_owners.tokens.len() == own.tokens.len();
+        let contested = !claims.to_living(Yield::ToOwners).tokens.is_empty();
         let serves = self.life.phase == Phase::Active;
         let (free, holders) =
             if serves { self.awaited.check(desc, own, &self.config, now) } else { (false, Vec::new()) };
-        self.life.robbed_by = match (own.tokens.is_empty(), robbed) {
+        self.life.tokens_lost_to = match (own.tokens.is_empty(), robbed) {
             (true, _) => holders,
-            (false, true) => claims.by_right.by,
+            (false, true) => claims.by_owners.by,
             (false, false) => Vec::new(),
         };
         if serves && (contested || free) {
-            self.redraws.damaged(now.mono, self.in_flight.is_some());
+            self.regenerations.damaged(now.mono, self.in_flight.is_some());
         } else {
-            self.redraws.whole();
+            self.regenerations.whole();
         }
     }
 
@@ -288,7 +288,8 @@ impl Lifecycle {
         if !serves {
             return;
         }
-        let Sign { confirmed, earlier } = self.rivals.sign(now.mono, foreign, &self.life.own);
+        let DuplicateVerdict { confirmed, earlier } =
+            self.rivals.record_foreign_write(now.mono, foreign, &self.life.own);
         if earlier {
             self.wait_for_predecessor(now, foreign);
         }
@@ -297,8 +298,8 @@ impl Lifecycle {
         }
     }
 
-    /// Schedules a rewrite if the entry was changed or removed, as often as [`Repairs`](super::repair::Repairs) allows.
-    fn look_for_damage(&mut self, now: Now, desc: &Desc) {
+    /// Schedules a rewrite if the entry was changed or removed, as often as [`RepairSchedule`](super::repair::RepairSchedule) allows.
+    fn check_own_entry(&mut self, now: Now, desc: &Desc) {
         let registered = !matches!(self.life.phase, Phase::Registering | Phase::Unregistering { .. } | Phase::Finished);
         if !registered {
             return self.repairs.whole();
@@ -340,7 +341,7 @@ impl Lifecycle {
             Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active => {
                 self.life.served = self.life.own.state == InstanceState::Active;
                 self.set_state(InstanceState::Leaving);
-                self.life.phase = Phase::Leaving { give_up: now.mono + self.patience() };
+                self.life.phase = Phase::Leaving { give_up: now.mono + self.shutdown_write_timeout() };
                 // Reset the backoff, so that shutdown writes immediately.
                 self.retry_at = None;
                 self.failures = 0;
@@ -357,7 +358,7 @@ impl Lifecycle {
     }
 
     fn unregister(&mut self, now: Now) {
-        self.life.phase = Phase::Unregistering { give_up: now.mono + self.patience() };
+        self.life.phase = Phase::Unregistering { give_up: now.mono + self.shutdown_write_timeout() };
     }
 
     fn finish(&mut self) {

@@ -24,7 +24,7 @@ impl Lifecycle {
         if self.life.ready {
             return None;
         }
-        if let Some(reason) = self.obstacle(now.mono) {
+        if let Some(reason) = self.readiness_blocker(now.mono) {
             return Some(reason);
         }
         if let Some((addr, _)) = self.life.predecessor.as_ref().filter(|(_, until)| now.mono < *until) {
@@ -43,7 +43,7 @@ impl Lifecycle {
         if self.life.ready {
             return;
         }
-        if self.obstacle(now.mono).is_some() {
+        if self.readiness_blocker(now.mono).is_some() {
             self.life.ready_since = None;
             return;
         }
@@ -67,25 +67,25 @@ impl Lifecycle {
         self.life.predecessor = Some((foreign.addr.clone(), now.mono + self.config.rival_silence()));
     }
 
-    fn obstacle(&self, now: Instant) -> Option<String> {
+    fn readiness_blocker(&self, now: Instant) -> Option<String> {
         let own = &self.life.own;
         if own.state != InstanceState::Active {
             return Some(format!("instance {} is {}", self.id, own.state));
         }
         if own.tokens.is_empty() {
-            return self.robbed().or_else(|| Some(format!("instance {} owns no tokens", self.id)));
+            return self.lost_tokens_reason().or_else(|| Some(format!("instance {} owns no tokens", self.id)));
         }
         match self.life.confirmed {
             None => Some(format!("instance {} is not in the ring yet", self.id)),
             Some(at) if now.saturating_duration_since(at) > self.config.heartbeat_timeout => {
                 Some(format!("instance {} could not write a heartbeat in time", self.id))
             }
-            Some(_) => self.invisible(),
+            Some(_) => self.invisibility_reason(),
         }
     }
 
     /// Returns the reason why the written entry does not appear in lookups, if any.
-    fn invisible(&self) -> Option<String> {
+    fn invisibility_reason(&self) -> Option<String> {
         let id = &self.id;
         let seen = self.life.seen.as_ref().and_then(|desc| desc.instances.get(id));
         let shown = |seen: &Instance| {
@@ -94,17 +94,17 @@ impl Lifecycle {
         if !seen.is_some_and(shown) {
             return Some(format!("instance {id} is registered, but this node's view of the ring does not show it yet"));
         }
-        self.robbed()
+        self.lost_tokens_reason()
     }
 
-    fn robbed(&self) -> Option<String> {
-        let (id, others) = (&self.id, self.robbed_by().join(", "));
+    fn lost_tokens_reason(&self) -> Option<String> {
+        let (id, others) = (&self.id, self.tokens_lost_to().join(", "));
         (!others.is_empty()).then(|| format!("instance {id} owns nothing: all of its tokens are owned by {others}"))
     }
 
     /// If this instance owns none of its tokens, returns some of the instances that own them. Otherwise empty.
     #[must_use]
-    pub fn robbed_by(&self) -> &[std::sync::Arc<str>] {
-        &self.life.robbed_by
+    pub fn tokens_lost_to(&self) -> &[std::sync::Arc<str>] {
+        &self.life.tokens_lost_to
     }
 }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use crate::backoff::Backoff;
 
 /// The initial backoff.
-const FIRST: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct Repairs {
+pub(super) struct RepairSchedule {
     longest: Duration,
     pauses: Backoff,
     /// The minimum time between the last repair and the next.
@@ -22,10 +22,11 @@ pub(super) struct Repairs {
     due: Option<Instant>,
 }
 
-impl Repairs {
+impl RepairSchedule {
     pub(super) fn new(heartbeat_period: Duration) -> Self {
-        let longest = if heartbeat_period.is_zero() { super::MAX_BACKOFF } else { heartbeat_period.max(FIRST) };
-        Self { longest, pauses: Backoff::new(FIRST, longest), pause: FIRST, last: None, due: None }
+        let longest =
+            if heartbeat_period.is_zero() { super::MAX_BACKOFF } else { heartbeat_period.max(INITIAL_BACKOFF) };
+        Self { longest, pauses: Backoff::new(INITIAL_BACKOFF, longest), pause: INITIAL_BACKOFF, last: None, due: None }
     }
 
     /// Schedules a repair. `busy` means that a running write may already repair the entry.
@@ -33,7 +34,7 @@ impl Repairs {
         if self.due.is_some() {
             return;
         }
-        let earliest = if busy { now + FIRST } else { now };
+        let earliest = if busy { now + INITIAL_BACKOFF } else { now };
         self.due = Some(self.last.map_or(earliest, |last| earliest.max(last + self.pause)));
     }
 
@@ -57,7 +58,7 @@ impl Repairs {
         if !recent {
             self.pauses.reset();
         }
-        self.pause = self.pauses.next_pause();
+        self.pause = self.pauses.next_delay();
         self.last = Some(now);
         true
     }
@@ -72,7 +73,7 @@ mod tests {
     #[test]
     fn repairs_back_off_exponentially_and_reset_after_a_quiet_period() {
         let start = Instant::now();
-        let mut repairs = Repairs::new(Duration::from_secs(15));
+        let mut repairs = RepairSchedule::new(Duration::from_secs(15));
         let (mut now, mut pauses) = (start, Vec::new());
         for _ in 0..7 {
             repairs.damaged(now, false);

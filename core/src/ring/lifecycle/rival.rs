@@ -11,14 +11,14 @@ use super::edit::Foreign;
 use crate::ring::desc::Instance;
 
 /// Number of distinct foreign entries that indicate a rival.
-const SIGNS: u32 = 2;
+const MIN_FOREIGN_WRITES: u32 = 2;
 /// For this many windows after registration, a writer at the previous entry's address counts as the earlier instance.
 /// More than one, because a new member's first updates may be delayed.
 const FOUND_WINDOWS: u32 = 3;
 
 /// The conclusions from a foreign entry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sign {
+pub(super) struct DuplicateVerdict {
     /// Whether there have been enough entries to show that the writer is alive.
     pub(super) confirmed: bool,
     /// Whether the writer came first.
@@ -26,7 +26,7 @@ pub(super) struct Sign {
 }
 
 #[derive(Debug)]
-pub(super) struct Rivals {
+pub(super) struct DuplicateIdDetector {
     /// Foreign writes further apart than this are unrelated.
     window: Duration,
     signs: u32,
@@ -37,7 +37,7 @@ pub(super) struct Rivals {
     found: Option<(Arc<str>, Instant)>,
 }
 
-impl Rivals {
+impl DuplicateIdDetector {
     pub(super) fn new(window: Duration) -> Self {
         Self { window, signs: 0, last: None, found: None }
     }
@@ -48,7 +48,7 @@ impl Rivals {
     }
 
     /// Records a newer foreign entry.
-    pub(super) fn sign(&mut self, now: Instant, foreign: &Foreign, own: &Instance) -> Sign {
+    pub(super) fn record_foreign_write(&mut self, now: Instant, foreign: &Foreign, own: &Instance) -> DuplicateVerdict {
         let recent = |at: Instant| now.saturating_duration_since(at) <= self.window;
         let earlier = match &mut self.found {
             Some((addr, until)) if now <= *until && *addr == foreign.addr => {
@@ -62,7 +62,7 @@ impl Rivals {
             _ => self.signs = 1,
         }
         self.last = Some((foreign.timestamp, now));
-        Sign { confirmed: self.signs >= SIGNS, earlier: earlier || comes_later(own, foreign) }
+        DuplicateVerdict { confirmed: self.signs >= MIN_FOREIGN_WRITES, earlier: earlier || comes_later(own, foreign) }
     }
 }
 

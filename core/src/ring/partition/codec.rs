@@ -35,11 +35,11 @@ impl Codec for PartitionRingCodec {
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
         let proto = encode(ring_of(value)?);
-        snap::raw::Encoder::new().compress_vec(&proto).map_err(|error| bad(format!("cannot compress: {error}")))
+        snap::raw::Encoder::new().compress_vec(&proto).map_err(|error| codec_error(format!("cannot compress: {error}")))
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
-        let proto = snappy::unpack(bytes, MAX_DECLARED).map_err(bad)?;
+        let proto = snappy::unpack(bytes, MAX_DECLARED).map_err(codec_error)?;
         decode(&proto).map(Value::new)
     }
 
@@ -89,12 +89,12 @@ impl Codec for PartitionRingCodec {
     }
 }
 
-fn bad(reason: impl Into<String>) -> CodecError {
+fn codec_error(reason: impl Into<String>) -> CodecError {
     CodecError::new(PARTITION_RING_CODEC_ID, reason)
 }
 
 fn ring_of(value: &Value) -> Result<&PartitionRingDesc, CodecError> {
-    value.downcast_ref().ok_or_else(|| bad("the value is not a partition ring"))
+    value.downcast_ref().ok_or_else(|| codec_error("the value is not a partition ring"))
 }
 
 /// Appends a map entry with a key and a message, the layout of both maps.
@@ -149,17 +149,17 @@ fn encode(ring: &PartitionRingDesc) -> Vec<u8> {
 
 fn decode(mut bytes: &[u8]) -> Result<PartitionRingDesc, CodecError> {
     let (mut partitions, mut owners, mut unknown) = (Vec::new(), Vec::new(), UnknownFields::default());
-    while let Some(field) = Field::next(&mut bytes).map_err(bad)? {
+    while let Some(field) = Field::next(&mut bytes).map_err(codec_error)? {
         match field {
             Field { tag: 1, payload: Payload::Bytes(entry) } => partitions.push(partition(entry)?),
             Field { tag: 2, payload: Payload::Bytes(entry) } => owners.push(owner(entry)?),
             Field { tag: 1 | 2, .. } => {
-                return Err(bad("the partition or owner map has the wrong wire type (protobuf)"));
+                return Err(codec_error("the partition or owner map has the wrong wire type (protobuf)"));
             }
-            field => unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
+            field => unknown.keep(&field, MAX_UNKNOWN).map_err(codec_error)?,
         }
         if partitions.len().max(owners.len()) > MAX_ENTRIES {
-            return Err(bad(format!("the ring has more than {MAX_ENTRIES} partitions or owners")));
+            return Err(codec_error(format!("the ring has more than {MAX_ENTRIES} partitions or owners")));
         }
     }
     Ok(PartitionRingDesc {
@@ -171,26 +171,28 @@ fn decode(mut bytes: &[u8]) -> Result<PartitionRingDesc, CodecError> {
 
 fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
     let (mut number, mut id, mut message): (i32, _, &[u8]) = (0, None, &[]);
-    while let Some(field) = Field::next(&mut entry).map_err(bad)? {
+    while let Some(field) = Field::next(&mut entry).map_err(codec_error)? {
         match field {
             Field { tag: 1, payload: Payload::Varint(key) } => number = key as i32,
             Field { tag: 2, payload: Payload::Bytes(value) } => message = value,
-            Field { tag: 1 | 2, .. } => return Err(bad("a partition map entry has the wrong wire type (protobuf)")),
+            Field { tag: 1 | 2, .. } => {
+                return Err(codec_error("a partition map entry has the wrong wire type (protobuf)"));
+            }
             _ => {}
         }
     }
     if number < 0 {
-        return Err(bad(format!("partition number {number} is negative")));
+        return Err(codec_error(format!("partition number {number} is negative")));
     }
     let (mut partition, mut tokens) =
         (Partition { state: PartitionState::Unknown(0), ..Partition::default() }, Vec::new());
-    while let Some(field) = Field::next(&mut message).map_err(bad)? {
+    while let Some(field) = Field::next(&mut message).map_err(codec_error)? {
         match (field.tag, &field.payload) {
             (1, Payload::Bytes(packed)) => {
                 let mut packed = *packed;
                 // Stop one token past the limit, which is enough to trigger the error.
                 while !packed.is_empty() && tokens.len() <= MAX_TOKENS {
-                    tokens.push(take_varint(&mut packed).map_err(bad)? as u32);
+                    tokens.push(take_varint(&mut packed).map_err(codec_error)? as u32);
                 }
             }
             (1, Payload::Varint(token)) => tokens.push(*token as u32),
@@ -200,16 +202,19 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
             (5, Payload::Varint(locked)) => partition.state_change_locked = *locked != 0,
             (6, Payload::Varint(date)) => partition.state_change_locked_timestamp = *date as i64,
             (1..=6, _) => {
-                return Err(bad(format!("field {} of a partition has the wrong wire type (protobuf)", field.tag)));
+                return Err(codec_error(format!(
+                    "field {} of a partition has the wrong wire type (protobuf)",
+                    field.tag
+                )));
             }
-            _ => partition.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
+            _ => partition.unknown.keep(&field, MAX_UNKNOWN).map_err(codec_error)?,
         }
         if tokens.len() > MAX_TOKENS {
-            return Err(bad(format!("a partition has more than {MAX_TOKENS} tokens")));
+            return Err(codec_error(format!("a partition has more than {MAX_TOKENS} tokens")));
         }
     }
     if let Some(id) = id.filter(|id| *id != number) {
-        return Err(bad(format!("partition {number} has a different number inside its ring entry: {id}")));
+        return Err(codec_error(format!("partition {number} has a different number inside its ring entry: {id}")));
     }
     // dskit also sorts the tokens when it reads a ring.
     tokens.sort_unstable();
@@ -220,28 +225,30 @@ fn partition(mut entry: &[u8]) -> Result<(i32, Partition), CodecError> {
 
 fn owner(mut entry: &[u8]) -> Result<(Arc<str>, PartitionOwner), CodecError> {
     let (mut id, mut message): (&[u8], &[u8]) = (&[], &[]);
-    while let Some(field) = Field::next(&mut entry).map_err(bad)? {
+    while let Some(field) = Field::next(&mut entry).map_err(codec_error)? {
         match field {
             Field { tag: 1, payload: Payload::Bytes(key) } => id = key,
             Field { tag: 2, payload: Payload::Bytes(value) } => message = value,
-            Field { tag: 1 | 2, .. } => return Err(bad("an owner map entry has the wrong wire type (protobuf)")),
+            Field { tag: 1 | 2, .. } => {
+                return Err(codec_error("an owner map entry has the wrong wire type (protobuf)"));
+            }
             _ => {}
         }
     }
-    let id = std::str::from_utf8(id).map_err(|_| bad("an owner id is not UTF-8"))?;
+    let id = std::str::from_utf8(id).map_err(|_| codec_error("an owner id is not UTF-8"))?;
     if id.is_empty() || id.len() > MAX_TEXT {
-        return Err(bad(format!("an owner id has {} bytes, but must have 1 to {MAX_TEXT}", id.len())));
+        return Err(codec_error(format!("an owner id has {} bytes, but must have 1 to {MAX_TEXT}", id.len())));
     }
     let mut owner = PartitionOwner { state: OwnerState::Unknown(0), ..PartitionOwner::default() };
-    while let Some(field) = Field::next(&mut message).map_err(bad)? {
+    while let Some(field) = Field::next(&mut message).map_err(codec_error)? {
         match (field.tag, &field.payload) {
             (1, Payload::Varint(partition)) => owner.partition = *partition as i32,
             (2, Payload::Varint(state)) => owner.state = OwnerState::from_number(*state as i32),
             (3, Payload::Varint(date)) => owner.updated_timestamp = *date as i64,
             (1..=3, _) => {
-                return Err(bad(format!("field {} of an owner has the wrong wire type (protobuf)", field.tag)));
+                return Err(codec_error(format!("field {} of an owner has the wrong wire type (protobuf)", field.tag)));
             }
-            _ => owner.unknown.keep(&field, MAX_UNKNOWN).map_err(bad)?,
+            _ => owner.unknown.keep(&field, MAX_UNKNOWN).map_err(codec_error)?,
         }
     }
     Ok((id.into(), owner))

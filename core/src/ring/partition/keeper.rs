@@ -42,13 +42,13 @@ impl PartitionConfig {
 
 /// Maintains an instance's partitions.
 #[derive(Clone, Debug)]
-pub struct PartitionKeeper {
+pub struct PartitionLifecycler {
     config: PartitionConfig,
     /// The initial entries of the partitions, cached because their tokens are slow to compute.
     fresh: Vec<(i32, Partition)>,
 }
 
-impl PartitionKeeper {
+impl PartitionLifecycler {
     /// Creates a keeper and computes its partitions' tokens, which takes about 0.1 ms times the partition number.
     #[must_use]
     pub fn new(config: PartitionConfig) -> Self {
@@ -92,10 +92,10 @@ impl PartitionKeeper {
                 Some(_) => {}
             }
         }
-        for id in self.given_up(&ring) {
+        for id in self.obsolete_owners(&ring) {
             ring.owners.remove(&*id);
         }
-        for number in self.not_needed(&ring, now) {
+        for number in self.expired_partitions(&ring, now) {
             ring.partitions.remove(&number);
         }
         (ring != *current).then_some(ring)
@@ -138,7 +138,7 @@ impl PartitionKeeper {
     }
 
     /// Returns this instance's owner entries that the current configuration no longer includes.
-    fn given_up(&self, ring: &PartitionRingDesc) -> Vec<Arc<str>> {
+    fn obsolete_owners(&self, ring: &PartitionRingDesc) -> Vec<Arc<str>> {
         let instance = &*self.config.instance;
         let is_ours = |id: &str, partition: i32| id == instance || instance_of(id, partition) == instance;
         let is_wanted =
@@ -149,7 +149,7 @@ impl PartitionKeeper {
     }
 
     /// Returns the expired INACTIVE partitions that have no owners and are not configured here.
-    fn not_needed(&self, ring: &PartitionRingDesc, now: i64) -> Vec<i32> {
+    fn expired_partitions(&self, ring: &PartitionRingDesc, now: i64) -> Vec<i32> {
         let after = seconds(self.config.delete_inactive_partition_after);
         if after == 0 {
             return Vec::new();

@@ -15,14 +15,14 @@ use crate::shared_map::{Change, SharedMap};
 
 /// How to break a tie between two writes in the same second.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ties {
+enum TieBreak {
     /// The greater value wins.
     Greater,
     /// A removal wins; otherwise the stored value stays.
     Dskit,
 }
 
-impl Ties {
+impl TieBreak {
     /// Returns `true` if `theirs` wins. Each write is given as `(timestamp, is_removal, content)`.
     fn replaces<T: Ord>(self, theirs: (i64, bool, T), ours: (i64, bool, T)) -> bool {
         match self {
@@ -98,7 +98,7 @@ pub fn merge_partitions_dskit(
     local_cas: bool,
     now: i64,
 ) -> Option<PartitionRingDesc> {
-    let mut change = Ties::Dskit.join(this, other);
+    let mut change = TieBreak::Dskit.join(this, other);
     if local_cas {
         let gone: Vec<i32> =
             this.live().map(|(key, _)| key).filter(|key| !other.partitions.contains_key(key)).collect();
@@ -122,7 +122,7 @@ pub fn merge_partitions_dskit(
 
 impl Mergeable for PartitionRingDesc {
     fn join(&mut self, other: &Self, _: Now) -> Option<Self> {
-        let change = Ties::Greater.join(self, other);
+        let change = TieBreak::Greater.join(self, other);
         (!Mergeable::is_empty(&change)).then_some(change)
     }
 
@@ -133,7 +133,7 @@ impl Mergeable for PartitionRingDesc {
         for Change { key, before, after } in self.partitions.changes_since(&base.partitions) {
             let changed = match (before, after) {
                 (None, Some(new)) => Some(new.clone()),
-                (Some(old), Some(new)) => Ties::Greater.partition(old, new),
+                (Some(old), Some(new)) => TieBreak::Greater.partition(old, new),
                 (Some(old), None) if !old.is_deleted() => {
                     let mut removed = old.clone();
                     removed.set_state(PartitionState::Deleted, now.unix_secs());
@@ -148,7 +148,7 @@ impl Mergeable for PartitionRingDesc {
         }
         for Change { key, before, after } in self.owners.changes_since(&base.owners) {
             let changed = match (before, after) {
-                (old, Some(new)) if old.is_none_or(|old| Ties::Greater.owner(old, new)) => Some(new.clone()),
+                (old, Some(new)) if old.is_none_or(|old| TieBreak::Greater.owner(old, new)) => Some(new.clone()),
                 (Some(old), None) if !old.is_deleted() => {
                     let updated_timestamp = now.unix_secs().max(old.updated_timestamp.saturating_add(1));
                     Some(PartitionOwner { state: OwnerState::Deleted, updated_timestamp, ..old.clone() })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::desc::{PartitionState, instance_of};
 use super::ring::PartitionRing;
 use crate::ring::operation::Operation;
-use crate::ring::replication::{Chosen, RingError};
+use crate::ring::replication::{RingError, SelectedReplicas};
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::snapshot::{ReplicationSet, Snapshot};
 
@@ -68,7 +68,7 @@ impl PartitionRing {
             zones => (0, zones - 1),
         };
         let members = found.iter().map(|(number, ..)| *number).collect();
-        let chosen = Chosen { members, max_errors, max_unavailable_zones };
+        let chosen = SelectedReplicas { members, max_errors, max_unavailable_zones };
         Ok(ReplicationSet { snapshot: instances.clone(), chosen })
     }
 

@@ -23,7 +23,7 @@ use crate::shared_map::Change;
 pub(super) const WRITE: Operation = Operation::WriteNoExtend;
 
 /// A fixed health time of zero, at which every heartbeat is recent.
-const ALWAYS: Duration = Duration::ZERO;
+const FIXED_HEALTH_TIME: Duration = Duration::ZERO;
 
 /// An immutable snapshot of a partition ring. Cheap to share, and lookups take no lock.
 ///
@@ -54,7 +54,7 @@ impl PartitionRing {
     #[must_use]
     pub fn new(desc: &PartitionRingDesc) -> Self {
         let options = RingOptions { replication_factor: 1, ..RingOptions::default() };
-        let nothing = Snapshot::build(&Desc::default(), &options, ALWAYS);
+        let nothing = Snapshot::build(&Desc::default(), &options, FIXED_HEALTH_TIME);
         let (ring, numbers) = (Arc::new(nothing), Arc::default());
         Self { desc: PartitionRingDesc::default(), ring, numbers, owners: Owners::default() }.updated(desc)
     }
@@ -69,7 +69,7 @@ impl PartitionRing {
                 None => drop(instances.instances.remove(&id_of(*key))),
             }
         }
-        let ring = Arc::new(self.ring.with_health(&instances, ALWAYS));
+        let ring = Arc::new(self.ring.with_health(&instances, FIXED_HEALTH_TIME));
         let number = |one: u32| ring.get_number(one).map_or(-1, number_of);
         let numbers = (0..ring.numbers() as u32).map(number).collect();
         let owners = match desc.owners.changes_since(&self.desc.owners).next() {

@@ -14,7 +14,7 @@ pub struct PartitionShard {
 }
 
 /// The earliest time that a lookback can reach. Earlier timestamps are placeholders for unknown times.
-const EARLIEST: Duration = Duration::from_secs(2);
+const MIN_LOOKBACK_START: Duration = Duration::from_secs(2);
 
 impl PartitionRing {
     /// Returns a tenant's shard of `size` ACTIVE partitions, or all of them if `size` is 0 or too large. Every reader
@@ -35,7 +35,7 @@ impl PartitionRing {
         lookback: Duration,
         now: Duration,
     ) -> PartitionShard {
-        let lookback = lookback.min(now.saturating_sub(EARLIEST));
+        let lookback = lookback.min(now.saturating_sub(MIN_LOOKBACK_START));
         let shard = self.ring.shuffle_shard_with_lookback(tenant, size, lookback, now);
         PartitionShard { shard, numbers: self.numbers.clone() }
     }

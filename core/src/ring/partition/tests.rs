@@ -221,7 +221,7 @@ fn partition_activates_with_enough_owners_and_is_deleted_when_inactive_and_unown
     let keeper = |instance: &str, partition| {
         let config = PartitionConfig::new(instance, partition);
         let delete_inactive_partition_after = Duration::from_secs(100);
-        PartitionKeeper::new(PartitionConfig {
+        PartitionLifecycler::new(PartitionConfig {
             min_partition_owners_count: 2,
             delete_inactive_partition_after,
             ..config
@@ -260,13 +260,13 @@ fn partition_activates_with_enough_owners_and_is_deleted_when_inactive_and_unown
 #[test]
 fn multi_partition_instance_has_one_owner_entry_per_partition() {
     let config = PartitionConfig { partitions: vec![3, 4], several: true, ..PartitionConfig::new("a", 0) };
-    let ring = PartitionKeeper::new(config).reconcile(None, 1000).unwrap();
+    let ring = PartitionLifecycler::new(config).reconcile(None, 1000).unwrap();
     let owners = |ring: &PartitionRingDesc| {
         ring.live_owners().map(|(id, owner)| (id.to_string(), owner.partition)).collect::<Vec<_>>()
     };
     assert_eq!(owners(&ring), [("a/3".to_owned(), 3), ("a/4".to_owned(), 4)]);
     // With new settings, the instance releases partitions that it should no longer own and leaves other owners alone.
     let ring = owned(ring, &[("a/x", 9), ("ab/4", 4)]);
-    let now = PartitionKeeper::new(PartitionConfig::new("a", 5)).reconcile(Some(&ring), 1000).unwrap();
+    let now = PartitionLifecycler::new(PartitionConfig::new("a", 5)).reconcile(Some(&ring), 1000).unwrap();
     assert_eq!(owners(&now), [("a".to_owned(), 5), ("a/x".to_owned(), 9), ("ab/4".to_owned(), 4)]);
 }

@@ -10,17 +10,17 @@ mod start;
 use self::start::START;
 
 /// The generator's lags.
-const LONG: usize = 607;
-const SHORT: usize = 273;
+const LONG_LAG: usize = 607;
+const SHORT_LAG: usize = 273;
 
 /// The seed advances by `x -> 48271 x modulo 2^31 - 1` (Park and Miller), three steps per number.
 const FACTOR: u64 = 48_271;
 const MODULUS: u64 = (1 << 31) - 1;
 
 /// The multiplier that takes the seed to each number's first step. The first 20 steps are discarded.
-const STEPS: [u32; LONG] = {
-    let (mut steps, mut power, mut step) = ([0; LONG], 1, 0);
-    while step < 21 + 3 * LONG {
+const STEPS: [u32; LONG_LAG] = {
+    let (mut steps, mut power, mut step) = ([0; LONG_LAG], 1, 0);
+    while step < 21 + 3 * LONG_LAG {
         if step >= 21 && step % 3 == 0 {
             steps[step / 3 - 7] = power as u32;
         }
@@ -50,16 +50,16 @@ impl GoRandom {
 
     pub(super) fn next_u32(&mut self) -> u32 {
         let draw = self.draws;
-        let long = match self.drawn.get(draw % LONG) {
-            Some(number) if draw >= LONG => *number,
-            _ => self.before(LONG - draw),
+        let long = match self.drawn.get(draw % LONG_LAG) {
+            Some(number) if draw >= LONG_LAG => *number,
+            _ => self.before(LONG_LAG - draw),
         };
-        let short = match draw.checked_sub(SHORT) {
-            Some(earlier) => self.drawn[earlier % LONG],
-            None => self.before(SHORT - draw),
+        let short = match draw.checked_sub(SHORT_LAG) {
+            Some(earlier) => self.drawn[earlier % LONG_LAG],
+            None => self.before(SHORT_LAG - draw),
         };
         let number = long.wrapping_add(short);
-        match self.drawn.get_mut(draw % LONG) {
+        match self.drawn.get_mut(draw % LONG_LAG) {
             Some(place) => *place = number,
             None => self.drawn.push(number),
         }
@@ -71,7 +71,7 @@ impl GoRandom {
     /// Returns the initial number `ago` steps (1 to 607) before the first output.
     fn before(&self, ago: usize) -> u64 {
         // Go keeps them in a circular buffer that it walks backwards.
-        let place = (LONG - SHORT - 1 + ago) % LONG;
+        let place = (LONG_LAG - SHORT_LAG - 1 + ago) % LONG_LAG;
         let first = u64::from(STEPS[place]) * self.seed % MODULUS;
         let second = first * FACTOR % MODULUS;
         let third = second * FACTOR % MODULUS;
@@ -99,7 +99,7 @@ mod tests {
             let mut random = GoRandom::new(seed);
             let drawn: Vec<u32> = (0..1501).map(|_| random.next_u32()).collect();
             assert_eq!((&drawn[..2], &drawn[1499..]), (&first[..], &later[..]), "seed {seed}");
-            assert_eq!(random.drawn.len(), LONG);
+            assert_eq!(random.drawn.len(), LONG_LAG);
         }
     }
 
@@ -111,17 +111,17 @@ mod tests {
 
     /// Reduces by x^607 = x^334 + 1, the generator's recurrence.
     fn reduce(mut product: Polynomial) -> Polynomial {
-        for degree in (LONG..product.len()).rev() {
+        for degree in (LONG_LAG..product.len()).rev() {
             let coefficient = product[degree];
-            product[degree - LONG] = product[degree - LONG].wrapping_add(coefficient);
-            product[degree - SHORT] = product[degree - SHORT].wrapping_add(coefficient);
+            product[degree - LONG_LAG] = product[degree - LONG_LAG].wrapping_add(coefficient);
+            product[degree - SHORT_LAG] = product[degree - SHORT_LAG].wrapping_add(coefficient);
         }
-        product.truncate(LONG);
+        product.truncate(LONG_LAG);
         product
     }
 
     fn square(one: &[u64]) -> Polynomial {
-        let mut product = vec![0_u64; 2 * LONG - 1];
+        let mut product = vec![0_u64; 2 * LONG_LAG - 1];
         for (degree, coefficient) in one.iter().enumerate() {
             for (sum, other) in product[degree..].iter_mut().zip(one) {
                 *sum = sum.wrapping_add(coefficient.wrapping_mul(*other));
@@ -147,11 +147,12 @@ mod tests {
         (0..20).for_each(|_| {
             step();
         });
-        let begun: Vec<u64> = (0..LONG).map(|_| step() << 20 ^ step() << 10 ^ step()).collect();
-        let place = |draw: u64| (LONG as u64 * 2 - SHORT as u64 - 1 - draw % LONG as u64) as usize % LONG;
-        let first: Vec<u64> = (0..LONG as u64).map(|draw| begun[place(draw)]).collect();
+        let begun: Vec<u64> = (0..LONG_LAG).map(|_| step() << 20 ^ step() << 10 ^ step()).collect();
+        let place =
+            |draw: u64| (LONG_LAG as u64 * 2 - SHORT_LAG as u64 - 1 - draw % LONG_LAG as u64) as usize % LONG_LAG;
+        let first: Vec<u64> = (0..LONG_LAG as u64).map(|draw| begun[place(draw)]).collect();
 
-        let mut power: Polynomial = vec![0; LONG];
+        let mut power: Polynomial = vec![0; LONG_LAG];
         power[0] = 1;
         for bit in (0..u64::BITS).rev() {
             power = square(&power);
@@ -159,7 +160,7 @@ mod tests {
                 power = times_x(power);
             }
         }
-        for draw in DRAWS_BEFORE..DRAWS_BEFORE + LONG as u64 {
+        for draw in DRAWS_BEFORE..DRAWS_BEFORE + LONG_LAG as u64 {
             let terms = power.iter().zip(&first).map(|(factor, number)| factor.wrapping_mul(*number));
             assert_eq!(START[place(draw)], terms.fold(0, u64::wrapping_add), "{draw}");
             power = times_x(power);

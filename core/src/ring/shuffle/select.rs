@@ -34,7 +34,7 @@ struct Zone {
 
 /// The ring that a shard is selected from.
 #[derive(Clone, Copy)]
-pub(super) struct Circle<'a> {
+pub(super) struct RingView<'a> {
     pub(super) zones: &'a Zones,
     pub(super) roster: &'a Roster,
     pub(super) topology: &'a Topology,
@@ -74,7 +74,7 @@ impl Zones {
 
 impl Zones {
     /// Returns `true` if a shard of this size contains every eligible instance.
-    pub(super) fn are_all_in(&self, size: usize) -> bool {
+    pub(super) fn includes_all(&self, size: usize) -> bool {
         let in_each = size.div_ceil(self.zones.len().max(1));
         size == 0 || self.zones.iter().all(|zone| in_each >= zone.instances)
     }
@@ -97,17 +97,17 @@ fn is_eligible(one: &RingInstance, since: Option<i64>) -> bool {
 }
 
 /// Returns `true` if another instance may have held this one's keys after `since`, so that both are needed.
-fn came_since(one: &RingInstance, since: Option<i64>) -> bool {
+fn changed_since(one: &RingInstance, since: Option<i64>) -> bool {
     let changed = |since| one.registered_timestamp >= since || one.read_only_updated_timestamp >= since;
     since.is_some_and(|since| one.read_only || changed(since))
 }
 
-impl Circle<'_> {
+impl RingView<'_> {
     /// Selects a shard of `size` instances, or all for 0. With `since` (Unix seconds), also includes every instance
     /// that has been a member since then.
     pub(super) fn select(&self, tenant: &str, size: usize, since: Option<i64>) -> Selection {
         let everybody = self.roster.instances().len();
-        let mut shard = Choice::new(*self, since);
+        let mut shard = Selector::new(*self, since);
         if since.is_some_and(|since| self.zones.oldest > 0 && self.zones.oldest >= since) {
             shard.members.extend(self.roster.numbered().map(|(number, _)| number));
         } else {
@@ -116,7 +116,7 @@ impl Circle<'_> {
                 match size {
                     0 => shard.take_all(place),
                     _ if in_each >= zone.instances => shard.take_all(place),
-                    _ => shard.draw(place, GoRandom::new(seed(tenant, &zone.name)), in_each),
+                    _ => shard.select_random(place, GoRandom::new(seed(tenant, &zone.name)), in_each),
                 }
             }
         }
@@ -132,16 +132,16 @@ impl Circle<'_> {
 }
 
 /// A selection in progress.
-struct Choice<'a> {
-    circle: Circle<'a>,
+struct Selector<'a> {
+    circle: RingView<'a>,
     since: Option<i64>,
     members: Vec<u32>,
     /// `members` as a bit set.
     chosen: SmallVec<[u64; 16]>,
 }
 
-impl<'a> Choice<'a> {
-    fn new(circle: Circle<'a>, since: Option<i64>) -> Self {
+impl<'a> Selector<'a> {
+    fn new(circle: RingView<'a>, since: Option<i64>) -> Self {
         let chosen = SmallVec::from_elem(0, circle.roster.numbers().div_ceil(64));
         Self { circle, since, members: Vec::new(), chosen }
     }
@@ -161,7 +161,7 @@ impl<'a> Choice<'a> {
 
     /// Selects `wanted` instances of a zone. For each random key, takes the next unselected instance on the ring, and
     /// continues past any that changed within the lookback.
-    fn draw(&mut self, zone: u32, mut random: GoRandom, wanted: usize) {
+    fn select_random(&mut self, zone: u32, mut random: GoRandom, wanted: usize) {
         let (zones, topology) = (self.circle.zones, self.circle.topology);
         let is_out = |number: &&u32| {
             self.is_in(zone, **number)
@@ -174,7 +174,7 @@ impl<'a> Choice<'a> {
             let draw = random.next_u32();
             // The indexed replicas usually suffice, so try them before walking the ring.
             let at_hand = topology.settled(draw).into_iter();
-            for number in at_hand.chain(iter::once_with(|| topology.owners_behind(draw)).flatten()) {
+            for number in at_hand.chain(iter::once_with(|| topology.owners_after(draw)).flatten()) {
                 if left == 0 {
                     return;
                 }
@@ -187,7 +187,7 @@ impl<'a> Choice<'a> {
                     self.chosen[word] |= bit;
                     self.members.push(number);
                     left -= 1;
-                    if !came_since(one, self.since) {
+                    if !changed_since(one, self.since) {
                         break;
                     }
                 }

@@ -157,7 +157,7 @@ fn shards_are_cached_and_the_full_shard_is_shared_across_tenants() {
     let (desc, options) = (ring(&mut SmallRng::seed_from_u64(8), 12), RingOptions::default());
     let roster = Roster::of(&desc, &options, &Roster::default());
     let topology = Topology::build(&roster, &options, None);
-    let shards = Shards::new(1);
+    let shards = ShardCache::new(1);
     let shard = |tenant, size, lookback| shards.get(Request { tenant, size, lookback }, false, &roster, &topology);
     let hour = |now| Some((at(3600), now - 3600));
     assert!(Arc::ptr_eq(&shard("a", 3, None), &shard("a", 3, None)));
@@ -175,7 +175,7 @@ fn an_empty_ring_has_empty_shards() {
 }
 
 fn entry(bytes: usize, size: usize) -> Entry {
-    let part = Arc::new(Part { members: None, is_for_all: false, indexed: OnceLock::new() });
+    let part = Arc::new(ShardMembers { members: None, is_for_all: false, indexed: OnceLock::new() });
     Entry { size, lookback: Duration::ZERO, since: (0, i64::MAX), bytes, part }
 }
 
@@ -184,17 +184,17 @@ fn unused_shards_are_evicted_when_topologies_exceed_the_memory_limit() {
     let (desc, options) = (ring(&mut SmallRng::seed_from_u64(8), 12), RingOptions::default());
     let roster = Roster::of(&desc, &options, &Roster::default());
     let topology = Topology::build(&roster, &options, None);
-    let shards = Shards::new(1);
+    let shards = ShardCache::new(1);
     let shard = |tenant| shards.get(Request { tenant, size: 3, lookback: None }, false, &roster, &topology);
     let tokens = shards.topology(&shard("a"), &roster, &options, &topology).tokens();
-    assert_eq!((tokens, shards.indexed.load(Ordering::Relaxed)), (96, 96 * BYTES_OF_TOKEN));
+    assert_eq!((tokens, shards.indexed.load(Ordering::Relaxed)), (96, 96 * BYTES_PER_TOKEN));
     drop(shard("b"));
-    shards.indexed.fetch_add(MOST_INDEXED, Ordering::Relaxed);
+    shards.indexed.fetch_add(MAX_TOPOLOGY_BYTES, Ordering::Relaxed);
     for _ in 0..2 {
-        shards.make_room();
+        shards.evict_if_full();
         drop(shard("b"));
     }
-    assert_eq!(shards.indexed.load(Ordering::Relaxed), MOST_INDEXED);
+    assert_eq!(shards.indexed.load(Ordering::Relaxed), MAX_TOPOLOGY_BYTES);
     let known = shards.known.lock();
     assert!(known.young.contains_key("b") && !known.young.contains_key("a") && !known.old.contains_key("a"));
 }
@@ -202,19 +202,19 @@ fn unused_shards_are_evicted_when_topologies_exceed_the_memory_limit() {
 /// The cache is bounded for any number of tenants and shard sizes.
 #[test]
 fn shard_cache_is_bounded_and_keeps_entries_in_use() {
-    let shards = Shards::new(7);
+    let shards = ShardCache::new(7);
     let mut known = shards.known.lock();
     let request = |tenant, size| Request { tenant, size, lookback: None };
     known.keep("busy", entry(100, 3));
     const SIZE: usize = 10_000;
-    for number in 0..MOST_BYTES / SIZE * 3 {
+    for number in 0..MAX_CACHE_BYTES / SIZE * 3 {
         known.keep(&format!("tenant-{number}"), entry(SIZE, 3));
         assert!(known.find(&request("busy", 3)).is_some(), "evicted after {number}");
     }
     assert!(known.find(&request("tenant-0", 3)).is_none());
-    assert!(known.young.len() + known.old.len() <= MOST_BYTES / SIZE + 2);
+    assert!(known.young.len() + known.old.len() <= MAX_CACHE_BYTES / SIZE + 2);
 
     (1..100).for_each(|size| known.keep("busy", entry(100, size)));
-    assert_eq!(known.young["busy"].len(), OF_TENANT);
+    assert_eq!(known.young["busy"].len(), MAX_SHARDS_PER_TENANT);
     assert!(known.find(&request("busy", 99)).is_some() && known.find(&request("busy", 50)).is_none());
 }

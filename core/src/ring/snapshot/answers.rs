@@ -5,21 +5,21 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::Snapshot;
-use crate::ring::replication::Chosen;
+use crate::ring::replication::SelectedReplicas;
 use crate::ring::ring_instance::RingInstance;
 
 /// The healthy instances that serve a key or a whole ring. Keeps its [`Snapshot`] alive.
 #[derive(Clone)]
 pub struct ReplicationSet {
     pub(in crate::ring) snapshot: Arc<Snapshot>,
-    pub(in crate::ring) chosen: Chosen,
+    pub(in crate::ring) chosen: SelectedReplicas,
 }
 
 /// The healthy instances that serve a key. Like [`ReplicationSet`], but borrows the [`Snapshot`].
 #[derive(Clone)]
 pub struct Replicas<'a> {
     pub(in crate::ring) snapshot: &'a Snapshot,
-    pub(in crate::ring) chosen: Chosen,
+    pub(in crate::ring) chosen: SelectedReplicas,
 }
 
 impl ReplicationSet {
@@ -133,7 +133,7 @@ impl<'a> Replicas<'a> {
     }
 }
 
-impl Chosen {
+impl SelectedReplicas {
     #[inline]
     fn instances<'a>(&self, ring: &'a Snapshot) -> impl ExactSizeIterator<Item = &'a RingInstance> + use<'a, '_> {
         self.members.iter().map(move |member| ring.at(*member))

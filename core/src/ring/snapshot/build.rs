@@ -7,16 +7,16 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::health::{self, Health, Times};
-use super::{Circle, Snapshot, quorum};
+use super::{Layout, Snapshot, quorum};
 use crate::ring::desc::{Desc, Instance};
 use crate::ring::options::RingOptions;
-use crate::ring::roster::{Roster, is_shown, shown};
-use crate::ring::shuffle::Shards;
-use crate::ring::sightings::{NOTHING_SEEN, Sightings};
+use crate::ring::roster::{Roster, is_visible, visible_instances};
+use crate::ring::shuffle::ShardCache;
+use crate::ring::sightings::{NO_SIGHTINGS, Sightings};
 use crate::ring::topology::Topology;
 use crate::shared_map::Change;
 
-impl Circle {
+impl Layout {
     /// Builds the indexes, reusing the unchanged parts of `before`.
     fn build(ring: &Desc, options: &RingOptions, before: Option<&Self>) -> Self {
         let roster = match before {
@@ -25,7 +25,7 @@ impl Circle {
         };
         let digest = match options.excluded_zones.is_empty() {
             true => ring.digest(),
-            false => shown(ring, options).fold(0, |sum: u128, (id, one)| sum.wrapping_add(one.digest(id))),
+            false => visible_instances(ring, options).fold(0, |sum: u128, (id, one)| sum.wrapping_add(one.digest(id))),
         };
         let topology = Topology::build(&roster, options, before.map(|before| (&before.topology, &before.roster)));
         let replicas = topology.settled(0).len();
@@ -36,7 +36,7 @@ impl Circle {
             topology,
             digest,
             spare,
-            shards: Shards::new(digest),
+            shards: ShardCache::new(digest),
             turns: AtomicUsize::new(0),
         }
     }
@@ -47,35 +47,35 @@ impl Snapshot {
     #[must_use]
     pub fn build(ring: &Desc, options: &RingOptions, health_at: Duration) -> Self {
         let times = Times { health: health_at, clock: health_at };
-        Self::judge(Arc::new(Circle::build(ring, options, None)), ring, times, &NOTHING_SEEN)
+        Self::evaluate(Arc::new(Layout::build(ring, options, None)), ring, times, &NO_SIGHTINGS)
     }
 
     /// Builds a snapshot for a new value of the same ring or a new time, reusing this one. A heartbeat touches only its
     /// own instance. The indexes are updated only if an instance was added, removed or changed.
     #[must_use]
     pub fn with_health(&self, ring: &Desc, health_at: Duration) -> Self {
-        self.with_times(ring, health_at, health_at, &NOTHING_SEEN)
+        self.with_times(ring, health_at, health_at, &NO_SIGHTINGS)
     }
 
     /// Like [`Snapshot::with_health`], for when `health_at` lags the wall `clock`, such as after a store outage. Future
     /// timestamps are detected against `clock`, and count from when `sightings` first saw them.
     #[must_use]
     pub fn with_times(&self, ring: &Desc, health_at: Duration, clock: Duration, sightings: &Sightings) -> Self {
-        let (times, options) = (Times { health: health_at, clock }, &self.circle.options);
+        let (times, options) = (Times { health: health_at, clock }, &self.layout.options);
         let mut beats: SmallVec<[(&str, i64); 8]> = SmallVec::new();
         for Change { key: id, before, after } in ring.changes_since(&self.ring) {
-            let is_shown = |entry: &&Arc<Instance>| is_shown(entry, options);
-            match (before.filter(is_shown), after.filter(is_shown)) {
+            let is_visible = |entry: &&Arc<Instance>| is_visible(entry, options);
+            match (before.filter(is_visible), after.filter(is_visible)) {
                 (None, None) => {}
                 (Some(old), Some(new)) if old.same_known_content(new) => beats.push((&**id, new.timestamp)),
                 _ => {
-                    let circle = Circle::build(ring, options, Some(&self.circle));
-                    return Self::judge(Arc::new(circle), ring, times, sightings);
+                    let layout = Layout::build(ring, options, Some(&self.layout));
+                    return Self::evaluate(Arc::new(layout), ring, times, sightings);
                 }
             }
         }
         self.beat(&beats, ring, times, sightings)
-            .unwrap_or_else(|| Self::judge(self.circle.clone(), ring, times, sightings))
+            .unwrap_or_else(|| Self::evaluate(self.layout.clone(), ring, times, sightings))
     }
 
     /// Estimates the work to build a snapshot of `ring` from this one, in tokens to sort. Returns 0 if only heartbeats
@@ -83,18 +83,18 @@ impl Snapshot {
     #[must_use]
     pub fn tokens_to_arrange(&self, ring: &Desc) -> usize {
         /// Updating one token in a large ring costs as much as sorting this many in a full rebuild.
-        const CHANGED: usize = 100;
-        let options = &self.circle.options;
+        const TOKEN_UPDATE_COST: usize = 100;
+        let options = &self.layout.options;
         let (mut gone, mut new) = (0, 0);
         for Change { before, after, .. } in ring.changes_since(&self.ring) {
-            let is_shown = |one: &&Arc<Instance>| is_shown(one, options);
-            let (before, after) = (before.filter(is_shown), after.filter(is_shown));
+            let is_visible = |one: &&Arc<Instance>| is_visible(one, options);
+            let (before, after) = (before.filter(is_visible), after.filter(is_visible));
             if !before.zip(after).is_some_and(|(old, new)| old.same_known_content(new)) {
                 gone += before.map_or(0, |one| one.tokens.len());
                 new += after.map_or(0, |one| one.tokens.len());
             }
         }
-        ((gone + new) * CHANGED).min(self.circle.topology.tokens() + new)
+        ((gone + new) * TOKEN_UPDATE_COST).min(self.layout.topology.tokens() + new)
     }
 
     /// Applies heartbeats by id. Returns `None` if all instances must be re-evaluated.
@@ -109,11 +109,11 @@ impl Snapshot {
         }
         let (mut health, mut next) = (self.health.clone(), self.next_health_change);
         for (id, timestamp) in beats {
-            let end = health::end_of(sightings.judged(id, *timestamp), self.circle.options.heartbeat_timeout);
+            let end = health::expiry_of(sightings.judged(id, *timestamp), self.layout.options.heartbeat_timeout);
             let end = end.filter(|end| times.health < *end);
             // Usually all instances were healthy and this one still is, so the lookup by id can be skipped.
             if end.is_none() || !health.are_all_fresh() {
-                let number = self.circle.roster.number_of(id)?;
+                let number = self.layout.roster.number_of(id)?;
                 if health.is_fresh(number) != end.is_some() {
                     Arc::make_mut(&mut health).change(number, self.at(number), end.is_some());
                 }
@@ -121,17 +121,18 @@ impl Snapshot {
             // An older heartbeat's expiry may remain here, which only causes one extra check.
             next = next.into_iter().chain(end).min();
         }
-        let (circle, ring, sightings) = (self.circle.clone(), ring.clone(), self.sightings);
-        Some(Self { circle, ring, health, times, next_health_change: next, sightings })
+        let (layout, ring, sightings) = (self.layout.clone(), ring.clone(), self.sightings);
+        Some(Self { layout, ring, health, times, next_health_change: next, sightings })
     }
 
     /// Evaluates the health of all instances.
-    fn judge(circle: Arc<Circle>, ring: &Desc, times: Times, sightings: &Sightings) -> Self {
-        let timestamps: Vec<i64> = shown(ring, &circle.options).map(|(_, instance)| instance.timestamp).collect();
-        let timeout = circle.options.heartbeat_timeout;
-        let (health, next) = Health::judge(&circle.roster, &timestamps, timeout, times, sightings);
+    fn evaluate(layout: Arc<Layout>, ring: &Desc, times: Times, sightings: &Sightings) -> Self {
+        let timestamps: Vec<i64> =
+            visible_instances(ring, &layout.options).map(|(_, instance)| instance.timestamp).collect();
+        let timeout = layout.options.heartbeat_timeout;
+        let (health, next) = Health::evaluate(&layout.roster, &timestamps, timeout, times, sightings);
         Self {
-            circle,
+            layout,
             ring: ring.clone(),
             health: Arc::new(health),
             times,

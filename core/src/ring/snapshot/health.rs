@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::ring::ahead::{Horizon, MAX_CLOCK_SKEW, latest};
 use crate::ring::operation::Operation;
-use crate::ring::replication::{Chosen, RingError};
+use crate::ring::replication::{RingError, SelectedReplicas};
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::roster::Roster;
 use crate::ring::sightings::Sightings;
@@ -54,7 +54,7 @@ pub(super) struct Health {
     /// Whether most heartbeats are in the future, which suggests that the local clock is wrong.
     pub(super) own_clock: bool,
     /// By operation: the whole-ring replication set, computed on first use.
-    whole: [OnceLock<Result<Chosen, RingError>>; Operation::ALL.len()],
+    whole: [OnceLock<Result<SelectedReplicas, RingError>>; Operation::ALL.len()],
 }
 
 /// The health-clock time of the next health change if no heartbeat arrives.
@@ -62,14 +62,14 @@ pub(super) type NextChange = Option<Duration>;
 
 impl Health {
     /// Evaluates the last heartbeats of all instances, given in id order.
-    pub(super) fn judge(
+    pub(super) fn evaluate(
         roster: &Roster,
         timestamps: &[i64],
         timeout: Duration,
         times: Times,
         sightings: &Sightings,
     ) -> (Self, NextChange) {
-        let horizon = Horizon::of_dates(timestamps.iter().copied(), times.clock_secs(), MAX_CLOCK_SKEW);
+        let horizon = Horizon::from_timestamps(timestamps.iter().copied(), times.clock_secs(), MAX_CLOCK_SKEW);
         let nobody = Bits::new(roster.numbers());
         let mut health = Self {
             fresh: nobody.clone(),
@@ -91,7 +91,7 @@ impl Health {
                 let near = u64::try_from(*timestamp).map(Duration::from_secs).unwrap_or_default();
                 Some(near.saturating_sub(MAX_CLOCK_SKEW).saturating_sub(lag))
             } else {
-                let end = end_of(sightings.judged(&instance.id, *timestamp), timeout);
+                let end = expiry_of(sightings.judged(&instance.id, *timestamp), timeout);
                 let end = end.filter(|end| times.health < *end);
                 health.set(number, instance, end.is_some());
                 end
@@ -110,8 +110,8 @@ impl Health {
     pub(super) fn whole(
         &self,
         op: Operation,
-        choose: impl FnOnce() -> Result<Chosen, RingError>,
-    ) -> &Result<Chosen, RingError> {
+        choose: impl FnOnce() -> Result<SelectedReplicas, RingError>,
+    ) -> &Result<SelectedReplicas, RingError> {
         self.whole[op as usize].get_or_init(choose)
     }
 
@@ -128,9 +128,9 @@ impl Health {
             let serves = fresh && op.serves(instance.state);
             self.serving[op as usize].set(number, serves);
             let (odd, count) = (&mut self.odd[op as usize], &mut self.odd_count[op as usize]);
-            let is_odd = !serves || op.extends(instance.state);
-            *count = *count + usize::from(is_odd) - usize::from(odd.get(number));
-            odd.set(number, is_odd);
+            let needs_slow_path = !serves || op.extends(instance.state);
+            *count = *count + usize::from(needs_slow_path) - usize::from(odd.get(number));
+            odd.set(number, needs_slow_path);
         }
     }
 
@@ -141,18 +141,18 @@ impl Health {
     /// Returns `true` if all heartbeats are recent. May return `false` if an instance has an unknown state.
     pub(super) fn are_all_fresh(&self) -> bool {
         // Every instance with a recent heartbeat serves `Reporting`.
-        self.is_calm(Operation::Reporting)
+        self.is_stable(Operation::Reporting)
     }
 
     /// Returns `true` if every instance serves the operation and none extends replica sets.
     #[inline]
-    pub(super) fn is_calm(&self, op: Operation) -> bool {
+    pub(super) fn is_stable(&self, op: Operation) -> bool {
         self.odd_count[op as usize] == 0
     }
 
     /// Returns `true` if the instance does not serve the operation or extends replica sets.
     #[inline]
-    pub(super) fn is_odd(&self, number: u32, op: Operation) -> bool {
+    pub(super) fn needs_slow_path(&self, number: u32, op: Operation) -> bool {
         self.odd[op as usize].get(number)
     }
 
@@ -169,7 +169,7 @@ impl Health {
 }
 
 /// Returns when a heartbeat expires, or `None` for one before 1970, which is always expired.
-pub(super) fn end_of(heartbeat: i64, timeout: Duration) -> Option<Duration> {
+pub(super) fn expiry_of(heartbeat: i64, timeout: Duration) -> Option<Duration> {
     let heartbeat = u64::try_from(heartbeat).ok().map(Duration::from_secs)?;
     // A heartbeat exactly as old as the timeout is still recent.
     Some(heartbeat.saturating_add(timeout).saturating_add(Duration::from_nanos(1)))

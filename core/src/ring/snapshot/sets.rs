@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::{ReplicationSet, Snapshot, quorum};
 use crate::ring::operation::Operation;
 use crate::ring::options::LookupStrategy;
-use crate::ring::replication::{Chosen, RingError, Strategy};
+use crate::ring::replication::{RingError, SelectedReplicas, Strategy};
 use crate::ring::ring_instance::RingInstance;
 use crate::ring::topology::{Members, Topology};
 
@@ -20,7 +20,7 @@ impl Snapshot {
         key: u32,
         op: Operation,
         strategy: Strategy,
-    ) -> Result<Chosen, RingError> {
+    ) -> Result<SelectedReplicas, RingError> {
         if topology.tokens() == 0 {
             return Err(RingError::Empty);
         }
@@ -28,11 +28,11 @@ impl Snapshot {
         let healthy = |number: &&u32| self.health.serves(**number, op);
         let members: Members = replicas.iter().filter(healthy).copied().collect();
         let required = match strategy {
-            Strategy::Quorum => quorum(replicas.len(), &self.circle.options),
+            Strategy::Quorum => quorum(replicas.len(), &self.layout.options),
             Strategy::IgnoreUnhealthy => 1,
         };
         match members.len().checked_sub(required) {
-            Some(max_errors) => Ok(Chosen { members, max_errors, max_unavailable_zones: 0 }),
+            Some(max_errors) => Ok(SelectedReplicas { members, max_errors, max_unavailable_zones: 0 }),
             None => Err(self.too_few(&replicas, op, required, strategy)),
         }
     }
@@ -45,7 +45,7 @@ impl Snapshot {
             Strategy::Quorum => RingError::TooFewReplicas {
                 required,
                 found: replicas.len() - unhealthy.len(),
-                zone_aware: self.circle.options.zone_awareness,
+                zone_aware: self.layout.options.zone_awareness,
                 unhealthy,
             },
             Strategy::IgnoreUnhealthy => RingError::NoReplica { unhealthy },
@@ -61,10 +61,10 @@ impl Snapshot {
     /// Returns [`RingError`] if the ring is empty, or if so many instances or zones are unhealthy that keys may be
     /// missing.
     pub fn get_all(self: &Arc<Self>, op: Operation) -> Result<ReplicationSet, RingError> {
-        match self.health.whole(op, || self.choose_all(op, self.circle.roster.numbered())) {
+        match self.health.whole(op, || self.choose_all(op, self.layout.roster.numbered())) {
             Ok(chosen) => {
                 // `from_slice` copies in bulk, whereas `clone` copies element by element.
-                let chosen = Chosen { members: Members::from_slice(&chosen.members), ..*chosen };
+                let chosen = SelectedReplicas { members: Members::from_slice(&chosen.members), ..*chosen };
                 Ok(ReplicationSet { snapshot: self.clone(), chosen })
             }
             Err(error) => Err(error.clone()),
@@ -76,16 +76,16 @@ impl Snapshot {
         &self,
         op: Operation,
         ring: impl Iterator<Item = (u32, &'a RingInstance)> + Clone,
-    ) -> Result<Chosen, RingError> {
+    ) -> Result<SelectedReplicas, RingError> {
         if ring.clone().all(|(_, one)| one.tokens.is_empty()) {
             return Err(RingError::Empty);
         }
-        let rf = self.circle.options.replication_factor.max(1);
-        let strict = self.circle.options.lookup_strategy == LookupStrategy::Dskit;
+        let rf = self.layout.options.replication_factor.max(1);
+        let strict = self.layout.options.lookup_strategy == LookupStrategy::Dskit;
         let counts = |one: &RingInstance| strict || !one.tokens.is_empty();
         let all = || ring.clone().filter(|(_, one)| counts(one));
         let healthy = |number: u32| self.health.serves(number, op);
-        if self.circle.options.zone_awareness {
+        if self.layout.options.zone_awareness {
             let mut failing: Vec<&str> =
                 all().filter(|(number, _)| !healthy(*number)).map(|(_, one)| &*one.zone).collect();
             failing.sort_unstable();
@@ -97,11 +97,11 @@ impl Snapshot {
             let left = tolerated.checked_sub(failing.len()).ok_or(RingError::TooManyUnhealthy)?;
             let holds = |one: &RingInstance| failing.binary_search(&&*one.zone).is_err();
             let members = all().filter(|(_, one)| holds(one)).map(|(number, _)| number).collect();
-            return Ok(Chosen { members, max_errors: 0, max_unavailable_zones: left });
+            return Ok(SelectedReplicas { members, max_errors: 0, max_unavailable_zones: left });
         }
         let members: Members = all().map(|(number, _)| number).filter(|number| healthy(*number)).collect();
         let required = all().count().max(rf) - rf / 2;
         let max_errors = members.len().checked_sub(required).ok_or(RingError::TooManyUnhealthy)?;
-        Ok(Chosen { members, max_errors, max_unavailable_zones: 0 })
+        Ok(SelectedReplicas { members, max_errors, max_unavailable_zones: 0 })
     }
 }

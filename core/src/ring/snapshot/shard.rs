@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::{ReplicationSet, Snapshot};
 use crate::ring::operation::Operation;
-use crate::ring::replication::{Chosen, RingError, Strategy};
+use crate::ring::replication::{RingError, SelectedReplicas, Strategy};
 use crate::ring::ring_instance::RingInstance;
-use crate::ring::shuffle::{Part, Request};
+use crate::ring::shuffle::{Request, ShardMembers};
 use crate::ring::topology::Topology;
 
 /// A subset of a ring's instances that divides all keys among itself. See [`Snapshot::shuffle_shard`]. It refers to its
@@ -16,7 +16,7 @@ use crate::ring::topology::Topology;
 #[derive(Clone)]
 pub struct Shard {
     snapshot: Arc<Snapshot>,
-    part: Arc<Part>,
+    part: Arc<ShardMembers>,
 }
 
 impl Snapshot {
@@ -64,8 +64,8 @@ impl Snapshot {
     }
 
     fn shard(self: &Arc<Self>, request: Request<'_>) -> Shard {
-        let circle = &*self.circle;
-        let part = circle.shards.get(request, circle.options.zone_awareness, &circle.roster, &circle.topology);
+        let layout = &*self.layout;
+        let part = layout.shards.get(request, layout.options.zone_awareness, &layout.roster, &layout.topology);
         Shard { snapshot: self.clone(), part }
     }
 }
@@ -106,8 +106,8 @@ impl Shard {
 
     pub(in crate::ring) fn owner_number(&self, key: u32, op: Operation) -> Option<u32> {
         let serves = |number| self.snapshot.health.serves(number, op);
-        let somebody = || (0..self.len()).any(|place| serves(self.number(place)));
-        self.snapshot.first_serving(self.topology(), key, op, somebody)
+        let any_serving = || (0..self.len()).any(|place| serves(self.number(place)));
+        self.snapshot.first_serving(self.topology(), key, op, any_serving)
     }
 
     /// Iterates over the instances in id order.
@@ -123,7 +123,7 @@ impl Shard {
     /// Returns `true` if the instance is in the shard.
     #[must_use]
     pub fn contains(&self, id: &str) -> bool {
-        let roster = &self.snapshot.circle.roster;
+        let roster = &self.snapshot.layout.roster;
         let Some((place, _)) = roster.find(id) else { return false };
         let members = self.part.members.as_ref();
         members.is_none_or(|members| members.binary_search_by_key(&place, |one| roster.place_of(*one) as usize).is_ok())
@@ -147,7 +147,7 @@ impl Shard {
         &self.snapshot
     }
 
-    pub(in crate::ring) fn choose(&self, key: u32, op: Operation) -> Result<Chosen, RingError> {
+    pub(in crate::ring) fn choose(&self, key: u32, op: Operation) -> Result<SelectedReplicas, RingError> {
         match self.part.members {
             Some(_) => self.snapshot.choose_healthy(self.topology(), key, op, Strategy::Quorum),
             None => self.snapshot.choose(key, op),
@@ -157,17 +157,17 @@ impl Shard {
     fn number(&self, place: usize) -> u32 {
         match &self.part.members {
             Some(members) => members[place],
-            None => self.snapshot.circle.roster.number_at(place),
+            None => self.snapshot.layout.roster.number_at(place),
         }
     }
 
-    fn set(&self, chosen: Chosen) -> ReplicationSet {
+    fn set(&self, chosen: SelectedReplicas) -> ReplicationSet {
         ReplicationSet { snapshot: self.snapshot.clone(), chosen }
     }
 
     fn topology(&self) -> &Topology {
-        let circle = &self.snapshot.circle;
-        circle.shards.topology(&self.part, &circle.roster, &circle.options, &circle.topology)
+        let layout = &self.snapshot.layout;
+        layout.shards.topology(&self.part, &layout.roster, &layout.options, &layout.topology)
     }
 }
 

@@ -124,7 +124,7 @@ fn heartbeats_alone_share_the_indexes_and_anything_else_rebuilds_them() {
         (first.with_health(&desc, at(1030)), Snapshot::build(&desc, first.options(), at(1030)))
     };
     let (beat, _) = edited(|desc| change_all(desc, |one| one.timestamp = 1020));
-    assert!(Arc::ptr_eq(&beat.circle, &first.circle));
+    assert!(Arc::ptr_eq(&beat.layout, &first.layout));
     assert_eq!(beat.heartbeat("a").unwrap().timestamp, 1020);
     assert_eq!(beat.digest(), first.digest());
     let edits: [fn(&mut Desc); 10] = [
@@ -144,7 +144,7 @@ fn heartbeats_alone_share_the_indexes_and_anything_else_rebuilds_them() {
     ];
     for (number, edit) in edits.into_iter().enumerate() {
         let (next, rebuilt) = edited(edit);
-        assert!(!Arc::ptr_eq(&next.circle, &first.circle), "edit {number}");
+        assert!(!Arc::ptr_eq(&next.layout, &first.layout), "edit {number}");
         assert_eq!(next.instances(), rebuilt.instances(), "edit {number}");
         assert_ne!(next.digest(), first.digest(), "edit {number}");
         assert_eq!(next.digest(), rebuilt.digest(), "edit {number}");
@@ -152,7 +152,7 @@ fn heartbeats_alone_share_the_indexes_and_anything_else_rebuilds_them() {
     let (tombstone, _) = edited(|desc| {
         desc.instances.insert("c".into(), instance("", &[9]).tombstone(5));
     });
-    assert!(Arc::ptr_eq(&tombstone.circle, &first.circle));
+    assert!(Arc::ptr_eq(&tombstone.layout, &first.layout));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use rand::{Rng, RngExt};
 
 /// Each cut is reduced at random by up to one part in this many, so that concurrent joiners choose different tokens.
-const CHANCE: u64 = 32;
+const JITTER_DIVISOR: u64 = 32;
 
 /// An owned range, as its width and start.
 type Range = (u64, u32);
@@ -34,7 +34,7 @@ pub fn balanced_tokens<'a>(
     let all = weight + donors.iter().map(|donor| donor.weight).sum::<u64>();
     let due = ((1_u128 << 32) * u128::from(weight) / u128::from(all.max(1))) as u64;
     if donors.is_empty() {
-        return alone(count, own, taken, rng);
+        return evenly_spaced(count, own, taken, rng);
     }
     let excess = |donor: &Donor| (donor.share << 16) / donor.weight;
     let mut most: BinaryHeap<(u64, usize)> =
@@ -50,9 +50,9 @@ pub fn balanced_tokens<'a>(
         let Some((width, start)) = donor.ranges.pop().filter(|(width, _)| *width > 1) else { continue };
         // Later tokens make up for a range that is too narrow.
         let cut = wanted.clamp(1, width - 1);
-        let cut = cut - rng.random_range(0..=cut / CHANCE);
+        let cut = cut - rng.random_range(0..=cut / JITTER_DIVISOR);
         // The new token owns the keys before it.
-        let token = free(start.wrapping_add(cut as u32), taken, &chosen);
+        let token = next_free(start.wrapping_add(cut as u32), taken, &chosen);
         chosen.insert(token);
         donor.ranges.push((width - cut, start.wrapping_add(cut as u32)));
         donor.share -= cut;
@@ -91,18 +91,18 @@ fn donors<'a>(own: &[u32], others: impl IntoIterator<Item = &'a [u32]>) -> (Vec<
 }
 
 /// Returns evenly spaced tokens from a random start, for the first instance of a ring.
-fn alone(count: usize, own: &[u32], taken: &BTreeSet<u32>, rng: &mut impl Rng) -> Vec<u32> {
+fn evenly_spaced(count: usize, own: &[u32], taken: &BTreeSet<u32>, rng: &mut impl Rng) -> Vec<u32> {
     let start = rng.random::<u32>();
     let mut chosen: BTreeSet<u32> = own.iter().copied().collect();
     for place in 0..count as u64 {
         let token = start.wrapping_add((place * (1 << 32) / count as u64) as u32);
-        chosen.insert(free(token, taken, &chosen));
+        chosen.insert(next_free(token, taken, &chosen));
     }
     chosen.into_iter().filter(|token| own.binary_search(token).is_err()).collect()
 }
 
 /// Returns the first free token at or after `token`.
-fn free(mut token: u32, taken: &BTreeSet<u32>, chosen: &BTreeSet<u32>) -> u32 {
+fn next_free(mut token: u32, taken: &BTreeSet<u32>, chosen: &BTreeSet<u32>) -> u32 {
     while taken.contains(&token) || chosen.contains(&token) {
         token = token.wrapping_add(1);
     }

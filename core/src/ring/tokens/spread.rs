@@ -29,17 +29,17 @@ pub fn spread_tokens(instance: u32, zone: u32) -> Vec<u32> {
     if instance >= SPREAD_INSTANCES || zone >= SPREAD_ZONES {
         return Vec::new();
     }
-    let mut tokens = spread_circle().nth(instance as usize).unwrap_or_default();
+    let mut tokens = spread_token_sets().nth(instance as usize).unwrap_or_default();
     tokens.iter_mut().for_each(|token| *token += zone);
     tokens
 }
 
 /// Iterates over the tokens of instances 0, 1, 2 and so on in the first zone.
-pub fn spread_circle() -> impl Iterator<Item = Vec<u32>> {
+pub fn spread_token_sets() -> impl Iterator<Item = Vec<u32>> {
     let mut circle = None;
     (0..SPREAD_INSTANCES).map(move |instance| match &mut circle {
         None => {
-            circle = Some(Circle::new());
+            circle = Some(TokenSpace::new());
             (0..SPREAD_TOKENS as u32).map(|place| place * DISTANCE).collect()
         }
         Some(circle) => {
@@ -59,14 +59,14 @@ const fn range(width: u32, token: u32) -> u64 {
 }
 
 /// The ownership of the token space after adding some instances.
-struct Circle {
+struct TokenSpace {
     /// The owned ranges, by instance.
     ranges: Vec<BinaryHeap<u64>>,
     /// Each instance's share, with its number.
     shares: BinaryHeap<(u64, u32)>,
 }
 
-impl Circle {
+impl TokenSpace {
     fn new() -> Self {
         let first = (0..SPREAD_TOKENS as u32).map(|place| range(DISTANCE, place * DISTANCE)).collect();
         Self { ranges: vec![first], shares: [(1 << 32, 0)].into() }

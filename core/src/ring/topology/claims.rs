@@ -20,7 +20,7 @@ pub(super) struct Claims {
 }
 
 /// If more than one token in this many changes, the map is rebuilt.
-const FEW: usize = 16;
+const REBUILD_RATIO: usize = 16;
 
 impl Claims {
     pub(super) fn of(roster: &Roster) -> Self {
@@ -48,27 +48,27 @@ impl Claims {
 
     /// Updates the claims to match `now`. Returns the sorted tokens whose owner or zone may have changed, or `None` if
     /// rebuilding is cheaper.
-    pub(super) fn follow(&mut self, before: &Roster, now: &Roster) -> Option<Vec<u32>> {
+    pub(super) fn update(&mut self, before: &Roster, now: &Roster) -> Option<Vec<u32>> {
         let numbers = before.numbers().max(now.numbers()) as u32;
-        let changed = (0..numbers).filter(|number| !claims_alike(before.get(*number), now.get(*number)));
+        let changed = (0..numbers).filter(|number| !has_same_claims(before.get(*number), now.get(*number)));
         let changed: Vec<u32> = changed.collect();
         let claimed = |roster: &Roster| -> usize {
             changed.iter().filter_map(|number| roster.get(*number)).map(|one| one.tokens.len()).sum()
         };
-        if (claimed(before) + claimed(now)) * FEW > self.len() {
+        if (claimed(before) + claimed(now)) * REBUILD_RATIO > self.len() {
             return None;
         }
         self.owned.resize(numbers as usize, 0);
         let mut touched = Vec::new();
         // Release old claims first, because a number may have passed to another instance.
         for number in &changed {
-            for token in claimed_otherwise(before.get(*number), now.get(*number)) {
+            for token in differing_tokens(before.get(*number), now.get(*number)) {
                 self.release(token, *number);
                 touched.push(token);
             }
         }
         for number in &changed {
-            for token in claimed_otherwise(now.get(*number), before.get(*number)) {
+            for token in differing_tokens(now.get(*number), before.get(*number)) {
                 self.claim(token, *number);
                 touched.push(token);
             }
@@ -136,7 +136,7 @@ impl Claims {
     }
 
     /// Iterates once around the ring over the owners of the tokens after a key. Owners may repeat.
-    pub(super) fn owners_behind(&self, key: u32) -> impl Iterator<Item = u32> {
+    pub(super) fn owners_after(&self, key: u32) -> impl Iterator<Item = u32> {
         let behind = key.checked_add(1).map(|first| self.from(first));
         let before = self.from(0).take_while(move |(token, _)| **token <= key);
         behind.into_iter().flatten().chain(before).map(|(_, owner)| *owner)
@@ -144,25 +144,25 @@ impl Claims {
 }
 
 /// Returns `true` if a number refers to the same instance in both rosters, with the same tokens, zone and rank.
-fn claims_alike(before: Option<&RingInstance>, now: Option<&RingInstance>) -> bool {
+fn has_same_claims(before: Option<&RingInstance>, now: Option<&RingInstance>) -> bool {
     match (before, now) {
-        (Some(before), Some(now)) => is_the_same(before, now) && now.same_tokens(before),
+        (Some(before), Some(now)) => is_unchanged(before, now) && now.same_tokens(before),
         (None, None) => true,
         _ => false,
     }
 }
 
-fn is_the_same(before: &RingInstance, now: &RingInstance) -> bool {
+fn is_unchanged(before: &RingInstance, now: &RingInstance) -> bool {
     let leaves = |one: &RingInstance| one.state == InstanceState::Leaving;
     before.id == now.id && before.zone == now.zone && leaves(before) == leaves(now)
 }
 
 /// Returns the tokens of `one` that `other` does not claim with the same id, zone and rank.
-fn claimed_otherwise<'a>(
+fn differing_tokens<'a>(
     one: Option<&'a RingInstance>,
     other: Option<&'a RingInstance>,
 ) -> impl Iterator<Item = u32> + 'a {
-    let other = one.zip(other).filter(|(one, other)| is_the_same(one, other)).map(|(_, other)| other);
+    let other = one.zip(other).filter(|(one, other)| is_unchanged(one, other)).map(|(_, other)| other);
     let tokens = one.into_iter().flat_map(|one| one.tokens.iter().copied());
     tokens.filter(move |token| other.is_none_or(|other| other.tokens.binary_search(token).is_err()))
 }

@@ -17,20 +17,20 @@ use std::sync::Arc;
 mod tests;
 
 use super::Members;
-use super::settled::Settled;
+use super::settled::StableRing;
 use crate::prefetch::prefetch;
 
 /// Maximum tokens per line.
 const TOKENS: usize = 11;
 
 /// Average tokens per line. With six, one line in fifty overflows, and one key in 250 falls in the overflow.
-const USUAL: usize = 6;
+const AVERAGE_TOKENS: usize = 6;
 
 /// Maximum replicas stored in a line.
 pub(super) const INLINE: usize = 3;
 
 /// Maximum replicas per key that the index supports.
-pub(super) const WIDEST: usize = 16;
+pub(super) const MAX_REPLICAS: usize = 16;
 
 /// Lines per chunk, which makes one memory page.
 const LINES: usize = 64;
@@ -96,7 +96,7 @@ pub(super) struct Index {
 }
 
 /// Returns the first and last line of a chunk.
-const fn all_of(chunk: usize) -> (usize, usize) {
+const fn line_range(chunk: usize) -> (usize, usize) {
     (chunk * LINES, chunk * LINES + LINES - 1)
 }
 
@@ -123,24 +123,24 @@ impl Chunk {
 }
 
 /// Returns `true` if the replica count or the instance numbers are too large for a line.
-fn is_wide(ring: &Settled<'_>) -> bool {
+fn is_wide(ring: &StableRing<'_>) -> bool {
     ring.width > INLINE || ring.places.len() > 1 << u16::BITS
 }
 
 impl Index {
-    /// Builds the index. Returns `None` if the ring has no tokens or keys have more than [`WIDEST`] replicas.
-    pub(super) fn new(ring: &Settled<'_>) -> Option<Self> {
+    /// Builds the index. Returns `None` if the ring has no tokens or keys have more than [`MAX_REPLICAS`] replicas.
+    pub(super) fn new(ring: &StableRing<'_>) -> Option<Self> {
         let (width, tokens) = (ring.width, ring.claims.len());
-        if tokens == 0 || width > WIDEST {
+        if tokens == 0 || width > MAX_REPLICAS {
             return None;
         }
-        let chunks = tokens.div_ceil(USUAL * LINES);
+        let chunks = tokens.div_ceil(AVERAGE_TOKENS * LINES);
         let mut index = Self { chunks: Vec::new(), lines: chunks * LINES, width, is_wide: is_wide(ring) };
         // Go backwards, because the replicas before a token derive from those after it.
         let mut replicas = ring.replicas(u32::MAX);
         let chunks = (0..chunks).rev().map(|number| {
             let mut chunk = Chunk::EMPTY;
-            index.fill(&mut chunk, all_of(number), ring, &mut replicas);
+            index.fill(&mut chunk, line_range(number), ring, &mut replicas);
             Arc::new(chunk)
         });
         let mut chunks: Vec<Arc<Chunk>> = chunks.collect();
@@ -150,9 +150,9 @@ impl Index {
     }
 
     /// Returns an updated index after the `touched` tokens changed, or `None` if it should be rebuilt instead.
-    pub(super) fn follow(&self, ring: &Settled<'_>, touched: &[u32]) -> Option<Self> {
-        let usual = self.lines * USUAL;
-        let grown = ring.claims.len() > usual * 4 / 3 || ring.claims.len() + USUAL * LINES < usual * 2 / 3;
+    pub(super) fn update(&self, ring: &StableRing<'_>, touched: &[u32]) -> Option<Self> {
+        let usual = self.lines * AVERAGE_TOKENS;
+        let grown = ring.claims.len() > usual * 4 / 3 || ring.claims.len() + AVERAGE_TOKENS * LINES < usual * 2 / 3;
         if grown || (ring.width, is_wide(ring)) != (self.width, self.is_wide) {
             return None;
         }
@@ -160,7 +160,7 @@ impl Index {
         let mut stale: Vec<Option<(usize, usize)>> = vec![None; self.chunks.len()];
         let mut touch = |first: usize, last: usize| {
             for (number, stale) in stale.iter_mut().enumerate().take(last / LINES + 1).skip(first / LINES) {
-                let (first, last) = (first.max(all_of(number).0), last.min(all_of(number).1));
+                let (first, last) = (first.max(line_range(number).0), last.min(line_range(number).1));
                 let (from, to) = stale.unwrap_or((first, last));
                 *stale = Some((from.min(first), to.max(last)));
             }
@@ -181,7 +181,7 @@ impl Index {
             let chunk = Arc::make_mut(chunk);
             // Lists cannot be removed individually, so rebuild the whole chunk.
             if self.is_wide {
-                (lines, *chunk) = (all_of(number), Chunk::EMPTY);
+                (lines, *chunk) = (line_range(number), Chunk::EMPTY);
             }
             let behind = self.first_key(lines.1 + 1).map_or(u32::MAX, |next| next - 1);
             self.fill(chunk, lines, ring, &mut ring.replicas(behind));
@@ -207,9 +207,9 @@ impl Index {
 
     /// Rebuilds lines `first` to `last` of a chunk. On entry, `replicas` holds the replicas of the keys after these
     /// lines. On return, it holds those of the keys before their first token.
-    fn fill(&self, chunk: &mut Chunk, (first, last): (usize, usize), ring: &Settled<'_>, replicas: &mut Members) {
+    fn fill(&self, chunk: &mut Chunk, (first, last): (usize, usize), ring: &StableRing<'_>, replicas: &mut Members) {
         let end = self.first_key(last + 1);
-        let mut tokens: Vec<(u32, u32)> = Vec::with_capacity((last + 1 - first) * USUAL * 2);
+        let mut tokens: Vec<(u32, u32)> = Vec::with_capacity((last + 1 - first) * AVERAGE_TOKENS * 2);
         let all = ring.claims.from(self.first_key(first).unwrap_or(u32::MAX));
         let here = all.take_while(|(token, _)| end.is_none_or(|end| **token < end));
         tokens.extend(here.map(|(token, owner)| (*token, *owner)));
@@ -268,7 +268,7 @@ impl Index {
 
     /// Locates a key's replicas. Returns `None` if the key is too close to a token for the line's resolution.
     #[inline(always)]
-    fn look(&self, key: u32) -> Option<Found<'_>> {
+    fn locate(&self, key: u32) -> Option<Found<'_>> {
         let (number, part) = self.place_of(key);
         let (chunk, line) = self.line(number)?;
         // Compare without branches, because a key's position is unpredictable. The top bit of each difference shows
@@ -285,8 +285,8 @@ impl Index {
     /// Returns a key's replicas if its line holds them, which is nearly always so unless there are more than three or
     /// the ring is huge. Only the first [`Index::width`] are valid; the rest repeat the first.
     #[inline(always)]
-    pub(super) fn glance(&self, key: u32) -> Option<[u32; INLINE]> {
-        let Found { line, passed, .. } = self.look(key)?;
+    pub(super) fn fast_lookup(&self, key: u32) -> Option<[u32; INLINE]> {
+        let Found { line, passed, .. } = self.locate(key)?;
         let others = usize::from(line.others[passed]);
         let owner = |place: usize| line.owners.get(place).copied().map(u32::from);
         Some([owner(passed)?, owner(others & 15)?, owner(others >> 4)?])
@@ -315,10 +315,10 @@ impl Index {
     /// Returns a key's replicas, or `None` if that requires a ring walk.
     pub(super) fn replicas(&self, key: u32) -> Option<Members> {
         if !self.is_wide {
-            let found = self.glance(key).or_else(|| self.beyond(key))?;
+            let found = self.fast_lookup(key).or_else(|| self.beyond(key))?;
             return Some(Members::from_slice(&found[..self.width]));
         }
-        let Found { chunk, line, passed } = self.look(key).filter(|it| it.line.others[it.passed] == LISTED)?;
+        let Found { chunk, line, passed } = self.locate(key).filter(|it| it.line.others[it.passed] == LISTED)?;
         let list = usize::from(line.owners[passed]) * self.width;
         Some(Members::from_slice(&chunk.lists[list..][..self.width]))
     }

@@ -7,11 +7,11 @@ use super::Members;
 use super::claims::Claims;
 
 /// Maximum backward steps per replica in `reach`. Few are needed if zones have similar token counts.
-const STEPS: usize = 64;
+const MAX_BACKWARD_STEPS: usize = 64;
 
 /// The inputs for computing replicas.
 #[derive(Clone, Copy)]
-pub(super) struct Settled<'a> {
+pub(super) struct StableRing<'a> {
     pub(super) claims: &'a Claims,
     /// By number: the instance's placement.
     pub(super) places: &'a [u32],
@@ -19,7 +19,7 @@ pub(super) struct Settled<'a> {
     pub(super) width: usize,
 }
 
-impl Settled<'_> {
+impl StableRing<'_> {
     fn place(&self, number: u32) -> u32 {
         self.places[number as usize]
     }
@@ -30,7 +30,7 @@ impl Settled<'_> {
         if self.width == 0 {
             return found;
         }
-        for owner in self.claims.owners_behind(key) {
+        for owner in self.claims.owners_after(key) {
             if !found.iter().any(|one| self.place(*one) == self.place(owner)) {
                 found.push(owner);
                 if found.len() == self.width {
@@ -55,7 +55,7 @@ impl Settled<'_> {
     /// reaching it. Returns `None` if the step limit is exceeded.
     pub(super) fn reach(&self, token: u32) -> Option<u32> {
         let (mut seen, mut at, mut passed) = (Members::new(), token, 0_u64);
-        for _ in 0..STEPS * self.width {
+        for _ in 0..MAX_BACKWARD_STEPS * self.width {
             let (before, owner) = self.claims.before(at)?;
             // With a single token, the distance is the whole ring.
             passed += u64::from(at.wrapping_sub(before).wrapping_sub(1)) + 1;

@@ -15,7 +15,7 @@ use crate::wire::COMPOUND_PART;
 use crate::wire::compact::Beat;
 
 /// An audience of non-Annulus members only.
-const ALL: Audience = Audience { compact: false, others: true, ours: false };
+const ALL: Audience = Audience { compact: false, others: true, own_types: false };
 
 fn user(key: &str, content: &[&str], version: u64, len: usize) -> UserBroadcast {
     let content = content.iter().map(|part| (*part).to_owned()).collect();
@@ -25,7 +25,7 @@ fn user(key: &str, content: &[&str], version: u64, len: usize) -> UserBroadcast 
         content,
         version,
         local: true,
-        only_ours: false,
+        annulus_only: false,
         payload,
         beats: Vec::new(),
         retires: Vec::new(),
@@ -79,8 +79,8 @@ fn a_user_broadcast_replaces_those_that_it_makes_superfluous() {
     ];
     for (queued, new, replaced) in rows {
         let mut broadcasts = Broadcasts::new();
-        broadcasts.push_user_of_others(queued.clone());
-        broadcasts.push_user_of_others(new.clone());
+        broadcasts.push_user_without_compact(queued.clone());
+        broadcasts.push_user_without_compact(new.clone());
         assert_eq!(broadcasts.len(), if replaced { 1 } else { 2 }, "{queued:?} {new:?}");
     }
 }
@@ -121,7 +121,7 @@ fn neither_members_nor_the_application_starve_while_both_wait() {
         for round in 0..50 {
             for i in 0..30 {
                 member(&mut broadcasts, i, 90);
-                broadcasts.push_user_of_others(user(&format!("k{i}"), &["a"], round, user_len));
+                broadcasts.push_user_without_compact(user(&format!("k{i}"), &["a"], round, user_len));
             }
             let parts = broadcasts.fetch(budget, [4; 2], false);
             assert!(parts.iter().map(|part| part.len() + COMPOUND_PART).sum::<usize>() <= budget);
@@ -138,16 +138,16 @@ fn neither_members_nor_the_application_starve_while_both_wait() {
 #[test]
 fn local_broadcasts_are_sent_before_relayed_ones() {
     let mut broadcasts = Broadcasts::new();
-    broadcasts.push_user_of_others(UserBroadcast { local: false, ..user("relayed", &["a"], 1, 300) });
-    broadcasts.push_user_of_others(user("own", &["a"], 1, 200));
+    broadcasts.push_user_without_compact(UserBroadcast { local: false, ..user("relayed", &["a"], 1, 300) });
+    broadcasts.push_user_without_compact(user("own", &["a"], 1, 200));
     assert_eq!(broadcasts.fetch(400, [4; 2], false)[0].len(), 201, "the payload and its type byte");
 }
 
 #[test]
 fn oversized_broadcast_is_fetched_separately_and_blocks_nothing() {
     let mut broadcasts = Broadcasts::new();
-    broadcasts.push_user_of_others(user("large", &["a"], 1, 5000));
-    broadcasts.push_user_of_others(user("small", &["a"], 1, 50));
+    broadcasts.push_user_without_compact(user("large", &["a"], 1, 5000));
+    broadcasts.push_user_without_compact(user("small", &["a"], 1, 50));
     assert_eq!(broadcasts.fetch(1400, [9; 2], false).len(), 1);
     assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).iter().map(Bytes::len).collect::<Vec<_>>(), [5001]);
     assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).len(), 1);
@@ -158,41 +158,41 @@ fn oversized_broadcast_is_fetched_separately_and_blocks_nothing() {
 #[test]
 fn full_queue_drops_the_most_transmitted_broadcast() {
     let mut broadcasts = Broadcasts::new();
-    broadcasts.push_user_of_others(user("sent", &["a"], 1, 10));
+    broadcasts.push_user_without_compact(user("sent", &["a"], 1, 10));
     broadcasts.fetch(1400, [9; 2], false);
     for i in 1..MAX_USER_QUEUE {
-        assert_eq!(broadcasts.push_user_of_others(user(&format!("k{i}"), &["a"], 1, 10)), 0);
+        assert_eq!(broadcasts.push_user_without_compact(user(&format!("k{i}"), &["a"], 1, 10)), 0);
     }
-    assert_eq!(broadcasts.push_user_of_others(user("one more", &["a"], 1, 10)), 1);
+    assert_eq!(broadcasts.push_user_without_compact(user("one more", &["a"], 1, 10)), 1);
     assert_eq!(broadcasts.len(), MAX_USER_QUEUE);
-    broadcasts.push_user_of_others(user("sent", &["a"], 2, 10));
+    broadcasts.push_user_without_compact(user("sent", &["a"], 2, 10));
     assert_eq!(broadcasts.len(), MAX_USER_QUEUE, "the transmitted one was evicted, so this one is new");
 }
 
 #[test]
 fn annulus_only_broadcasts_go_only_to_annulus_peers() {
-    let (ours, others) = (Audience { ours: true, ..ALL }, ALL);
+    let (own_types, others) = (Audience { own_types: true, ..ALL }, ALL);
     let mut broadcasts = Broadcasts::new();
-    let own_type = |version, len| UserBroadcast { only_ours: true, ..user("k", &["a"], version, len) };
+    let own_type = |version, len| UserBroadcast { annulus_only: true, ..user("k", &["a"], version, len) };
     broadcasts.push_user(own_type(1, 9), others);
     assert_eq!(broadcasts.len(), 0, "not queued without an eligible recipient");
 
-    broadcasts.push_user(own_type(2, 9), ours);
-    broadcasts.push_user(own_type(3, 900), Audience { ours: true, compact: true, others: false });
-    broadcasts.push_user(UserBroadcast { key: "ring".into(), ..user("", &["b"], 1, 5) }, ours);
+    broadcasts.push_user(own_type(2, 9), own_types);
+    broadcasts.push_user(own_type(3, 900), Audience { own_types: true, compact: true, others: false });
+    broadcasts.push_user(UserBroadcast { key: "ring".into(), ..user("", &["b"], 1, 5) }, own_types);
     assert_eq!((broadcasts.len(), broadcasts.own_len()), (2, 2), "a newer one replaces an older one");
     assert_eq!(lens(broadcasts.fetch(2000, [9; 2], false)), [6]);
     assert!(broadcasts.fetch_oversized(500, 5, 9, false).is_empty());
     assert_eq!(lens(broadcasts.fetch(2000, [9; 2], true)), [6, 901]);
     assert_eq!(lens(broadcasts.fetch_oversized(500, 5, 9, true)), [901]);
 
-    broadcasts.forget_unheard(others);
+    broadcasts.clear_without_recipients(others);
     assert_eq!(broadcasts.len(), 1, "dropped when the last Annulus peer is gone");
 }
 
 /// Returns a heartbeat of `len` bytes.
 fn heartbeat(local: bool, len: usize) -> UserBroadcast {
-    UserBroadcast { local, beats: vec![Beat { print: 1, date: 1 }], ..user("ring", &["a"], 1, len) }
+    UserBroadcast { local, beats: vec![Beat { fingerprint: 1, timestamp: 1 }], ..user("ring", &["a"], 1, len) }
 }
 
 #[test]

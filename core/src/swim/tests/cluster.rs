@@ -58,7 +58,7 @@ fn storm(count: usize, user_state_takes: Duration, limit: Duration) {
     }
     assert!(net.nodes[1..].iter().all(|node| node.joins == [(1, 1, vec![])]));
     assert!(net.nodes[1..].iter().all(|node| !node.states.is_empty()), "every node received the state on join");
-    assert!(net.nodes[0].swim.stats().push_pulls_turned_away > 0);
+    assert!(net.nodes[0].swim.stats().push_pulls_rejected > 0);
 }
 
 #[test]

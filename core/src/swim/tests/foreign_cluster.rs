@@ -41,14 +41,14 @@ fn config(step: Step, own: &str) -> SwimConfig {
     let packet = PacketOptions {
         label: label(step.sends(own)),
         verify_label: step.verifies(),
-        accepted_labels: step.accepts_too(own).map(label).into_iter().collect(),
+        accepted_labels: step.also_accepts(own).map(label).into_iter().collect(),
         ..PacketOptions::default()
     };
     SwimConfig { packet, ..SwimConfig::lan() }
 }
 
 fn accepts(step: Step, own: &str, label: &str) -> bool {
-    !step.verifies() || label == step.sends(own) || step.accepts_too(own) == Some(label)
+    !step.verifies() || label == step.sends(own) || step.also_accepts(own) == Some(label)
 }
 
 /// The rollout step of each node in a cluster. The last element is for the new node.

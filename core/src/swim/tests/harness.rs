@@ -334,7 +334,7 @@ impl Net {
                     self.nodes[from].label_checks.push((id, accept, silent));
                 }
                 Output::Contacted { to, contact } => self.nodes[from].contacts.push((to, contact)),
-                Output::Stranger { from: ip, .. } => self.nodes[from].strangers.push(ip),
+                Output::PacketRejected { from: ip, .. } => self.nodes[from].strangers.push(ip),
                 Output::Undialable { alive, reason } => self.nodes[from].undialable.push((alive.node, reason)),
                 Output::LeaveDone => self.nodes[from].leaves += 1,
                 Output::Twin { .. } => {}
@@ -450,5 +450,5 @@ pub(super) fn news(key: &str, payload: Bytes, local: bool) -> UserBroadcast {
     // Different payloads never replace each other.
     let content = vec![format!("{payload:?}")];
     let (beats, retires) = (Vec::new(), Vec::new());
-    UserBroadcast { key: Arc::from(key), content, version: 1, local, only_ours: false, payload, beats, retires }
+    UserBroadcast { key: Arc::from(key), content, version: 1, local, annulus_only: false, payload, beats, retires }
 }

@@ -177,7 +177,7 @@ fn contact_outcomes_are_classified_and_rejected_senders_are_recorded() {
     assert_eq!((joined, error.as_str()), (0, "10.0.0.1:7000: the peer closed the connection without an answer"));
     let kind = |contact: &Contact| match contact {
         Contact::Failed(error) => Some(error.kind),
-        Contact::Answered | Contact::Ourselves => None,
+        Contact::Answered | Contact::OwnAddress => None,
     };
     assert_eq!(kind(&net.nodes[mistyped].contacts[0].1), Some(ContactErrorKind::Closed));
     assert_eq!(join(&mut net, friend, strict).0, 1);

@@ -203,8 +203,11 @@ fn joining() -> (One, ExchangeId) {
 }
 
 fn goodbyes(outputs: &[Output], to: SocketAddr) -> usize {
-    let goodbye = encode_message(&Message::Dead(Dead { incarnation: 1, node: "me".into(), from: "me".into() }));
-    outputs.iter().filter(|o| matches!(o, Output::SendPacket { to: t, bytes } if *t == to && bytes == &goodbye)).count()
+    let leave_message = encode_message(&Message::Dead(Dead { incarnation: 1, node: "me".into(), from: "me".into() }));
+    outputs
+        .iter()
+        .filter(|o| matches!(o, Output::SendPacket { to: t, bytes } if *t == to && bytes == &leave_message))
+        .count()
 }
 
 #[test]

@@ -8,7 +8,7 @@ use rand::SeedableRng;
 use rand::rngs::{SmallRng, StdRng};
 
 use crate::clock::Now;
-use crate::swim::announcements::Via;
+use crate::swim::announcements::Origin;
 use crate::swim::rules::MemberMessage;
 use crate::swim::{ExchangeId, Input, LocalNode, Member, MemberEvent, Output, ResumeState, Swim, SwimConfig};
 use crate::wire::message::{
@@ -234,7 +234,8 @@ fn repeated_suspect_messages_keep_one_timer_per_member() {
     for incarnation in 2..100_000 {
         let from = "x".into();
         let suspect = Suspect { incarnation, node: "n".into(), from };
-        for message in [MemberMessage::Alive(alive("n", 2, incarnation), Via::Request), MemberMessage::Suspect(suspect)]
+        for message in
+            [MemberMessage::Alive(alive("n", 2, incarnation), Origin::Request), MemberMessage::Suspect(suspect)]
         {
             one.swim.apply(one.now.mono, message);
         }

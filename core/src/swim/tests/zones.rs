@@ -11,7 +11,7 @@ use super::harness::{Net, Node};
 use crate::clock::Now;
 use crate::swim::place::{NodeRole, Place};
 use crate::swim::trailer::Trailer;
-use crate::swim::zones::Errand;
+use crate::swim::zones::Traffic;
 use crate::swim::{Input, Member, SwimConfig};
 use crate::wire::message::MemberState;
 
@@ -234,7 +234,7 @@ fn among(own: &str, role: NodeRole, others: &[(Bytes, MemberState)]) -> crate::s
     shared.update_meta(ours_at(own, role));
     for (number, (meta, state)) in (2..).zip(others) {
         shared.members.change(&format!("n{number}").as_str().into(), |member| {
-            member.announces(meta.clone());
+            member.set_announced(meta.clone());
             member.state = *state;
         });
     }
@@ -242,11 +242,11 @@ fn among(own: &str, role: NodeRole, others: &[(Bytes, MemberState)]) -> crate::s
 }
 
 /// Runs peer selection many times and returns the distinct results as lists of member numbers.
-fn choices(shared: &mut crate::swim::shared::Shared, errand: Errand, count: usize) -> BTreeSet<Vec<u16>> {
+fn choices(shared: &mut crate::swim::shared::Shared, traffic: Traffic, count: usize) -> BTreeSet<Vec<u16>> {
     let number = |member: &Member| member.name.as_str()[1..].parse::<u16>().unwrap();
     let once = |_| {
         let mut chosen: Vec<u16> =
-            shared.choose(errand, count, Member::is_live).iter().map(|one| number(one)).collect();
+            shared.choose(traffic, count, Member::is_live).iter().map(|one| number(one)).collect();
         chosen.sort_unstable();
         chosen
     };
@@ -267,16 +267,16 @@ fn member_gossips_in_its_zone_and_a_bridge_adds_one_live_remote_bridge() {
     ];
     let set = |choices: &[&[u16]]| choices.iter().map(|choice| choice.to_vec()).collect::<BTreeSet<_>>();
     let mut member = among("a", Plain, &others);
-    assert_eq!(choices(&mut member, Errand::Gossip, 3), set(&[&[2, 3]]));
-    let states = choices(&mut member, Errand::State, 1);
+    assert_eq!(choices(&mut member, Traffic::Gossip, 3), set(&[&[2, 3]]));
+    let states = choices(&mut member, Traffic::State, 1);
     assert!(states.is_superset(&set(&[&[2], &[3], &[5], &[8]])), "occasionally any member: {states:?}");
     // "n7" is suspect, so "n8" represents its zone.
     let mut bridge = among("a", Bridge, &others);
-    assert_eq!(choices(&mut bridge, Errand::Gossip, 3), set(&[&[2, 3, 5], &[2, 3, 8]]));
-    assert_eq!(choices(&mut bridge, Errand::State, 1), set(&[&[2], &[3], &[5], &[8]]));
-    assert_eq!(choices(&mut bridge, Errand::Gossip, 0), set(&[&[]]));
+    assert_eq!(choices(&mut bridge, Traffic::Gossip, 3), set(&[&[2, 3, 5], &[2, 3, 8]]));
+    assert_eq!(choices(&mut bridge, Traffic::State, 1), set(&[&[2], &[3], &[5], &[8]]));
+    assert_eq!(choices(&mut bridge, Traffic::Gossip, 0), set(&[&[]]));
     // No other member supports comparisons.
-    assert_eq!(choices(&mut bridge, Errand::Comparison, 1), set(&[&[]]));
+    assert_eq!(choices(&mut bridge, Traffic::Comparison, 1), set(&[&[]]));
 }
 
 #[test]
@@ -289,18 +289,18 @@ fn annulus_only_messages_cross_zones_via_annulus_members_when_bridges_run_dskit(
         (ours_at("b", Plain), Alive),
     ];
     let mut member = among("a", Plain, &others);
-    let told = member.choose(Errand::Gossip, 3, Member::is_live);
+    let told = member.choose(Traffic::Gossip, 3, Member::is_live);
     assert_eq!(told.len(), 2, "the members of its zone, the bridge among them");
     let more: Vec<_> = member.missing_ours(&told, Member::is_live).iter().map(|one| one.name.to_string()).collect();
     assert_eq!(more, ["n5"]);
-    assert!(choices(&mut member, Errand::Comparison, 1).contains(&vec![5]));
+    assert!(choices(&mut member, Traffic::Comparison, 1).contains(&vec![5]));
 }
 
 #[test]
 fn members_in_zones_beyond_the_zone_limit_are_gossiped_to_directly() {
     let others: Vec<_> = (0..40).map(|i| (at(&format!("zone-{i}"), Bridge), MemberState::Alive)).collect();
     let mut member = among("a", Plain, &[&others[..], &[(at("a", Bridge), MemberState::Alive)]].concat());
-    let chosen: BTreeSet<u16> = choices(&mut member, Errand::Gossip, 3).into_iter().flatten().collect();
+    let chosen: BTreeSet<u16> = choices(&mut member, Traffic::Gossip, 3).into_iter().flatten().collect();
     assert_eq!(chosen.len(), 40 - 15 + 1);
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 
-use super::{Errand, MAX_ZONES, some_of};
+use super::{MAX_ZONES, Traffic, sample};
 use crate::swim::detours::ProbeWay;
 use crate::swim::member::Member;
 use crate::swim::place::{NodeRole, Place};
@@ -12,25 +12,25 @@ use crate::swim::shared::Shared;
 use crate::wire::message::{MemberState, NodeName};
 
 impl Shared {
-    /// Returns up to `count` distinct random peers that are eligible for `errand` and satisfy `wanted`.
+    /// Returns up to `count` distinct random peers that are eligible for `traffic` and satisfy `wanted`.
     ///
     /// With zone-aware routing, a bridge picks one target in another zone and the rest in its own. If `count` is 1, it
     /// alternates between the two.
     pub(in crate::swim) fn choose(
         &mut self,
-        errand: Errand,
+        traffic: Traffic,
         count: usize,
         wanted: impl Fn(&Member) -> bool,
     ) -> Vec<Arc<Member>> {
         let Self { local, members, zones, effects, .. } = self;
         let rng = &mut effects.rng;
-        let wanted = |member: &Member| member.name != local.name && errand.suits(member) && wanted(member);
+        let wanted = |member: &Member| member.name != local.name && traffic.is_eligible(member) && wanted(member);
         let Some(home) = zones.home.as_ref().filter(|_| count > 0) else { return members.random(count, rng, wanted) };
-        let crossing = &mut zones.crossings[errand as usize];
-        if crossing.made.is_none() {
+        let crossing = &mut zones.candidate_cache[traffic as usize];
+        if crossing.built_at.is_none() {
             crossing.turns = [rng.random_range(0..1 << 16), rng.random_range(0..MAX_ZONES)];
         }
-        zones.must_ask |= crossing.look(errand, home, &local.name, members) && errand == Errand::Gossip;
+        zones.needs_push_pull |= crossing.refresh(traffic, home, &local.name, members) && traffic == Traffic::Gossip;
         effects.stats.zone_choices += 1;
         effects.stats.zone_choices_without_bridge += u64::from(crossing.has_gap);
         let turn = crossing.turns[0];
@@ -39,16 +39,16 @@ impl Shared {
         let mut chosen = Vec::with_capacity(count);
         if crossing.is_bridge && (count > 1 || turn.is_multiple_of(2)) {
             chosen.extend(crossing.next_zone(members, rng, &wanted));
-        } else if errand.repairs() && !crossing.is_bridge && turn.is_multiple_of(crossing.mates.max(1)) {
-            chosen = members.random(1, rng, |member| wanted(member) && home.is_apart(member));
+        } else if traffic.repairs() && !crossing.is_bridge && turn.is_multiple_of(crossing.zone_size.max(1)) {
+            chosen = members.random(1, rng, |member| wanted(member) && home.is_in_other_zone(member));
         }
-        let inside = some_of(&crossing.near, count - chosen.len(), members, rng, &wanted);
+        let inside = sample(&crossing.near, count - chosen.len(), members, rng, &wanted);
         let is_alone = inside.is_empty();
         chosen.extend(inside);
         if is_alone && crossing.is_bridge {
             // A bridge that is alone in its zone picks all of its targets in other zones.
             let rest = |member: &Member| wanted(member) && chosen.iter().all(|one| one.name != member.name);
-            let more = some_of(&crossing.far.concat(), count - chosen.len(), members, rng, &rest);
+            let more = sample(&crossing.far.concat(), count - chosen.len(), members, rng, &rest);
             chosen.extend(more);
         }
         chosen
@@ -63,13 +63,13 @@ impl Shared {
         told: &[Arc<Member>],
         wanted: impl Fn(&Member) -> bool,
     ) -> Vec<Arc<Member>> {
-        let knows = |apart| told.iter().any(|one| one.reads_own_types() && self.zones.are_apart(one) == apart);
+        let knows = |apart| told.iter().any(|one| one.reads_own_types() && self.zones.is_in_other_zone(one) == apart);
         let (zones_count, known) = (self.zones.home.is_some(), [knows(false), knows(true)]);
         if known[0] && (known[1] || !zones_count) {
             return Vec::new();
         }
-        let mut more = self.choose(Errand::OwnTypes, 1 + usize::from(zones_count), wanted);
-        more.retain(|one| !known[usize::from(self.zones.are_apart(one))]);
+        let mut more = self.choose(Traffic::OwnTypes, 1 + usize::from(zones_count), wanted);
+        more.retain(|one| !known[usize::from(self.zones.is_in_other_zone(one))]);
         more
     }
 
@@ -83,7 +83,8 @@ impl Shared {
         };
         let Some(home) = &zones.home else { return members.random(count, rng, wanted) };
         let there = target.place().map(|place| place.zone);
-        let is_on_the_way = |member: &Member| !home.is_apart(member) || member.place().map(|place| place.zone) == there;
+        let is_on_the_way =
+            |member: &Member| !home.is_in_other_zone(member) || member.place().map(|place| place.zone) == there;
         let mut helpers =
             members.random(count.saturating_sub(1), rng, |member| wanted(member) && is_on_the_way(member));
         let more = members.random(count - helpers.len(), rng, |member| {
@@ -101,7 +102,7 @@ impl Shared {
     /// Records the path of a successful probe, so that a bridge can detect that it is cut off from other zones.
     pub(in crate::swim) fn answered_by(&mut self, name: &NodeName, way: ProbeWay) {
         let is_bridge = self.zones.home.as_ref().is_some_and(|home| home.role == NodeRole::Bridge);
-        if !is_bridge || !self.members.get(name).is_some_and(|member| self.zones.are_apart(member)) {
+        if !is_bridge || !self.members.get(name).is_some_and(|member| self.zones.is_in_other_zone(member)) {
             return;
         }
         self.zones.detours = if way == ProbeWay::Packets { 0 } else { self.zones.detours.saturating_add(1) };

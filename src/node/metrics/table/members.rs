@@ -114,7 +114,7 @@ pub(super) static METRICS: &[Metric] = &[
         &["reason"],
         |node| {
             let refused = node.members()?.refused.iter().map(|(reason, count)| (*reason, *count));
-            each(refused.chain([("over_rate", node.moved()?.packets_over_rate)]))
+            each(refused.chain([("over_rate", node.traffic()?.packets_over_rate)]))
         },
     ),
     counter(

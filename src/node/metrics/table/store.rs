@@ -7,16 +7,16 @@ use super::{bare_counter, counter, gauge, histogram};
 pub(super) static METRICS: &[Metric] = &[
     // Broadcasts and push/pulls.
     counter("memberlist_client_received_broadcasts", "Key updates received by gossip", &[], |node| {
-        one(node.kept()?.received)
+        one(node.store_counters()?.received)
     }),
     counter("memberlist_client_received_broadcasts_bytes", "Bytes of key updates received by gossip", &[], |node| {
-        one(node.kept()?.received_bytes)
+        one(node.store_counters()?.received_bytes)
     }),
     counter(
         "memberlist_client_received_broadcasts_invalid",
         "Received key updates that could not be decoded or were for keys unknown to this node",
         &[],
-        |node| one(node.kept()?.received_invalid),
+        |node| one(node.store_counters()?.received_invalid),
     ),
     counter(
         "memberlist_client_received_broadcasts_dropped",
@@ -28,19 +28,19 @@ pub(super) static METRICS: &[Metric] = &[
         "memberlist_client_state_pushes",
         "Full states received in push/pull exchanges (dskit calls these pushes)",
         &[],
-        |node| one(node.kept()?.states),
+        |node| one(node.store_counters()?.states),
     ),
     counter("memberlist_client_state_pushes_bytes", "Bytes of full states received", &[], |node| {
-        one(node.kept()?.state_bytes)
+        one(node.store_counters()?.state_bytes)
     }),
     counter(
         "memberlist_client_state_pulls",
         "Full states sent in push/pull exchanges (dskit calls these pulls)",
         &[],
-        |node| one(node.kept()?.states_sent),
+        |node| one(node.store_counters()?.states_sent),
     ),
     counter("memberlist_client_state_pulls_bytes", "Bytes of full states sent", &[], |node| {
-        one(node.kept()?.state_bytes_sent)
+        one(node.store_counters()?.state_bytes_sent)
     }),
     // Local writes and stored keys.
     counter("memberlist_client_cas_attempt", "Compare-and-swap attempts in the gossip store", &[], |node| {
@@ -53,7 +53,7 @@ pub(super) static METRICS: &[Metric] = &[
         one(&node.system.gossip.as_ref()?.cas.failures)
     }),
     gauge("memberlist_client_kv_store_count", "Keys in the gossip store, including deleted keys", &[], |node| {
-        let kept = node.kept()?;
+        let kept = node.store_counters()?;
         one(kept.keys + kept.deleted_keys)
     }),
     gauge(
@@ -79,7 +79,7 @@ pub(super) static METRICS: &[Metric] = &[
         "memberlist_client_pending_key_notifications",
         "Changed keys whose watcher notifications are delayed by memberlist.notify_interval",
         &[],
-        |node| one(node.system.gossip.as_ref()?.hub.untold()),
+        |node| one(node.system.gossip.as_ref()?.hub.unnotified()),
     ),
     counter(
         "annulus_entries_refused",
@@ -121,7 +121,7 @@ pub(super) static METRICS: &[Metric] = &[
         "memberlist_propagation_tracker_delay_seconds",
         "Time that beacons (timestamped test messages) from other nodes took to reach this node",
         &[],
-        |node| one(node.system.propagation.as_ref()?.delays.spread()),
+        |node| one(node.system.propagation.as_ref()?.delays.snapshot()),
     ),
     counter("memberlist_propagation_tracker_beacons_published", "Propagation beacons published", &[], |node| {
         one(&node.system.propagation.as_ref()?.published)
@@ -130,7 +130,7 @@ pub(super) static METRICS: &[Metric] = &[
         "memberlist_propagation_tracker_beacons_received",
         "Propagation beacons received from other nodes",
         &[],
-        |node| one(node.system.propagation.as_ref()?.delays.spread().count),
+        |node| one(node.system.propagation.as_ref()?.delays.snapshot().count),
     ),
     counter(
         "annulus_comparisons",

@@ -6,19 +6,19 @@ use super::{counter, gauge};
 
 pub(super) static METRICS: &[Metric] = &[
     counter("memberlist_tcp_transport_incoming_streams", "Streams accepted", &[], |node| {
-        one(node.moved_by_tcp()?.streams_in)
+        one(node.tcp_traffic()?.streams_in)
     }),
     counter("memberlist_tcp_transport_outgoing_streams", "Streams opened", &[], |node| {
-        one(node.moved_by_tcp()?.streams_out)
+        one(node.tcp_traffic()?.streams_out)
     }),
     counter("memberlist_tcp_transport_outgoing_stream_errors", "Streams that could not be opened", &[], |node| {
-        one(node.moved_by_tcp()?.stream_errors)
+        one(node.tcp_traffic()?.stream_errors)
     }),
     counter("memberlist_tcp_transport_packets_received", "Packets received", &[], |node| {
-        one(node.moved_by_tcp()?.packets_in)
+        one(node.tcp_traffic()?.packets_in)
     }),
     counter("memberlist_tcp_transport_packets_received_bytes", "Bytes of packets received", &[], |node| {
-        one(node.moved_by_tcp()?.packet_bytes_in)
+        one(node.tcp_traffic()?.packet_bytes_in)
     }),
     counter("memberlist_tcp_transport_packets_received_errors", "Packets that could not be read", &[], |node| {
         one(node.tcp()?.packets_received_errors)
@@ -27,11 +27,11 @@ pub(super) static METRICS: &[Metric] = &[
         "memberlist_tcp_transport_packets_dropped",
         "Outgoing packets dropped because earlier packets were still being sent",
         &[],
-        |node| one(node.moved_by_tcp()?.packets_dropped),
+        |node| one(node.tcp_traffic()?.packets_dropped),
     ),
-    counter("memberlist_tcp_transport_packets_sent", "Packets sent", &[], |node| one(node.moved_by_tcp()?.packets_out)),
+    counter("memberlist_tcp_transport_packets_sent", "Packets sent", &[], |node| one(node.tcp_traffic()?.packets_out)),
     counter("memberlist_tcp_transport_packets_sent_bytes", "Bytes of packets sent", &[], |node| {
-        one(node.moved_by_tcp()?.packet_bytes_out)
+        one(node.tcp_traffic()?.packet_bytes_out)
     }),
     counter("memberlist_tcp_transport_packets_sent_errors", "Packets that could not be sent", &[], |node| {
         one(node.tcp()?.packets_sent_errors)
@@ -56,13 +56,13 @@ pub(super) static METRICS: &[Metric] = &[
         "annulus_tls_handshakes",
         "Connections established between members, by kind: full handshake, resumed handshake or plaintext",
         &["direction", "kind"],
-        |node| labelled(node.handshakes()?.all_done()),
+        |node| labelled(node.handshakes()?.established_counts()),
     ),
     counter(
         "annulus_tls_handshake_failures",
         "Connections between members that failed because TLS could not be established",
         &["direction", "reason"],
-        |node| labelled(node.handshakes()?.all_failed()),
+        |node| labelled(node.handshakes()?.failure_counts()),
     ),
     gauge(
         "annulus_tls_certificate_expiry_timestamp_seconds",
@@ -71,24 +71,24 @@ pub(super) static METRICS: &[Metric] = &[
         |node| each(node.certificate_expiries()),
     ),
     counter("memberlist_udp_received_bytes", "Bytes of packets received", &[], |node| {
-        one(node.moved_by_udp()?.packet_bytes_in)
+        one(node.udp_traffic()?.packet_bytes_in)
     }),
     counter("memberlist_udp_sent_bytes", "Bytes of packets sent", &[], |node| {
-        one(node.moved_by_udp()?.packet_bytes_out)
+        one(node.udp_traffic()?.packet_bytes_out)
     }),
-    counter("annulus_packets_received", "Packets received", &[], |node| one(node.moved()?.packets_in)),
-    counter("annulus_packets_sent", "Packets sent", &[], |node| one(node.moved()?.packets_out)),
+    counter("annulus_packets_received", "Packets received", &[], |node| one(node.traffic()?.packets_in)),
+    counter("annulus_packets_sent", "Packets sent", &[], |node| one(node.traffic()?.packets_out)),
     counter("annulus_packets_dropped", "Packets dropped because a queue or a socket buffer was full", &[], |node| {
-        one(node.moved()?.packets_dropped + node.gossip()?.transport.queue.dropped())
+        one(node.traffic()?.packets_dropped + node.gossip()?.transport.queue.dropped())
     }),
-    counter("annulus_streams_accepted", "Streams accepted", &[], |node| one(node.moved()?.streams_in)),
-    counter("annulus_streams_opened", "Streams opened", &[], |node| one(node.moved()?.streams_out)),
+    counter("annulus_streams_accepted", "Streams accepted", &[], |node| one(node.traffic()?.streams_in)),
+    counter("annulus_streams_opened", "Streams opened", &[], |node| one(node.traffic()?.streams_out)),
     counter("annulus_streams_refused", "Incoming streams rejected, by reason", &["reason"], |node| {
-        let moved = node.moved()?;
+        let traffic = node.traffic()?;
         let over_limits = [
-            ("too_many", moved.streams_over_total),
-            ("too_many_from_address", moved.streams_over_source),
-            ("too_often", moved.streams_over_rate),
+            ("too_many", traffic.streams_over_total),
+            ("too_many_from_address", traffic.streams_over_source),
+            ("too_often", traffic.streams_over_rate),
         ];
         each(over_limits.into_iter().chain(node.gossip()?.transport.streams.refused()))
     }),

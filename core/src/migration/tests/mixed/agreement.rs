@@ -4,13 +4,13 @@
 use rand::RngExt as _;
 
 use super::churn::{BEGINS_WITHIN, OVER_WITHIN};
-use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, Side, Spec, Tally, check, differences, instances, millis, secs, seeds};
+use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, Side, Spec, Stats, check, differences, instances, millis, secs, seeds};
 
 const ANNULUS: &[Kind] = &[Kind::Plain, Kind::Wired];
 const WITH_GO: &[Kind] = &[Kind::Plain, Kind::Wired, Kind::Wired, Kind::GoPlain, Kind::GoWired];
 
 /// Takes a mixed fleet through each step of a migration, and checks the property after each.
-fn agreement(seed: u64, tally: &mut Tally) -> Result<(), String> {
+fn agreement(seed: u64, tally: &mut Stats) -> Result<(), String> {
     let mut fleet = Fleet::new(seed);
     let kinds = if seed.is_multiple_of(2) { ANNULUS } else { WITH_GO };
     for spec in [Spec::instance(Kind::Wired), Spec::reader(Kind::Wired)] {

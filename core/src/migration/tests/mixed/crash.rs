@@ -2,9 +2,9 @@
 
 use rand::RngExt as _;
 
-use super::{Fleet, Kind, Side, Spec, Tally, check, differences, instances, secs, seeds};
+use super::{Fleet, Kind, Side, Spec, Stats, check, differences, instances, secs, seeds};
 
-fn crash(seed: u64, tally: &mut Tally) -> Result<(), String> {
+fn crash(seed: u64, tally: &mut Stats) -> Result<(), String> {
     let mut fleet = Fleet::new(seed);
     let spec = Spec::instance(Kind::Wired);
     fleet.set_file(Side::B, true, 1);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rand::RngExt as _;
 
 use super::churn::OVER_WITHIN;
-use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, Side, Spec, Tally, check, differences, instances, millis, secs, seeds};
+use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, Side, Spec, Stats, check, differences, instances, millis, secs, seeds};
 use crate::migration::FlipVerdict;
 use crate::ring::{Desc, Instance, InstanceState};
 
@@ -152,7 +152,7 @@ impl Scenario {
     }
 
     /// Counts the verdict of a settled fleet that has not flipped, if all its instances are running, wired Annulus nodes.
-    fn count_refusal(&self, tally: &mut Tally) {
+    fn count_refusal(&self, tally: &mut Stats) {
         let fleet = &self.fleet;
         let wired = |node: &&super::Node| node.spec.kind == Kind::Wired && node.spec.follows;
         let running = fleet.nodes.iter().filter(|node| node.process.is_some() && node.spec.joins);
@@ -169,7 +169,7 @@ impl Scenario {
     }
 }
 
-fn soundness(seed: u64, tally: &mut Tally) -> Result<(), String> {
+fn soundness(seed: u64, tally: &mut Stats) -> Result<(), String> {
     let mut flipped = Scenario::new(seed);
     let safe = flipped.await_safe_verdict();
     tally.add(&flipped.fleet.tally);

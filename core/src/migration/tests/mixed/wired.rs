@@ -100,10 +100,10 @@ impl Fleet {
         while let Some(output) = self.wired(n).core.poll_output() {
             match output {
                 Output::RunOp { id, side } => self.run_write(n, id, side),
-                Output::RunOpOnLast { id, base } => {
+                Output::RunOpOnCached { id, base } => {
                     let (base, now) = (base.as_ref().map(ring_of), self.now(n));
                     let delta = self.edit(n, id, base).and_then(|ring| ring.delta(base, now)).map(Value::new);
-                    self.wired(n).core.handle(now, Input::OpOnLastDone { id, delta });
+                    self.wired(n).core.handle(now, Input::OpOnCachedDone { id, delta });
                 }
                 Output::Reply { id, verdict: Verdict::Done } => self.reply(n, id, Ok(())),
                 Output::Reply { id, verdict: Verdict::Failed(error) } => self.reply(n, id, Err(error.to_string())),
@@ -187,7 +187,7 @@ impl Fleet {
     /// Schedules a delivery if node `n` watches `side`.
     pub(super) fn notify(&mut self, n: usize, side: Side) {
         let Some(wired) = self.nodes[n].process.as_mut().and_then(|process| process.wired.as_mut()) else { return };
-        if wired.view.primary != side || wired.join.waits() || std::mem::replace(&mut wired.watch.pending, true) {
+        if wired.view.primary != side || wired.join.is_held() || std::mem::replace(&mut wired.watch.pending, true) {
             return;
         }
         let generation = wired.view.generation;

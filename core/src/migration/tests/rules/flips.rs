@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn flip_carries_over_known_values_before_swapping_the_primary() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreKind::Memberlist));
     let (id, side, sent) = bench.join();
@@ -20,7 +20,7 @@ fn flip_carries_over_known_values_before_swapping_the_primary() {
 
 #[test]
 fn writes_during_the_carry_over_are_carried_over_too() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreKind::Memberlist));
     let id = bench.join().0;
@@ -37,7 +37,7 @@ fn writes_during_the_carry_over_are_carried_over_too() {
 
 #[test]
 fn key_first_read_during_the_flip_stays_visible() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.runtime(to(StoreKind::Memberlist));
     assert_eq!(bench.view().primary, Side::B, "there was nothing to carry over");
     let late = bench.core.read(bench.now, &key(), Side::A, Some(delta("a"))).unwrap();
@@ -51,8 +51,8 @@ fn key_first_read_during_the_flip_stays_visible() {
 }
 
 /// Returns a mirroring core that knows the key and has started a flip, and its pending request to the old primary.
-fn surveying() -> (Bench, TaskId) {
-    let mut bench = Bench::dual();
+fn surveying() -> (Harness, TaskId) {
+    let mut bench = Harness::dual();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreKind::Memberlist));
     let [(id, Side::A, Task::List { .. })] = bench.tasks()[..] else { panic!("{:?}", bench.tasks()) };
@@ -103,7 +103,7 @@ fn key_listing_continues_when_mirroring_is_disabled_midway() {
 
 #[test]
 fn busy_node_flips_despite_continuous_updates() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.deliver(Side::A, delta("0"));
     bench.runtime(to(StoreKind::Memberlist));
     for round in 1..10 {
@@ -119,8 +119,8 @@ fn busy_node_flips_despite_continuous_updates() {
 }
 
 /// A core that has flipped while a write was in flight on A.
-fn flipped_in_flight() -> Bench {
-    let mut bench = Bench::new();
+fn flipped_in_flight() -> Harness {
+    let mut bench = Harness::new();
     bench.op(OpKind::Cas);
     bench.runtime(to(StoreKind::Memberlist));
     assert_eq!(bench.view().primary, Side::B);
@@ -149,7 +149,7 @@ fn write_rejected_by_the_new_primary_fails_and_stays_in_the_outbox() {
 
 #[test]
 fn a_deletion_that_finishes_on_the_old_primary_is_in_the_new_one_before_it_is_acknowledged() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.op(OpKind::Delete);
     bench.runtime(to(StoreKind::Memberlist));
     bench.done(Side::A, Ok(OpEffect::Deleted));
@@ -191,13 +191,13 @@ fn an_operation_that_hangs_on_the_old_primary_runs_on_the_new_one_after_a_while(
 
 #[test]
 fn reverting_a_pending_flip_cancels_it() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreKind::Memberlist));
     let id = bench.join().0;
     bench.task_done(id, Err(down(StoreKind::Memberlist)));
     bench.runtime(to(StoreKind::Consul));
-    assert!(bench.said(|event| *event == MigrationEvent::FlipCancelled { stays: StoreKind::Consul }));
+    assert!(bench.emitted(|event| *event == MigrationEvent::FlipCancelled { stays: StoreKind::Consul }));
     let view = bench.view();
     assert_eq!((view.primary, view.generation, view.phase), (Side::A, 0, Phase::Wired));
     assert_eq!(bench.core.outbox_len(), 0, "a cancelled carry-over is not sent");
@@ -217,15 +217,15 @@ fn write_waiting_for_the_new_primary_completes_when_the_flip_is_reverted() {
 
 #[test]
 fn late_value_from_the_old_primary_is_joined_into_the_new_one() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.runtime(to(StoreKind::Memberlist));
     bench.deliver(Side::A, delta("late"));
     assert_eq!((bench.join().1, bench.join().2), (Side::B, map("late")));
 }
 
 /// Returns a core that flipped while a write with a known delta was unanswered on A.
-fn flipped_with_intent() -> Bench {
-    let mut bench = Bench::new();
+fn flipped_with_intent() -> Harness {
+    let mut bench = Harness::new();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
     bench.runtime(to(StoreKind::Memberlist));
@@ -253,5 +253,5 @@ fn retry_on_the_new_primary_does_not_reuse_the_first_attempts_intent() {
     bench.wait(secs(2));
     assert_eq!(bench.runs_on(), Some(Side::B));
     bench.done(Side::B, Err(down(StoreKind::Memberlist)));
-    assert!(bench.out.iter().any(|output| matches!(output, Output::RunOpOnLast { .. })), "{:?}", bench.out);
+    assert!(bench.out.iter().any(|output| matches!(output, Output::RunOpOnCached { .. })), "{:?}", bench.out);
 }

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn empty_runtime_config_changes_nothing() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     let before = bench.view();
     bench.runtime(RuntimeMulti::default());
     assert!(bench.out.is_empty());
@@ -13,19 +13,19 @@ fn empty_runtime_config_changes_nothing() {
 
 #[test]
 fn runtime_config_with_an_unknown_store_or_invalid_content_is_rejected_with_an_event() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.runtime(RuntimeMulti { primary: Some(StoreKind::Etcd), mirror_enabled: Some(true) });
-    assert!(bench.said(|event| matches!(event, MigrationEvent::RuntimeRefused { .. })));
+    assert!(bench.emitted(|event| matches!(event, MigrationEvent::RuntimeRefused { .. })));
     assert_eq!((bench.out.len(), bench.view().mirror_enabled), (1, false));
     bench.input(Input::RuntimeInvalid("half a file".into()));
-    assert!(bench.said(|event| matches!(event, MigrationEvent::RuntimeRefused { .. })));
+    assert!(bench.emitted(|event| matches!(event, MigrationEvent::RuntimeRefused { .. })));
     assert_eq!(bench.out.len(), 1);
 }
 
 #[test]
 fn a_node_that_waits_for_its_runtime_configuration_holds_operations_and_starts_on_the_right_primary() {
     let config = MultiConfig { wait_for_runtime: true, ..MultiConfig::default() };
-    let mut bench = Bench::with(config.clone());
+    let mut bench = Harness::with(config.clone());
     bench.op(OpKind::Cas);
     assert!(bench.out.is_empty() && bench.view().waiting_for_runtime);
     bench.input(Input::RuntimeInvalid("half a file".into()));
@@ -33,7 +33,7 @@ fn a_node_that_waits_for_its_runtime_configuration_holds_operations_and_starts_o
     bench.runtime(to(StoreKind::Memberlist));
     assert_eq!(bench.runs_on(), Some(Side::B));
 
-    let mut bench = Bench::with(config);
+    let mut bench = Harness::with(config);
     bench.op(OpKind::Cas);
     bench.runtime(RuntimeMulti::default());
     assert_eq!(bench.runs_on(), Some(Side::A), "an empty config ends the wait");
@@ -42,7 +42,7 @@ fn a_node_that_waits_for_its_runtime_configuration_holds_operations_and_starts_o
 #[test]
 fn shutdown_drains_the_outbox_or_reports_the_remainder() {
     for answers in [true, false] {
-        let mut bench = Bench::dual();
+        let mut bench = Harness::dual();
         bench.op(OpKind::Cas);
         bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
         let id = bench.join().0;
@@ -55,7 +55,7 @@ fn shutdown_drains_the_outbox_or_reports_the_remainder() {
             bench.wait(secs(3));
         }
         let left = usize::from(!answers);
-        assert!(bench.said(|event| *event == MigrationEvent::ShutdownDrained { left }));
+        assert!(bench.emitted(|event| *event == MigrationEvent::ShutdownDrained { left }));
         assert!(matches!(bench.out.last(), Some(Output::Drained)));
         bench.op(OpKind::Get);
         assert_eq!(bench.reply(), Some(false), "operations fail after shutdown");
@@ -64,7 +64,7 @@ fn shutdown_drains_the_outbox_or_reports_the_remainder() {
 
 #[test]
 fn intent_of_unknown_outcome_is_in_the_outbox_after_an_actor_restart() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
     let config = bench.core.shared.config.clone();
@@ -79,7 +79,7 @@ fn intent_of_unknown_outcome_is_in_the_outbox_after_an_actor_restart() {
 
 #[test]
 fn a_dropped_write_of_unknown_outcome_is_mirrored() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
     bench.input(Input::OpDropped { id: ID });
@@ -88,7 +88,7 @@ fn a_dropped_write_of_unknown_outcome_is_mirrored() {
 
 #[test]
 fn a_read_is_never_older_than_what_this_node_acknowledged() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("mine"))));
     let read = bench.read(Some(delta("theirs"))).unwrap();
@@ -98,7 +98,7 @@ fn a_read_is_never_older_than_what_this_node_acknowledged() {
 
 #[test]
 fn the_status_is_plain_json() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreKind::Memberlist));
     let json = serde_json::to_value(bench.core.status(bench.now + secs(4))).unwrap();
@@ -113,7 +113,7 @@ fn the_status_is_plain_json() {
 
 #[test]
 fn cached_value_drops_expired_tombstones() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     let at = u64::try_from(bench.now.unix.as_micros()).unwrap();
     bench.deliver(Side::A, Map::one("gone", at, None).value());
     for (after, kept) in [(120, true), (400, false)] {

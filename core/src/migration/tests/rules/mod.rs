@@ -15,7 +15,7 @@ use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 
 /// A core with its clock and recorded outputs.
-pub(super) struct Bench {
+pub(super) struct Harness {
     pub(super) core: MultiCore,
     pub(super) now: Now,
     pub(super) out: Vec<Output>,
@@ -39,7 +39,7 @@ fn down(store: StoreKind) -> StoreError {
     StoreError::Unavailable { store, reason: "down".into() }
 }
 
-impl Bench {
+impl Harness {
     pub(super) fn with(config: MultiConfig) -> Self {
         let now = Now::read();
         // The continuous comparison has its own tests.
@@ -146,7 +146,7 @@ impl Bench {
         self.core.view()
     }
 
-    pub(super) fn said(&self, wanted: impl Fn(&MigrationEvent) -> bool) -> bool {
+    pub(super) fn emitted(&self, wanted: impl Fn(&MigrationEvent) -> bool) -> bool {
         self.out.iter().any(|output| matches!(output, Output::Event(event) if wanted(event)))
     }
 }

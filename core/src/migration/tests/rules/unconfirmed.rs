@@ -7,8 +7,8 @@ fn unanswered() -> StoreError {
 }
 
 /// Returns a mirroring core whose primary did not respond to a key deletion, and the core's follow-up request.
-fn unconfirmed() -> (Bench, TaskId) {
-    let mut bench = Bench::dual();
+fn unconfirmed() -> (Harness, TaskId) {
+    let mut bench = Harness::dual();
     bench.deliver(Side::A, delta("a"));
     bench.op(OpKind::Delete);
     bench.done(Side::A, Err(unanswered()));
@@ -19,7 +19,7 @@ fn unconfirmed() -> (Bench, TaskId) {
 }
 
 /// Returns the pending request, if any, that checks whether the old primary has the key.
-fn asked(bench: &Bench) -> Option<TaskId> {
+fn asked(bench: &Harness) -> Option<TaskId> {
     bench.tasks().into_iter().find_map(|(id, side, task)| match task {
         Task::Exists { .. } => {
             assert_eq!(side, Side::A);
@@ -29,7 +29,7 @@ fn asked(bench: &Bench) -> Option<TaskId> {
     })
 }
 
-fn deletes_in_b(bench: &Bench) -> bool {
+fn deletes_in_b(bench: &Harness) -> bool {
     bench.tasks().iter().any(|(_, side, task)| *side == Side::B && matches!(task, Task::Delete { .. }))
 }
 
@@ -136,7 +136,7 @@ fn unconfirmed_delete_does_not_block_a_flip_and_is_abandoned_soon_after() {
 
 #[test]
 fn cancelled_delete_hanging_on_the_old_primary_is_checked_there() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Delete);
     bench.runtime(to(StoreKind::Memberlist));
     bench.wait(secs(2));

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn without_mirroring_a_write_goes_to_the_primary_only() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.op(OpKind::Cas);
     assert_eq!(bench.runs_on(), Some(Side::A));
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
@@ -14,7 +14,7 @@ fn without_mirroring_a_write_goes_to_the_primary_only() {
 
 #[test]
 fn a_write_is_acknowledged_with_the_primary_and_mirrored_at_the_same_time() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     assert_eq!(bench.reply(), Some(true));
@@ -24,7 +24,7 @@ fn a_write_is_acknowledged_with_the_primary_and_mirrored_at_the_same_time() {
 
 #[test]
 fn outbox_keeps_one_entry_per_key_and_merges_later_writes() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     for name in ["a", "b", "c"] {
         bench.op(OpKind::Cas);
         bench.done(Side::A, Ok(OpEffect::Written(delta(name))));
@@ -38,13 +38,13 @@ fn outbox_keeps_one_entry_per_key_and_merges_later_writes() {
     let (id, _, sent) = bench.join();
     assert_eq!(sent.0.len(), 3, "joined");
     bench.task_done(id, Ok(TaskResult::Done));
-    assert!(bench.said(|event| matches!(event, MigrationEvent::OutboxDrained { store: StoreKind::Memberlist })));
+    assert!(bench.emitted(|event| matches!(event, MigrationEvent::OutboxDrained { store: StoreKind::Memberlist })));
     assert_eq!(bench.core.outbox_len(), 0);
 }
 
 #[test]
 fn a_failed_mirror_write_is_retried_for_ever_with_growing_delays() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     let mut last = Duration::ZERO;
@@ -63,7 +63,7 @@ fn a_failed_mirror_write_is_retried_for_ever_with_growing_delays() {
 
 #[test]
 fn outbox_retries_rotate_between_failing_keys() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     let (first, _, busy) = bench.join();
@@ -82,7 +82,7 @@ fn outbox_retries_rotate_between_failing_keys() {
 
 #[test]
 fn an_undecodable_key_of_the_secondary_does_not_hold_back_the_others() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     let id = bench.join().0;
@@ -94,7 +94,7 @@ fn an_undecodable_key_of_the_secondary_does_not_hold_back_the_others() {
 
 #[test]
 fn mirrored_delete_supersedes_earlier_writes_and_precedes_later_ones() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("before"))));
     let id = bench.join().0;
@@ -115,7 +115,7 @@ fn mirrored_delete_supersedes_earlier_writes_and_precedes_later_ones() {
 
 #[test]
 fn a_failed_write_with_a_known_delta_still_goes_to_the_secondary() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
     assert!(bench.tasks().is_empty(), "the primary may still refuse it");
@@ -125,7 +125,7 @@ fn a_failed_write_with_a_known_delta_still_goes_to_the_secondary() {
 
 #[test]
 fn conflicting_write_is_not_mirrored_but_the_key_is_rechecked() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
     bench.done(Side::A, Err(StoreError::Conflict { key: "ring".into(), attempts: 10 }));
@@ -135,7 +135,7 @@ fn conflicting_write_is_not_mirrored_but_the_key_is_rechecked() {
 
 #[test]
 fn a_primary_that_leaves_a_write_unanswered_does_not_starve_the_secondary() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
     bench.wait(secs(2));
@@ -144,23 +144,23 @@ fn a_primary_that_leaves_a_write_unanswered_does_not_starve_the_secondary() {
 
 #[test]
 fn heartbeat_still_reaches_the_secondary_when_the_primary_is_unreadable() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.deliver(Side::A, delta("seen"));
     bench.op(OpKind::Cas);
     bench.done(Side::A, Err(down(StoreKind::Consul)));
     let base = bench.out.iter().find_map(|output| match output {
-        Output::RunOpOnLast { base, .. } => base.clone(),
+        Output::RunOpOnCached { base, .. } => base.clone(),
         _ => None,
     });
     assert_eq!(Map::of(&base.unwrap()), &map("seen"));
     assert_eq!(bench.reply(), None);
-    bench.input(Input::OpOnLastDone { id: ID, delta: Some(delta("beat")) });
+    bench.input(Input::OpOnCachedDone { id: ID, delta: Some(delta("beat")) });
     assert_eq!((bench.reply(), bench.join().2), (Some(false), map("beat")));
 }
 
 #[test]
 fn a_dead_primary_without_mirroring_only_fails_the_write() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Err(down(StoreKind::Consul)));
     assert_eq!((bench.reply(), bench.tasks().len()), (Some(false), 0));
@@ -168,7 +168,7 @@ fn a_dead_primary_without_mirroring_only_fails_the_write() {
 
 #[test]
 fn backfill_copies_missing_entries_and_verifies_them_by_reading_back() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.runtime(mirror(true));
     let list = bench.tasks()[0].0;
     bench.task_done(list, Ok(TaskResult::Keys(vec!["ring".into()])));
@@ -186,13 +186,13 @@ fn backfill_copies_missing_entries_and_verifies_them_by_reading_back() {
     let mut both = map("a");
     both.merge(&map("own"));
     bench.task_done(check, Ok(TaskResult::Value(Some(both.value()))));
-    assert!(bench.said(|event| *event == MigrationEvent::BackfillVerified { keys: 1, joined: 1 }));
+    assert!(bench.emitted(|event| *event == MigrationEvent::BackfillVerified { keys: 1, joined: 1 }));
     assert!(bench.core.status(bench.now).backfill.verified);
 }
 
 #[test]
 fn backfill_keeps_retrying_while_the_primary_is_down() {
-    let mut bench = Bench::new();
+    let mut bench = Harness::new();
     bench.runtime(mirror(true));
     for _ in 0..20 {
         let list = bench.tasks()[0].0;
@@ -205,7 +205,7 @@ fn backfill_keeps_retrying_while_the_primary_is_down() {
 
 #[test]
 fn disabling_the_mirror_still_sends_queued_writes() {
-    let mut bench = Bench::dual();
+    let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     let id = bench.join().0;

@@ -2,7 +2,7 @@
 
 use rand::RngExt as _;
 
-use super::super::world::Want;
+use super::super::world::UserOp;
 use super::*;
 
 /// Flips all nodes within `skew`. Reports the statistics, and the time from first to last flip over all runs.
@@ -111,13 +111,13 @@ pub(super) fn a_join_a_leave_and_a_forget_in_the_second_of_the_flip() {
         let at = now(&mut world);
         world.plan(at, |world| {
             world.tally.fault("instance forgotten");
-            world.user(1, RING, Want::Remove("node-2".into()));
+            world.user(1, RING, UserOp::Remove("node-2".into()));
         });
         // Node 3 leaves: it removes its instance, and drains.
         let at = now(&mut world);
         world.plan(at, |world| {
             world.tally.fault("node left");
-            world.user(3, RING, Want::Remove("node-3".into()));
+            world.user(3, RING, UserOp::Remove("node-3".into()));
         });
         world.plan(at + secs(3), |world| world.input(3, super::super::super::Input::Shutdown { drain: secs(5) }));
         // A new one starts, with the static configuration, and reads the runtime file soon.
@@ -173,8 +173,8 @@ pub(super) fn a_clock_that_is_two_hours_off_on_one_node() {
         });
         let removed = secs(FLIP) + world.upto(6000);
         world.plan(removed, move |world| {
-            world.user(other, RING, Want::Remove("by-the-wrong-clock".into()));
-            world.user(wrong, RING, Want::Remove("by-a-right-clock".into()));
+            world.user(other, RING, UserOp::Remove("by-the-wrong-clock".into()));
+            world.user(wrong, RING, UserOp::Remove("by-a-right-clock".into()));
         });
         world.run_until(secs(FLIP + 10));
         let mut world = ends(world, Side::B);

@@ -32,7 +32,7 @@
 //! - Nodes die in the teardown, and start with the old static configuration or the new one:
 //!   `teardown::nodes_die_at_every_point_of_the_teardown`
 //! - A Go node in the fleet: `other_kind::a_go_node_in_the_fleet`
-//! - Known bugs, reintroduced one at a time: `put_back`
+//! - Known bugs, reintroduced one at a time: `known_bugs`
 
 mod flips;
 mod gossip;
@@ -49,7 +49,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::super::{MultiConfig, RuntimeMulti, Side};
-use super::world::{Fault, RING, Tally, World, millis, mirror, secs, to};
+use super::world::{Fault, RING, Stats, World, millis, mirror, secs, to};
 use crate::kv::StoreKind::{Consul, Memberlist};
 
 /// A key that is written once.
@@ -68,7 +68,7 @@ pub(crate) fn config() -> MultiConfig {
 }
 
 thread_local! {
-    /// The bug reintroduced in this thread's scenarios. See `put_back`.
+    /// The bug reintroduced in this thread's scenarios. See `known_bugs`.
     static FAULT: Cell<Fault> = const { Cell::new(Fault::None) };
 }
 
@@ -127,11 +127,11 @@ fn any(world: &mut World) -> usize {
 }
 
 /// The statistics of all scenarios that ran in this process.
-static FIGURES: Mutex<BTreeMap<&'static str, Tally>> = Mutex::new(BTreeMap::new());
+static FIGURES: Mutex<BTreeMap<&'static str, Stats>> = Mutex::new(BTreeMap::new());
 
 /// Runs a scenario with each seed and returns the statistics. Fails at the first seed with a violation.
-fn seeds(scenario: &'static str, run: impl Fn(u64) -> World) -> Tally {
-    let mut all = Tally::default();
+fn seeds(scenario: &'static str, run: impl Fn(u64) -> World) -> Stats {
+    let mut all = Stats::default();
     for seed in 0..SEEDS {
         let world = run(seed);
         let shown: Vec<_> = world.violations.iter().take(4).collect();
@@ -144,7 +144,7 @@ fn seeds(scenario: &'static str, run: impl Fn(u64) -> World) -> Tally {
     all
 }
 
-fn line(tally: &Tally) -> String {
+fn line(tally: &Stats) -> String {
     let kinds: Vec<_> = tally.faults.iter().map(|(what, times)| format!("{times} × {what}")).collect();
     format!(
         "{} runs, {} flips, {} acknowledged writes, {} failed, {} lost, {} false LEFT, {} older reads, {} taken along \
@@ -227,7 +227,7 @@ fn totals() {
     }
     let figures = FIGURES.lock().unwrap_or_else(PoisonError::into_inner);
     assert!(figures.len() >= ALL.len(), "every scenario records statistics");
-    let mut total = Tally::default();
+    let mut total = Stats::default();
     figures.values().for_each(|tally| total.add(tally));
     let harm: u64 = total.faults.values().sum();
     println!("totals: {} scenarios, {harm} times harm, {}", figures.len(), line(&total));

@@ -34,7 +34,7 @@ pub(super) fn late_consul_responses_never_mark_an_instance_as_left() {
 /// Phase boundaries: mirror on, backfill, start of the flip, during the flip, mirror off and on, rollback.
 const BOUNDARIES: [u64; 10] = [7, 8, 9, 15, 16, 17, 19, 25, 33, 34];
 
-fn down_at_each_boundary(scenario: &'static str, down: [bool; 2]) -> Tally {
+fn down_at_each_boundary(scenario: &'static str, down: [bool; 2]) -> Stats {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 4000);
         let at = secs(BOUNDARIES[(seed % 10) as usize]) + world.upto(1000);
@@ -104,7 +104,7 @@ pub(super) fn both_stores_are_down_at_each_phase_boundary() {
 }
 
 /// Restores Consul to a snapshot from a few seconds earlier, in one of the phases.
-fn set_back(scenario: &'static str, reset: bool) -> Tally {
+fn set_back(scenario: &'static str, reset: bool) -> Stats {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 6000);
         // Before the mirror, while both are written, within the skew of the flip, after it.

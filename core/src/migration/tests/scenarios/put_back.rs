@@ -6,7 +6,7 @@ use super::super::fleet::{migration, plain_swap, starved};
 use super::*;
 
 /// The scenarios that fail with the fault.
-fn noticed_by(fault: Fault, scenarios: &[(&'static str, fn())]) -> Vec<&'static str> {
+fn detected_by(fault: Fault, scenarios: &[(&'static str, fn())]) -> Vec<&'static str> {
     FAULT.set(fault);
     let failed = |(name, scenario): &(&'static str, fn())| catch_unwind(*scenario).is_err().then_some(*name);
     let names = scenarios.iter().filter_map(failed).collect();
@@ -15,11 +15,11 @@ fn noticed_by(fault: Fault, scenarios: &[(&'static str, fn())]) -> Vec<&'static 
 }
 
 /// Returns how many of the first seeds detect a bug.
-fn noticed(fault: Fault, run: impl Fn(u64, Fault) -> World) -> usize {
-    noticed_in(20, fault, run)
+fn detections(fault: Fault, run: impl Fn(u64, Fault) -> World) -> usize {
+    detections_in(20, fault, run)
 }
 
-fn noticed_in(seeds: u64, fault: Fault, run: impl Fn(u64, Fault) -> World) -> usize {
+fn detections_in(seeds: u64, fault: Fault, run: impl Fn(u64, Fault) -> World) -> usize {
     (0..seeds).filter(|seed| !run(*seed, fault).violations.is_empty()).count()
 }
 
@@ -35,7 +35,7 @@ fn every_fault_is_noticed_by_some_scenario() {
         Fault::MirrorOnlyAfterSuccess,
         Fault::NoFirstValue,
     ] {
-        let names = noticed_by(fault, ALL);
+        let names = detected_by(fault, ALL);
         println!("{fault:?}: {} of {}: {}", names.len(), ALL.len(), names.join(", "));
         assert!(!names.is_empty(), "{fault:?}");
     }
@@ -43,22 +43,22 @@ fn every_fault_is_noticed_by_some_scenario() {
 
 #[test]
 fn a_blind_overwrite_is_noticed() {
-    assert!(noticed(Fault::BlindOverwrite, migration) >= 15);
+    assert!(detections(Fault::BlindOverwrite, migration) >= 15);
     let scenario = one_copy::late_consul_responses_never_mark_an_instance_as_left;
-    assert_eq!(noticed_by(Fault::BlindOverwrite, &[("late answers", scenario)]).len(), 1);
+    assert_eq!(detected_by(Fault::BlindOverwrite, &[("late answers", scenario)]).len(), 1);
 }
 
 #[test]
 fn a_backfill_that_removes_by_absence_is_noticed() {
     // This is rare: other instances must join, through gossip or their mirror, between this node's two reads.
-    assert!(noticed_in(240, Fault::RemovalByAbsence, migration) >= 1);
-    assert_eq!(noticed_by(Fault::RemovalByAbsence, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
+    assert!(detections_in(240, Fault::RemovalByAbsence, migration) >= 1);
+    assert_eq!(detected_by(Fault::RemovalByAbsence, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
 }
 
 #[test]
 fn a_flip_without_carry_over_is_noticed() {
-    assert!(noticed(Fault::NoCarryOver, plain_swap) >= 15);
-    assert_eq!(noticed_by(Fault::NoCarryOver, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
+    assert!(detections(Fault::NoCarryOver, plain_swap) >= 15);
+    assert_eq!(detected_by(Fault::NoCarryOver, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn mirror_only_after_success_fault_is_detected() {
     assert!(stale > secs(100), "{stale:?}");
     assert!(fresh < secs(12), "{fresh:?}");
     let scenario = one_copy::the_primary_is_down_at_each_phase_boundary;
-    assert_eq!(noticed_by(Fault::MirrorOnlyAfterSuccess, &[("Consul down", scenario)]).len(), 1);
+    assert_eq!(detected_by(Fault::MirrorOnlyAfterSuccess, &[("Consul down", scenario)]).len(), 1);
 }
 
 /// Runs a swap with the mirror off, in which the first node to flip makes a one-off write.
@@ -87,8 +87,8 @@ fn written_by_the_first(seed: u64, fault: Fault) -> World {
 
 #[test]
 fn a_watch_that_is_moved_without_a_first_value_is_noticed() {
-    assert_eq!(noticed(Fault::None, written_by_the_first), 0);
-    assert!(noticed(Fault::NoFirstValue, written_by_the_first) >= 15);
+    assert_eq!(detections(Fault::None, written_by_the_first), 0);
+    assert!(detections(Fault::NoFirstValue, written_by_the_first) >= 15);
     let scenario = one_copy::etcd_compacts_while_it_is_watched;
-    assert_eq!(noticed_by(Fault::NoFirstValue, &[("compaction", scenario)]).len(), 1);
+    assert_eq!(detected_by(Fault::NoFirstValue, &[("compaction", scenario)]).len(), 1);
 }

@@ -1,6 +1,6 @@
 //! Restarts in every phase, and process kills and actor crashes at every step.
 
-use super::super::world::{Death, SPREAD};
+use super::super::world::{Death, PROPAGATION_BOUND};
 use super::*;
 
 /// A node that starts during a migration: it waits for its runtime file.
@@ -12,7 +12,7 @@ pub(super) fn waiting(seed: u64) -> MultiConfig {
 const PHASES: [u64; 5] = [3, 12, 20, 30, 40];
 
 /// Kills and restarts every node once in each phase. The runtime file is missing for `stale` milliseconds.
-fn restarted(scenario: &'static str, boot: impl Fn(u64) -> MultiConfig, stale: u64) -> Tally {
+fn restarted(scenario: &'static str, boot: impl Fn(u64) -> MultiConfig, stale: u64) -> Stats {
     seeds(scenario, |seed| {
         let mut world = fleet(seed, 3, FAULT.get());
         for n in 0..3 {
@@ -35,7 +35,7 @@ fn restarted(scenario: &'static str, boot: impl Fn(u64) -> MultiConfig, stale: u
             }
         }
         world.run_until(secs(50 + stale / 1000));
-        if world.tally.taken_age > SPREAD {
+        if world.tally.taken_age > PROPAGATION_BOUND {
             world.violations.push(format!("taken along after {:?}", world.tally.taken_age));
         }
         ends(world, Side::A)
@@ -58,15 +58,15 @@ pub(super) fn every_node_restarts_with_the_stale_static_configuration() {
 }
 
 /// Crashes a node while it handles an input. The seed selects the phase and the input.
-fn dies(scenario: &'static str, death: impl Fn(u64) -> Death) -> Tally {
+fn dies(scenario: &'static str, death: impl Fn(u64) -> Death) -> Stats {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 2000);
         world.plan(secs(30), |world| world.runtime_all(to(Consul)));
         let at = secs([MIRROR, FLIP, FLIP + 6, 30, 33][(seed % 5) as usize]);
         let (n, inputs, death) = (any(&mut world), seed / 5, death(seed));
-        world.plan(at, move |world| world.doom(n, inputs, death));
+        world.plan(at, move |world| world.schedule_crash(n, inputs, death));
         world.run_until(secs(44));
-        if world.tally.taken_age > SPREAD {
+        if world.tally.taken_age > PROPAGATION_BOUND {
             world.violations.push(format!("taken along after {:?}", world.tally.taken_age));
         }
         ends(world, Side::A)
@@ -87,7 +87,7 @@ pub(super) fn an_actor_dies_at_every_step() {
 
 /// Kills all nodes together at one of `times` and restarts them within seconds. The central store is down meanwhile,
 /// until one of the `away` durations after the first restart.
-fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Tally {
+fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Stats {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 4000);
         let crash = secs(times[(seed % 3) as usize]) + world.upto(1000);

@@ -1,6 +1,6 @@
 //! The last migration step: a rolling restart onto gossip alone, with crashes along the way.
 
-use super::super::world::{Death, SPREAD, Static};
+use super::super::world::{Death, PROPAGATION_BOUND, Static};
 use super::restarts::waiting;
 use super::*;
 use crate::migration::Input;
@@ -43,8 +43,8 @@ fn roll(world: &mut World, n: usize) {
 }
 
 /// Takes the section out of every runtime file.
-fn section_gone(world: &mut World) {
-    (0..world.nodes.len()).for_each(|n| world.section_gone(n));
+fn remove_runtime_section(world: &mut World) {
+    (0..world.nodes.len()).for_each(|n| world.remove_runtime_section(n));
 }
 
 /// Tears down a migrated fleet and removes the runtime file section at `section_goes`.
@@ -63,7 +63,7 @@ fn torn_down(seed: u64, section_goes: u64) -> World {
             Dies::DrainingNew => (secs(begins), seed / 4 % 6, Static::GossipAlone),
             Dies::After => (secs(begins + 5) + world.upto(3000), seed / 4 % 10, Static::GossipAlone),
         };
-        world.plan(at, move |world| world.doom(n, inputs, Death::Process(back, secs(1))));
+        world.plan(at, move |world| world.schedule_crash(n, inputs, Death::Process(back, secs(1))));
         world.plan(secs(begins), move |world| {
             if dies == Dies::Before && world.nodes[n].doomed.is_none() {
                 world.tally.fault("process killed before its turn in the teardown");
@@ -79,7 +79,7 @@ fn torn_down(seed: u64, section_goes: u64) -> World {
         });
     }
     let rolled = TEARDOWN + 4 * TURN;
-    world.plan(secs(section_goes), section_gone);
+    world.plan(secs(section_goes), remove_runtime_section);
     // Remove the flags too, which restarts each node once more without a section.
     for n in 0..4 {
         world.plan(secs(rolled + 6 + 5 * n as u64), move |world| roll(world, n));
@@ -94,7 +94,7 @@ fn torn_down(seed: u64, section_goes: u64) -> World {
         world.plan(secs(second), nothing_ages_in_gossip);
     }
     world.run_until(secs(over));
-    if world.tally.taken_age > SPREAD {
+    if world.tally.taken_age > PROPAGATION_BOUND {
         world.violations.push(format!("taken along after {:?}", world.tally.taken_age));
     }
     world.settle(false);

@@ -8,7 +8,7 @@ use super::{Acked, Entry, Map, Side, World, secs};
 
 /// Statistics of one or more runs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Stats {
     pub(crate) runs: u64,
     /// The number of injected faults, by kind.
     pub(crate) faults: BTreeMap<&'static str, u64>,
@@ -28,9 +28,9 @@ pub(crate) struct Tally {
 }
 
 /// A write acknowledged longer ago than this has reached another node's replica. Allows for two gossip attempts.
-pub(crate) const SPREAD: Duration = Duration::from_secs(10);
+pub(crate) const PROPAGATION_BOUND: Duration = Duration::from_secs(10);
 
-impl Tally {
+impl Stats {
     pub(crate) fn fault(&mut self, what: &'static str) {
         self.faults(what, 1);
     }
@@ -61,7 +61,7 @@ impl Tally {
 
 impl World {
     /// Returns the statistics of this run.
-    pub(crate) fn figures(&self) -> Tally {
+    pub(crate) fn figures(&self) -> Stats {
         let mut tally = self.tally.clone();
         tally.acked = self.nodes.iter().map(|node| node.acked).sum();
         tally.failed = self.nodes.iter().map(|node| node.failed).sum();
@@ -162,7 +162,7 @@ impl World {
                 let has = |value: Option<&Map>| value.is_some_and(|value| value.has(name, &acked.entry));
                 let other = alone || has(consul.keys.get(key));
                 let both = other && nodes.iter().any(|node| has(node.replica.keys.get(key)));
-                if !both && at - acked.at < SPREAD {
+                if !both && at - acked.at < PROPAGATION_BOUND {
                     acked.lone = true;
                     lone += 1;
                 }

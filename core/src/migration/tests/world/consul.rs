@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::{Call, Ev, Input, Map, OpEffect, Side, Want, World, millis, secs};
+use super::{Call, Input, Map, OpEffect, Side, SimEvent, UserOp, World, millis, secs};
 use crate::kv::StoreError;
 use crate::migration::tests::stores::Snapshot;
 
@@ -16,7 +16,7 @@ impl World {
             self.tally.fault("late answer");
         }
         let ms = if late { self.rng.random_range(1_000..30_000) } else { self.rng.random_range(1..10) };
-        self.push(millis(ms), Ev::Done { at, side: Side::A, result });
+        self.push(millis(ms), SimEvent::Done { at, side: Side::A, result });
     }
 
     pub(super) fn cas_read(&mut self, at: Call, attempt: u32) {
@@ -32,12 +32,12 @@ impl World {
             return self.done(at, Err(error));
         }
         match want {
-            Want::Get => {
+            UserOp::Get => {
                 let value = self.consul.keys.get(&key).cloned();
-                self.got(at.node, Side::A, &key, value);
+                self.on_read(at.node, Side::A, &key, value);
                 return self.done(at, Ok(OpEffect::Read));
             }
-            Want::Delete => {
+            UserOp::Delete => {
                 self.delete_in_consul(&key);
                 return self.done(at, Ok(OpEffect::Deleted));
             }
@@ -50,7 +50,7 @@ impl World {
         };
         self.input(at.node, Input::Intent { id: at.id, delta: delta.value() });
         let after = millis(self.rng.random_range(1..10));
-        self.push(after, Ev::CasWrite { at, attempt, index, key, value, delta });
+        self.push(after, SimEvent::CasWrite { at, attempt, index, key, value, delta });
     }
 
     pub(super) fn cas_write(&mut self, at: Call, attempt: u32, index: u64, key: &Arc<str>, value: Map, delta: Map) {
@@ -70,7 +70,7 @@ impl World {
                 return self.done(at, Err(error));
             }
             let after = millis(self.rng.random_range(1..30));
-            return self.push(after, Ev::CasRead { at, attempt: attempt + 1 });
+            return self.push(after, SimEvent::CasRead { at, attempt: attempt + 1 });
         }
         self.write_consul(key, value);
         if self.runs(at) {
@@ -107,8 +107,11 @@ impl World {
             }
             self.tally.fault("stale answer");
             let generation = node.view.generation;
-            self.push(after, Ev::Watch { node: n, generation, side: Side::A, key: key.clone(), value: Some(stale) });
-            self.push(after + secs(1), Ev::Reread { node: n, generation, key: key.clone() });
+            self.push(
+                after,
+                SimEvent::Watch { node: n, generation, side: Side::A, key: key.clone(), value: Some(stale) },
+            );
+            self.push(after + secs(1), SimEvent::Reread { node: n, generation, key: key.clone() });
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Ev, RING, Side, View, World, millis};
+use super::{RING, Side, SimEvent, View, World, millis};
 use crate::migration::{MultiConfig, MultiCore};
 
 /// The way in which a node crashes.
@@ -38,14 +38,14 @@ impl World {
         let config = self.nodes[n].core.shared.config.clone();
         let mut core = MultiCore::resume(config, self.nodes[n].core.durable(), now);
         core.shared.policy = Arc::new(self.fault);
-        self.new_life(n, core);
+        self.restart_with(n, core);
         // The runtime file is delivered again on every reload.
         let after = self.upto(10_000);
-        self.push(after, Ev::Reload(n, self.nodes[n].life));
+        self.push(after, SimEvent::Reload(n, self.nodes[n].life));
         self.drive(n);
     }
 
-    fn new_life(&mut self, n: usize, core: MultiCore) {
+    fn restart_with(&mut self, n: usize, core: MultiCore) {
         let node = &mut self.nodes[n];
         node.life += 1;
         node.failed += node.ops.len() as u64;
@@ -69,7 +69,7 @@ impl World {
     /// Stops the process and discards its in-memory state.
     fn end(&mut self, n: usize) {
         let core = MultiCore::new(self.nodes[n].core.shared.config.clone(), self.now_of(n));
-        self.new_life(n, core);
+        self.restart_with(n, core);
         let node = &mut self.nodes[n];
         node.alive = false;
         node.joined = false;
@@ -92,7 +92,7 @@ impl World {
         };
         let mut core = MultiCore::new(config, self.now_of(n));
         core.shared.policy = Arc::new(self.fault);
-        self.new_life(n, core);
+        self.restart_with(n, core);
         let node = &mut self.nodes[n];
         (node.alive, node.drained, node.alone) = (true, false, alone);
         node.view = node.core.view();
@@ -101,8 +101,8 @@ impl World {
             node.view = View { primary: Side::B, mirror_enabled: false, waiting_for_runtime: false, ..node.view };
         }
         let life = node.life;
-        self.push(millis(50), Ev::Join(n));
-        self.push(file_after, Ev::Reload(n, life));
+        self.push(millis(50), SimEvent::Join(n));
+        self.push(file_after, SimEvent::Reload(n, life));
         for key in self.nodes[n].watch.keys().cloned().collect::<Vec<_>>() {
             self.watch(n, &key);
         }
@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Makes the node crash while handling the input that follows the next `inputs` inputs.
-    pub(crate) fn doom(&mut self, n: usize, inputs: u64, death: Death) {
+    pub(crate) fn schedule_crash(&mut self, n: usize, inputs: u64, death: Death) {
         self.nodes[n].doomed = Some((inputs, death));
     }
 }

@@ -5,7 +5,7 @@
 //! flip only swaps the stores.
 
 use super::nodes::put;
-use super::{Ev, Map, RING, Side, World, millis};
+use super::{Map, RING, Side, SimEvent, World, millis};
 use crate::kv::StoreKind;
 use crate::migration::RuntimeMulti;
 
@@ -45,7 +45,7 @@ impl World {
         match primary {
             Side::A => {
                 let index = self.consul.index(RING);
-                self.push(millis(5), Ev::GoWrite { node: n, index, value });
+                self.push(millis(5), SimEvent::GoWrite { node: n, index, value });
             }
             Side::B => {
                 self.overwrite_replica(n, &RING.into(), &value);
@@ -70,7 +70,7 @@ impl World {
         let delay = go.delay;
         if go.mirror && go.waiting.replace((other, value)).is_none() {
             let after = self.upto(delay) + millis(1);
-            self.push(after, Ev::GoMirror(n));
+            self.push(after, SimEvent::GoMirror(n));
         }
     }
 

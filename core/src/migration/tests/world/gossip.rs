@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::{Call, Ev, Input, Map, OpEffect, Side, Want, World, millis};
+use super::{Call, Input, Map, OpEffect, Side, SimEvent, UserOp, World, millis};
 
 impl World {
     pub(super) fn on_gossip(&mut self, at: Call) {
@@ -18,11 +18,11 @@ impl World {
         let result = if self.nodes[node].replica.down {
             self.tally.fault("refused by a store that is down");
             Err(Self::unavailable(self.kind(node, Side::B)))
-        } else if let Want::Get = want {
+        } else if let UserOp::Get = want {
             let value = self.raw(node, Side::B, &key);
-            self.got(node, Side::B, &key, value);
+            self.on_read(node, Side::B, &key, value);
             Ok(OpEffect::Read)
-        } else if let Want::Delete = want {
+        } else if let UserOp::Delete = want {
             self.delete_in_gossip(node, &key);
             Ok(OpEffect::Deleted)
         } else {
@@ -39,7 +39,7 @@ impl World {
                 }
             }
         };
-        self.push(millis(1), Ev::Done { at, side: Side::B, result });
+        self.push(millis(1), SimEvent::Done { at, side: Side::B, result });
     }
 
     pub(super) fn join_replica(&mut self, n: usize, key: &Arc<str>, delta: &Map) {
@@ -47,12 +47,12 @@ impl World {
             self.notify(n, Side::B, key, millis(1));
             for peer in self.reached(n) {
                 let after = millis(self.rng.random_range(5..400));
-                self.push(after, Ev::Gossip(peer, key.clone(), change.clone()));
+                self.push(after, SimEvent::Gossip(peer, key.clone(), change.clone()));
             }
         }
     }
 
-    pub(super) fn heard(&mut self, n: usize, key: &Arc<str>, delta: &Map) {
+    pub(super) fn receive(&mut self, n: usize, key: &Arc<str>, delta: &Map) {
         if self.nodes[n].alive && !self.nodes[n].replica.cut {
             self.join_replica(n, key, delta);
         }
@@ -63,7 +63,7 @@ impl World {
         self.apply_delete(n, key, at);
     }
 
-    pub(super) fn heard_delete(&mut self, n: usize, key: &Arc<str>, at: u64) {
+    pub(super) fn receive_delete(&mut self, n: usize, key: &Arc<str>, at: u64) {
         if self.nodes[n].alive && !self.nodes[n].replica.cut {
             self.apply_delete(n, key, at);
         }
@@ -74,7 +74,7 @@ impl World {
             self.notify(n, Side::B, key, millis(1));
             for peer in self.reached(n) {
                 let after = millis(self.rng.random_range(5..400));
-                self.push(after, Ev::GossipDelete(peer, key.clone(), at));
+                self.push(after, SimEvent::GossipDelete(peer, key.clone(), at));
             }
         }
     }

@@ -26,11 +26,11 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-pub(crate) use self::check::{SPREAD, Tally};
+pub(crate) use self::check::{PROPAGATION_BOUND, Stats};
 pub(crate) use self::ends::{Death, Static};
 pub(crate) use self::fault::Fault;
 pub(crate) use self::go::Go;
-pub(crate) use self::nodes::{Node, Want};
+pub(crate) use self::nodes::{Node, UserOp};
 use super::super::*;
 use super::map::{Entry, Map};
 use super::stores::Consul;
@@ -40,7 +40,7 @@ use crate::kv::{StoreError, StoreKind};
 pub(crate) const RING: &str = "collectors/ring";
 
 /// A simulation event.
-enum Ev {
+enum SimEvent {
     Tick(usize),
     Heartbeat(usize, Duration),
     In(usize, u64, Input),
@@ -111,7 +111,7 @@ pub(crate) struct World {
     pub(crate) rng: SmallRng,
     start: Now,
     pub(crate) at: Duration,
-    queue: BTreeMap<(Duration, u64), Ev>,
+    queue: BTreeMap<(Duration, u64), SimEvent>,
     order: u64,
     pub(crate) nodes: Vec<Node>,
     pub(crate) consul: Consul,
@@ -126,7 +126,7 @@ pub(crate) struct World {
     pub(crate) violations: Vec<String>,
     /// How long the run continues after the faults end, with and without writes.
     pub(crate) calm: [Duration; 2],
-    pub(crate) tally: Tally,
+    pub(crate) tally: Stats,
     /// Whether all writes have stopped.
     quiet: bool,
     steps: u64,
@@ -176,7 +176,7 @@ impl World {
             deleted_keys: BTreeSet::new(),
             violations: Vec::new(),
             calm: [secs(40), secs(110)],
-            tally: Tally { runs: 1, ..Tally::default() },
+            tally: Stats { runs: 1, ..Stats::default() },
             quiet: false,
             steps: 0,
         };
@@ -211,13 +211,13 @@ impl World {
         millis(if ms == 0 { 0 } else { self.rng.random_range(0..=ms) })
     }
 
-    fn push(&mut self, after: Duration, event: Ev) {
+    fn push(&mut self, after: Duration, event: SimEvent) {
         self.order += 1;
         self.queue.insert((self.at + after, self.order), event);
     }
 
     pub(crate) fn plan(&mut self, at: Duration, action: impl FnOnce(&mut Self) + 'static) {
-        self.push(at.saturating_sub(self.at), Ev::Do(Box::new(action)));
+        self.push(at.saturating_sub(self.at), SimEvent::Do(Box::new(action)));
     }
 
     /// Every node writes its own entry of the ring, each period.
@@ -229,7 +229,7 @@ impl World {
 
     pub(crate) fn heartbeats_of(&mut self, n: usize, period: Duration) {
         let first = period.mul_f64(self.rng.random_range(0.0..1.0));
-        self.push(first, Ev::Heartbeat(n, period));
+        self.push(first, SimEvent::Heartbeat(n, period));
     }
 
     pub(crate) fn run_until(&mut self, end: Duration) {
@@ -246,43 +246,45 @@ impl World {
         self.check_nothing_lost();
     }
 
-    fn step(&mut self, event: Ev) {
+    fn step(&mut self, event: SimEvent) {
         match event {
-            Ev::Tick(n) => {
+            SimEvent::Tick(n) => {
                 self.nodes[n].tick_at = None;
                 self.input(n, Input::Tick);
             }
-            Ev::Heartbeat(n, period) => self.heartbeat(n, period),
-            Ev::In(n, life, input) if self.nodes[n].life == life => self.input(n, input),
-            Ev::In(..) => {}
-            Ev::Done { at, side, result } => {
+            SimEvent::Heartbeat(n, period) => self.heartbeat(n, period),
+            SimEvent::In(n, life, input) if self.nodes[n].life == life => self.input(n, input),
+            SimEvent::In(..) => {}
+            SimEvent::Done { at, side, result } => {
                 if self.runs(at) {
                     self.input(at.node, Input::OpDone { id: at.id, side, result });
                 }
             }
-            Ev::CasRead { at, attempt } => self.cas_read(at, attempt),
-            Ev::CasWrite { at, attempt, index, key, value, delta } => {
+            SimEvent::CasRead { at, attempt } => self.cas_read(at, attempt),
+            SimEvent::CasWrite { at, attempt, index, key, value, delta } => {
                 self.cas_write(at, attempt, index, &key, value, delta);
             }
-            Ev::OnGossip(at) => self.on_gossip(at),
-            Ev::Exec { node, life, id, side, task } => self.exec(node, life, id, side, task),
-            Ev::Gossip(n, key, delta) => self.heard(n, &key, &delta),
-            Ev::GossipDelete(n, key, at) => self.heard_delete(n, &key, at),
-            Ev::PushPull(n) => {
+            SimEvent::OnGossip(at) => self.on_gossip(at),
+            SimEvent::Exec { node, life, id, side, task } => self.exec(node, life, id, side, task),
+            SimEvent::Gossip(n, key, delta) => self.receive(n, &key, &delta),
+            SimEvent::GossipDelete(n, key, at) => self.receive_delete(n, &key, at),
+            SimEvent::PushPull(n) => {
                 self.push_pull(n);
-                self.push(secs(5), Ev::PushPull(n));
+                self.push(secs(5), SimEvent::PushPull(n));
             }
-            Ev::Join(n) => self.join_gossip(n),
-            Ev::Reload(n, life) => {
+            SimEvent::Join(n) => self.join_gossip(n),
+            SimEvent::Reload(n, life) => {
                 if self.nodes[n].life == life {
                     self.input(n, Input::Runtime(self.nodes[n].file));
                 }
             }
-            Ev::Watch { node, generation, side, key, value } => self.watch_item(node, generation, side, key, value),
-            Ev::Reread { node, generation, key } => self.reread(node, generation, key),
-            Ev::GoWrite { node, index, value } => self.go_write(node, index, value),
-            Ev::GoMirror(n) => self.go_mirror(n),
-            Ev::Do(action) => action(self),
+            SimEvent::Watch { node, generation, side, key, value } => {
+                self.watch_item(node, generation, side, key, value)
+            }
+            SimEvent::Reread { node, generation, key } => self.reread(node, generation, key),
+            SimEvent::GoWrite { node, index, value } => self.go_write(node, index, value),
+            SimEvent::GoMirror(n) => self.go_mirror(n),
+            SimEvent::Do(action) => action(self),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use super::ends::Death;
-use super::{Call, Entry, Ev, Fault, Go, Map, RING, Side, World, millis};
+use super::{Call, Entry, Fault, Go, Map, RING, Side, SimEvent, World, millis};
 use crate::kv::{Mergeable as _, StoreKind};
 use crate::migration::tests::stores::Replica;
 use crate::migration::{
@@ -65,7 +65,7 @@ impl Node {
 
 /// An operation requested by a caller.
 #[derive(Clone, Debug)]
-pub(crate) enum Want {
+pub(crate) enum UserOp {
     /// Writes an entry: name, timestamp and value. The latest write wins.
     Put(String, u64, u64),
     Remove(String),
@@ -76,7 +76,7 @@ pub(crate) enum Want {
 
 pub(super) struct User {
     pub(super) key: Arc<str>,
-    pub(super) want: Want,
+    pub(super) want: UserOp,
     pub(super) run: u64,
     pub(super) delta: Option<Map>,
     pub(super) since: Duration,
@@ -118,7 +118,7 @@ impl World {
             failed: 0,
         });
         let first = millis(self.rng.random_range(0..5000));
-        self.push(first, Ev::PushPull(n));
+        self.push(first, SimEvent::PushPull(n));
         self.drive(n);
         n
     }
@@ -139,7 +139,7 @@ impl World {
     }
 
     /// Removes the multi store's section from the node's runtime file.
-    pub(crate) fn section_gone(&mut self, n: usize) {
+    pub(crate) fn remove_runtime_section(&mut self, n: usize) {
         self.nodes[n].file = RuntimeMulti::default();
         self.input(n, Input::Runtime(RuntimeMulti::default()));
     }
@@ -154,7 +154,7 @@ impl World {
         if self.quiet || self.removed.contains(format!("node-{n}").as_str()) {
             return;
         }
-        self.push(period, Ev::Heartbeat(n, period));
+        self.push(period, SimEvent::Heartbeat(n, period));
         if self.nodes[n].drained {
             return;
         }
@@ -166,29 +166,29 @@ impl World {
         }
         self.put(n, RING, &format!("node-{n}"));
         if self.rng.random_bool(0.3) {
-            self.user(n, RING, Want::Get);
+            self.user(n, RING, UserOp::Get);
         }
         if self.rng.random_bool(0.1) {
             let stamp = self.stamp(n);
             let map = Map::one(&format!("joined-by-{n}"), stamp, Some(stamp));
-            self.user(n, "collectors/joined", Want::Join(map));
+            self.user(n, "collectors/joined", UserOp::Join(map));
         }
     }
 
-    pub(crate) fn user(&mut self, n: usize, key: &str, want: Want) -> OpId {
+    pub(crate) fn user(&mut self, n: usize, key: &str, want: UserOp) -> OpId {
         self.order += 1;
         let id = OpId(self.order);
         let key: Arc<str> = key.into();
         let kind = match &want {
-            Want::Put(..) | Want::Remove(_) => OpKind::Cas,
-            Want::Join(map) => OpKind::Join(map.value()),
-            Want::Delete => OpKind::Delete,
-            Want::Get => OpKind::Get,
+            UserOp::Put(..) | UserOp::Remove(_) => OpKind::Cas,
+            UserOp::Join(map) => OpKind::Join(map.value()),
+            UserOp::Delete => OpKind::Delete,
+            UserOp::Get => OpKind::Get,
         };
-        if let Want::Remove(name) = &want {
+        if let UserOp::Remove(name) = &want {
             self.removed.insert(name.as_str().into());
         }
-        if matches!(want, Want::Delete) {
+        if matches!(want, UserOp::Delete) {
             self.deleted_keys.insert(key.clone());
         }
         if self.nodes[n].alive {
@@ -202,7 +202,7 @@ impl World {
     pub(crate) fn put(&mut self, n: usize, key: &str, name: &str) -> OpId {
         let stamp = self.stamp(n);
         let what = self.order;
-        self.user(n, key, Want::Put(name.to_owned(), stamp, what))
+        self.user(n, key, UserOp::Put(name.to_owned(), stamp, what))
     }
 
     pub(crate) fn input(&mut self, n: usize, input: Input) {
@@ -251,19 +251,19 @@ impl World {
         while let Some(output) = self.nodes[n].core.poll_output() {
             match output {
                 Output::RunOp { id, side } => self.run_op(n, id, side),
-                Output::RunOpOnLast { id, base } => {
+                Output::RunOpOnCached { id, base } => {
                     let delta = self.callback(n, id, base.as_ref().map(Map::of));
                     let delta = delta.map(|(_, delta)| delta.value());
                     let now = self.now_of(n);
-                    self.nodes[n].core.handle(now, Input::OpOnLastDone { id, delta });
+                    self.nodes[n].core.handle(now, Input::OpOnCachedDone { id, delta });
                 }
                 Output::Reply { id, verdict } => self.answered(n, id, &verdict),
                 Output::Task { id, side, task } => {
                     let after = millis(self.rng.random_range(1..20));
                     let life = self.nodes[n].life;
-                    self.push(after, Ev::Exec { node: n, life, id, side, task });
+                    self.push(after, SimEvent::Exec { node: n, life, id, side, task });
                 }
-                Output::View(view) => self.viewed(n, view),
+                Output::View(view) => self.on_view(n, view),
                 Output::Corrections(_) => {}
                 Output::Event(event) => {
                     if matches!(event, MigrationEvent::FlipBegun { .. }) {
@@ -279,12 +279,12 @@ impl World {
             let at = at.saturating_duration_since(self.start.mono).max(self.at + millis(1));
             if self.nodes[n].tick_at.is_none_or(|planned| at < planned) {
                 self.nodes[n].tick_at = Some(at);
-                self.push(at - self.at, Ev::Tick(n));
+                self.push(at - self.at, SimEvent::Tick(n));
             }
         }
     }
 
-    fn viewed(&mut self, n: usize, view: View) {
+    fn on_view(&mut self, n: usize, view: View) {
         let before = std::mem::replace(&mut self.nodes[n].view, view);
         for watch in self.nodes[n].watch.values_mut() {
             watch.follow(view);
@@ -292,7 +292,7 @@ impl World {
         if view.generation > before.generation {
             self.flipped(n, view);
         } else if before.waiting_for_runtime && !view.waiting_for_runtime {
-            self.home_watches(n, view);
+            self.reopen_watches(n, view);
         }
     }
 
@@ -305,16 +305,16 @@ impl World {
             }
         }
         if self.fault != Fault::NoFirstValue {
-            self.home_watches(n, view);
+            self.reopen_watches(n, view);
         }
     }
 
     /// Every watch is opened on the primary and gets its current value at once.
-    fn home_watches(&mut self, n: usize, view: View) {
+    fn reopen_watches(&mut self, n: usize, view: View) {
         for key in self.nodes[n].watch.keys().cloned().collect::<Vec<_>>() {
             let value = self.raw(n, view.primary, &key);
             let generation = view.generation;
-            self.push(millis(2), Ev::Watch { node: n, generation, side: view.primary, key, value });
+            self.push(millis(2), SimEvent::Watch { node: n, generation, side: view.primary, key, value });
         }
     }
 
@@ -326,7 +326,7 @@ impl World {
             Verdict::Failed(_) => self.nodes[n].failed += 1,
             Verdict::Done => {
                 self.nodes[n].acked += 1;
-                if let Want::Delete = op.want {
+                if let UserOp::Delete = op.want {
                     self.acked.remove(&op.key);
                 }
                 let Some(delta) = op.delta else { return };
@@ -343,15 +343,15 @@ impl World {
         let want = self.nodes[n].ops.get(&id)?.want.clone();
         let mut value = base.cloned().unwrap_or_default();
         match want {
-            Want::Put(name, stamp, what) => put(&mut value, &name, stamp, what),
+            UserOp::Put(name, stamp, what) => put(&mut value, &name, stamp, what),
             // A caller removes an entry by omitting it from the new value. The store creates the tombstone.
-            Want::Remove(name) => {
+            UserOp::Remove(name) => {
                 value.entries().retain(|n, (_, live)| **n != *name || live.is_none());
             }
-            Want::Join(map) => {
+            UserOp::Join(map) => {
                 value.merge(&map);
             }
-            Want::Delete | Want::Get => return None,
+            UserOp::Delete | UserOp::Get => return None,
         }
         let delta = value.delta(base, now)?;
         value.merge(&delta);
@@ -369,8 +369,8 @@ impl World {
         self.push(
             after,
             match side {
-                Side::A => Ev::CasRead { at, attempt: 0 },
-                Side::B => Ev::OnGossip(at),
+                Side::A => SimEvent::CasRead { at, attempt: 0 },
+                Side::B => SimEvent::OnGossip(at),
             },
         );
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Entry, Ev, Input, Map, Side, View, WatchJoin, World, millis, secs};
+use super::{Entry, Input, Map, Side, SimEvent, View, WatchJoin, World, millis, secs};
 
 impl World {
     /// Makes a caller on node `n` watch the key, now and after each restart.
@@ -14,7 +14,7 @@ impl World {
         // The watch opens once the primary store is known.
         if !waiting_for_runtime {
             let value = self.raw(n, side, &key);
-            self.push(millis(1), Ev::Watch { node: n, generation, side, key, value });
+            self.push(millis(1), SimEvent::Watch { node: n, generation, side, key, value });
         }
     }
 
@@ -26,7 +26,7 @@ impl World {
         }
         let generation = node.view.generation;
         let value = self.raw(n, side, key);
-        self.push(after, Ev::Watch { node: n, generation, side, key: key.clone(), value });
+        self.push(after, SimEvent::Watch { node: n, generation, side, key: key.clone(), value });
     }
 
     pub(super) fn watch_item(&mut self, n: usize, generation: u64, side: Side, key: Arc<str>, value: Option<Map>) {
@@ -43,7 +43,7 @@ impl World {
         let reported = value.map(|value| value.value());
         let read = watch.deliver(&key, reported.clone(), now);
         match &read {
-            Some(value) => self.saw(n, &key, Map::of(value)),
+            Some(value) => self.record_observed(n, &key, Map::of(value)),
             None => {
                 let before = self.nodes[n].seen.remove(&key);
                 if before.is_some() && !self.deleted_keys.contains(&key) && self.consul.restored == 0 {
@@ -77,7 +77,7 @@ impl World {
         });
     }
 
-    fn saw(&mut self, n: usize, key: &Arc<str>, value: &Map) {
+    fn record_observed(&mut self, n: usize, key: &Arc<str>, value: &Map) {
         let node = &mut self.nodes[n];
         // Old tombstones may be dropped, but the entries they removed must not reappear.
         let newer = |name: &str, entry: &Entry| match value.0.get(name) {
@@ -116,7 +116,7 @@ impl World {
     }
 
     /// Handles the result of a one-off read on node `n`.
-    pub(super) fn got(&mut self, n: usize, side: Side, key: &Arc<str>, found: Option<Map>) {
+    pub(super) fn on_read(&mut self, n: usize, side: Side, key: &Arc<str>, found: Option<Map>) {
         let (now, found) = (self.now_of(n), found.map(|value| value.value()));
         // The core of a gossip-only node is idle.
         let read = if self.nodes[n].alone { found } else { self.nodes[n].core.read(now, key, side, found) };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rand::RngExt as _;
 
-use super::{Ev, Fault, Input, Map, Side, Task, TaskId, TaskResult, World, millis, secs};
+use super::{Fault, Input, Map, Side, SimEvent, Task, TaskId, TaskResult, World, millis, secs};
 use crate::kv::{Mergeable as _, StoreError};
 
 impl World {
@@ -18,7 +18,7 @@ impl World {
         }
         if side == Side::B && !self.nodes[node].joined && matches!(task, Task::List { .. } | Task::Get { .. }) {
             // Answered when the first attempt to join is over.
-            return self.push(millis(10), Ev::Exec { node, life, id, side, task });
+            return self.push(millis(10), SimEvent::Exec { node, life, id, side, task });
         }
         let down = match side {
             Side::A => !self.consul.up,
@@ -36,7 +36,7 @@ impl World {
             after = secs(2);
             result = Err(StoreError::Timeout { store, after });
         }
-        self.push(after, Ev::In(node, life, Input::TaskDone { id, result }));
+        self.push(after, SimEvent::In(node, life, Input::TaskDone { id, result }));
     }
 
     fn perform(&mut self, node: usize, side: Side, task: Task) -> TaskResult {

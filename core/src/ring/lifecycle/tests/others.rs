@@ -6,7 +6,7 @@ fn tokens(from: u32, count: u32) -> Vec<u32> {
     (from..from + count).collect()
 }
 
-fn redrawn(world: &World) -> Vec<GivenUp> {
+fn redrawn(world: &World) -> Vec<SurrenderedTokens> {
     let given_up = |told: &Output| if let Output::Redrawn(given_up) = told { Some(given_up.clone()) } else { None };
     world.told.iter().filter_map(given_up).collect()
 }
@@ -41,7 +41,7 @@ fn saved_tokens_held_by_live_instances_are_regenerated_before_use() {
         world.pass(SECOND);
         assert_eq!((world.own().state, world.own().tokens.len()), (Active, 4));
         assert!(world.own().tokens.contains(&4) && !world.own().tokens.iter().any(|token| *token < 4));
-        assert_eq!(redrawn(&world), [GivenUp { tokens: 3, to: vec![other.into()] }]);
+        assert_eq!(redrawn(&world), [SurrenderedTokens { tokens: 3, to: vec![other.into()] }]);
         assert!(world.told.contains(&Output::SaveTokens(world.own().tokens.to_vec())));
     }
     // An instance that restarts under a new name keeps the tokens of its dead or leaving predecessor.
@@ -55,7 +55,7 @@ fn saved_tokens_held_by_live_instances_are_regenerated_before_use() {
 
 #[test]
 fn only_the_loser_of_a_token_conflict_regenerates_its_tokens() {
-    for (other, redraws) in [("a", true), ("z", false)] {
+    for (other, regenerations) in [("a", true), ("z", false)] {
         let mut world = World::new(LifecycleConfig { tokens: tokens(1, 4), ..config() }, Desc::default());
         world.pass(SECOND);
         assert_eq!((world.own().state, &*world.own().tokens), (Active, &tokens(1, 4)[..]));
@@ -64,10 +64,10 @@ fn only_the_loser_of_a_token_conflict_regenerates_its_tokens() {
         world.observe();
         world.pass(SECOND);
         assert_eq!(world.own().state, Active);
-        assert_eq!(!world.own().tokens.contains(&3) && !world.own().tokens.contains(&4), redraws, "{other}");
+        assert_eq!(!world.own().tokens.contains(&3) && !world.own().tokens.contains(&4), regenerations, "{other}");
         assert!(world.own().tokens.starts_with(&[1, 2]) && world.own().tokens.len() == 4);
-        assert_eq!(redrawn(&world).len(), usize::from(redraws));
-        assert_eq!(world.told.contains(&Output::SaveTokens(world.own().tokens.to_vec())), redraws);
+        assert_eq!(redrawn(&world).len(), usize::from(regenerations));
+        assert_eq!(world.told.contains(&Output::SaveTokens(world.own().tokens.to_vec())), regenerations);
         let (edits, tokens) = (world.edits.len(), world.own().tokens.clone());
         world.observe();
         assert_eq!((world.edits.len(), &world.own().tokens), (edits, &tokens), "no further edits");
@@ -131,11 +131,11 @@ fn instance_owning_no_tokens_is_not_ready_and_names_the_conflicting_owner() {
     world.observe();
     world.pass(SECOND * 20);
     assert!(world.core.not_ready_reason(world.now).unwrap().contains("owns nothing"));
-    assert_eq!(world.core.robbed_by(), ["a".into()]);
+    assert_eq!(world.core.tokens_lost_to(), ["a".into()]);
     world.store.instances.remove("a");
     world.observe();
     world.pass(SECOND * 16);
-    assert!(world.core.is_ready(world.now) && world.core.robbed_by().is_empty());
+    assert!(world.core.is_ready(world.now) && world.core.tokens_lost_to().is_empty());
 }
 
 #[test]
@@ -209,9 +209,9 @@ fn repeated_overwrites_report_a_duplicate_id_and_identify_the_later_process() {
 #[test]
 fn duplicate_id_seen_only_via_push_pull_is_detected_despite_a_short_heartbeat_timeout() {
     let there = Instance { addr: "rival:1".into(), registered_timestamp: 5, ..entry(Active, 999, &tokens(1, 4)) };
-    for (news_delay, told) in [(SECOND * 90, true), (Duration::ZERO, false)] {
+    for (propagation_delay, told) in [(SECOND * 90, true), (Duration::ZERO, false)] {
         let config =
-            LifecycleConfig { heartbeat_timeout: SECOND * 6, heartbeat_period: SECOND, news_delay, ..config() };
+            LifecycleConfig { heartbeat_timeout: SECOND * 6, heartbeat_period: SECOND, propagation_delay, ..config() };
         let mut world = World::new(config, ring([("me", there.clone())]));
         world.pass(SECOND);
         for _ in 0..3 {
@@ -221,7 +221,12 @@ fn duplicate_id_seen_only_via_push_pull_is_detected_despite_a_short_heartbeat_ti
             world.store.instances.insert("me".into(), stolen);
             world.observe();
         }
-        assert_eq!(rivals(&world).contains(&("rival:1".to_owned(), true)), told, "{news_delay:?}: {:?}", world.told);
+        assert_eq!(
+            rivals(&world).contains(&("rival:1".to_owned(), true)),
+            told,
+            "{propagation_delay:?}: {:?}",
+            world.told
+        );
     }
 }
 
@@ -350,6 +355,6 @@ fn heartbeat_edit_reports_instances_withheld_from_auto_forget() {
     world.core.handle(world.now, Input::Tick);
     let Some(Output::Cas { edit, .. }) = world.core.poll_output() else { panic!("no heartbeat") };
     let findings = edit.run(Some(&world.store), world.now).findings;
-    let held = HeldBack { dead: vec!["a".into()], count: 1, fresh: 1, all: 2, waits: false };
+    let held = DeferredRemovals { dead: vec!["a".into()], count: 1, fresh: 1, all: 2, waits: false };
     assert_eq!((findings.forgotten, findings.held_back), (vec![], Some(held)));
 }

@@ -72,7 +72,7 @@ fn lookups_match_the_reference_implementation_on_random_rings() {
         let snapshot = Snapshot::build(&desc, &options, at(1000));
         for key in (0..210).chain([u32::MAX]) {
             for op in Operation::ALL {
-                let selected = snapshot.circle.topology.replicas(key, op);
+                let selected = snapshot.layout.topology.replicas(key, op);
                 let names: Vec<&str> = selected.iter().map(|number| &*snapshot.at(*number).id).collect();
                 assert_eq!(names, reference(&desc, &options, key, op), "{options:?} {op:?} {key} {desc:?}");
                 longest = longest.max(names.len());
@@ -103,19 +103,19 @@ fn large_ring_lookups_match_a_token_walk() {
         }
         let options = options(factor, false);
         let snapshot = Snapshot::build(&desc, &options, at(1000));
-        let topology = &snapshot.circle.topology;
-        let circle: Vec<(u32, u32)> = topology.tokens_from(0).map(|(token, owner)| (*token, *owner)).collect();
-        assert!(circle.len() > count * 9 / 10 && circle[circle.len() - 1].0 == u32::MAX);
-        assert_eq!(topology.tokens(), circle.len());
+        let topology = &snapshot.layout.topology;
+        let layout: Vec<(u32, u32)> = topology.tokens_from(0).map(|(token, owner)| (*token, *owner)).collect();
+        assert!(layout.len() > count * 9 / 10 && layout[layout.len() - 1].0 == u32::MAX);
+        assert_eq!(topology.tokens(), layout.len());
         let keys = (0..2000).map(|_| rng.random_range(0..within)).chain([0, within - 1, u32::MAX - 1, u32::MAX]);
-        for key in keys.chain(circle.iter().step_by(circle.len() / 500 + 1).map(|(token, _)| *token)) {
-            let mut selected = topology.owners_behind(key).collect::<Vec<_>>();
+        for key in keys.chain(layout.iter().step_by(layout.len() / 500 + 1).map(|(token, _)| *token)) {
+            let mut selected = topology.owners_after(key).collect::<Vec<_>>();
             let mut seen = std::collections::BTreeSet::new();
             selected.retain(|index| seen.len() < factor && seen.insert(*index));
             assert_eq!(topology.replicas(key, Operation::Write).to_vec(), selected, "{count} {tokens} {factor} {key}");
         }
-        for at in [0, 1, circle.len() / 2, circle.len() - 1] {
-            let (key, owner) = circle[at];
+        for at in [0, 1, layout.len() / 2, layout.len() - 1] {
+            let (key, owner) = layout[at];
             assert_eq!(topology.replicas(key.wrapping_sub(1), Operation::Write)[0], owner, "just before a token");
         }
     }
@@ -135,7 +135,7 @@ fn batch_lookup_matches_single_lookups() {
         }
         let snapshot = Snapshot::build(&desc, &options(factor, false), at(1000));
         let ids = |answer: Result<Replicas<'_>, RingError>| answer.map(|set| format!("{set:?}"));
-        for len in [0, 1, PREFETCHED, 3 * PREFETCHED + 1] {
+        for len in [0, 1, PREFETCH_BATCH, 3 * PREFETCH_BATCH + 1] {
             let keys: Vec<u32> = (0..len).map(|_| rng.random()).collect();
             let each: Vec<_> = keys.iter().map(|key| ids(snapshot.replicas(*key, Operation::Write))).collect();
             assert_eq!(snapshot.replicas_of_each(&keys, Operation::Write).map(ids).collect::<Vec<_>>(), each);
@@ -160,7 +160,7 @@ fn a_zone_of_many_leaving_instances_is_walked_with_the_same_result() {
     let snapshot = Arc::new(Snapshot::build(&desc, &options, at(1000)));
     for _ in 0..5 {
         let key = rng.random();
-        let selected = snapshot.circle.topology.replicas(key, Operation::Write);
+        let selected = snapshot.layout.topology.replicas(key, Operation::Write);
         assert_eq!(selected.len(), 302);
         let names: Vec<&str> = selected.iter().map(|number| &*snapshot.at(*number).id).collect();
         assert_eq!(names, reference(&desc, &options, key, Operation::Write));
@@ -291,7 +291,7 @@ fn owners_changed_matches_a_brute_force_count() {
     for _ in 0..50 {
         let (one, other) = (random(), random());
         let names = |snapshot: &Snapshot, key: u32| {
-            let replicas = snapshot.circle.topology.replicas(key, Operation::Write);
+            let replicas = snapshot.layout.topology.replicas(key, Operation::Write);
             replicas.into_iter().map(|number| snapshot.at(number).id.clone()).collect::<Vec<_>>()
         };
         let differs = |key: u32| u64::from(names(&one, key) != names(&other, key));

@@ -51,7 +51,7 @@ fn edges(ring: &Topology) -> Vec<u32> {
 
 /// Checks the index against a walk for these keys. Returns the number of keys that the index resolved.
 fn known(ring: &Topology, keys: &[u32]) -> usize {
-    let (index, settled) = (ring.index.as_ref().unwrap(), ring.settled_ring());
+    let (index, settled) = (ring.index.as_ref().unwrap(), ring.stable_ring());
     let mut known = 0;
     for key in keys {
         let walked = settled.replicas(*key);
